@@ -1,8 +1,8 @@
-//! Confirmed messages a second of a `notifier://` publisher, against bare lapin that publishes bodies
-//! made beforehand: the same bodies, the same number on their way, the same private RabbitMQ, in turns.
-//! What ours does beside it: sign every reading, write it as JSON, and look at every answer.
+//! Compares the confirmed messages per second of a `notifier://` publisher with bare lapin publishing prebuilt bodies.
+//! Both use the same bodies, in-flight window and private RabbitMQ, in alternating runs. The publisher also signs every
+//! reading, encodes it as JSON and checks every confirm.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -28,48 +28,48 @@ use support::publishing::{Publishing, QUEUE};
 use support::rabbitmq::Server;
 use support::site::reading;
 
-/// Bodies in one run.
+/// Message bodies per run.
 const BODIES: usize = 10_000;
-/// Runs of each, in turns; the median counts.
+/// Alternating runs per variant; the median is reported.
 const RUNS: usize = 7;
-/// What may be on its way unconfirmed, as ours has it.
+/// Maximum number of unconfirmed messages, as in the publisher.
 const WINDOW: usize = 128;
-/// What ours should reach of the bare rate.
+/// Target ratio of the publisher's rate to bare lapin's.
 const GOAL: f64 = 0.8;
-/// Rounds of ours that may wait in its queue: nothing may be dropped, and nothing may be missing.
+/// Number of rounds kept in the publisher's queue, so that it neither overflows nor runs empty.
 const WAITING: usize = 512;
-/// Readings of a round: the shipped pipeline's fast source with two gateways makes a few more.
+/// Readings per round. The shipped pipeline's fast source produces a few more with two gateways.
 const READINGS: u64 = 4;
 
 fn main() {
     let server = Server::start();
     let body = body(&server);
     println!(
-        "{BODIES} bodies of {READINGS} readings, {} bytes, {WINDOW} on their way, median of {RUNS} runs:",
+        "{BODIES} bodies of {READINGS} readings, {} bytes, {WINDOW} in flight, median of {RUNS} runs:",
         body.len()
     );
-    let (mut ours, mut bare, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut publisher, mut bare, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..RUNS {
-        let one = rate(ours_takes(&server));
-        let other = rate(bare_takes(&server, &body));
+        let one = rate(time_publisher(&server));
+        let other = rate(time_bare_lapin(&server, &body));
         ratios.push(one / other);
-        ours.push(one);
+        publisher.push(one);
         bare.push(other);
     }
-    let (ours, bare, ratio) = (median(ours), median(bare), median(ratios));
+    let (publisher, bare, ratio) = (median(publisher), median(bare), median(ratios));
     println!("bare lapin: {bare:.0} confirmed messages/s");
     println!(
-        "ours: {ours:.0} confirmed messages/s, {:.0} readings/s",
-        ours * 4.0
+        "ours: {publisher:.0} confirmed messages/s, {:.0} readings/s",
+        publisher * 4.0
     );
     println!("ratio {ratio:.2} (goal {GOAL})");
 }
 
-/// A body as ours makes it.
+/// Returns a message body produced by the real publisher.
 fn body(server: &Server) -> Vec<u8> {
     let publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     publishing.queue.push(round(1));
-    publishing.wait("a confirmed body", |told| told.confirmed > 0);
+    publishing.wait("a confirmed body", |stats| stats.confirmed > 0);
     publishing.end();
     on_channel(server, async |channel| {
         let options = BasicGetOptions { no_ack: true };
@@ -84,10 +84,10 @@ fn round(seq: u64) -> ceilometer_ha::publisher::queue::Batch {
         .collect()
 }
 
-fn ours_takes(server: &Server) -> Duration {
+fn time_publisher(server: &Server) -> Duration {
     let publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
     publishing.queue.push(round(0));
-    publishing.wait("a connection", |told| told.confirmed > 0);
+    publishing.wait("a connection", |stats| stats.confirmed > 0);
     let rounds: Vec<_> = (0..BODIES)
         .map(|at| round(u64::try_from(at).unwrap()))
         .collect();
@@ -103,13 +103,13 @@ fn ours_takes(server: &Server) -> Duration {
         std::thread::sleep(Duration::from_micros(200));
     }
     let took = start.elapsed();
-    let (told, _) = publishing.end();
-    assert_eq!((told.lost, told.undelivered.len()), (0, 0), "{told:?}");
+    let (stats, _) = publishing.end();
+    assert_eq!((stats.lost, stats.undelivered.len()), (0, 0), "{stats:?}");
     server.delete_queue(QUEUE);
     took
 }
 
-fn bare_takes(server: &Server, body: &[u8]) -> Duration {
+fn time_bare_lapin(server: &Server, body: &[u8]) -> Duration {
     let took = on_channel(server, async |channel| {
         let options = QueueDeclareOptions::default();
         channel
@@ -163,7 +163,7 @@ fn on_channel<T>(server: &Server, work: impl AsyncFnOnce(Channel) -> T) -> T {
         let connection = Connection::connect(&uri, Default::default()).await.unwrap();
         let channel = connection.create_channel().await.unwrap();
         let done = work(channel).await;
-        // The channel is closing already, which lapin may call an error.
+        // The channel is already closing, which lapin may report as an error.
         let _ = connection.close(200, "bye".into()).await;
         done
     })

@@ -1,11 +1,11 @@
-//! What it costs to read a configuration: 10,000 lines, most of them comments and options of other
-//! services, as a copied `ceilometer.conf` has them, and 10,000 lines of mistakes. oslo.config parses
-//! the same file in the same run, as the peer.
+//! Times loading a configuration of 10,000 lines, mostly comments and other services' options as in a copied
+//! `ceilometer.conf`, and one of 10,000 misspelt options. As a baseline, oslo.config parses the first file in the same
+//! run.
 
-// A benchmark is the one kind of program here whose business is to read a clock.
+// A benchmark has to read the clock.
 #![allow(clippy::disallowed_methods)]
 
-#[allow(dead_code)] // only the wire's benchmark signs
+#[allow(dead_code)] // only the wire benchmark uses the signing helpers
 #[path = "../tests/ceilometer/mod.rs"]
 mod ceilometer;
 
@@ -16,41 +16,41 @@ use std::time::Instant;
 use ceilometer_ha::config::options::OPTIONS;
 use ceilometer_ha::config::{ConfigText, Purpose, load};
 
-/// Lines of each file.
+/// Lines per file.
 const LINES: usize = 10_000;
-/// What reading the usual one may cost.
+/// Time limit for loading the typical file.
 const LIMIT_MS: f64 = 50.0;
-/// Runs, of which the median counts.
+/// Number of runs; the median is reported.
 const RUNS: usize = 9;
 
 fn main() {
-    let usual = usual();
-    let half: String = usual
+    let typical = typical();
+    let half: String = typical
         .lines()
         .take(LINES / 2)
         .map(|line| format!("{line}\n"))
         .collect();
-    let bytes = usual.len();
+    let bytes = typical.len();
     println!("{LINES} lines of configuration, {bytes} bytes, median of {RUNS} runs:");
-    let ours = median_ms(&usual);
-    println!("load: {ours:.2} ms (limit {LIMIT_MS:.0} ms)");
+    let load_ms = median_ms(&typical);
+    println!("load: {load_ms:.2} ms (limit {LIMIT_MS:.0} ms)");
     println!("half of it: {:.2} ms", median_ms(&half));
     println!(
         "as many lines of misspelt options: {:.2} ms",
         median_ms(&misspelt())
     );
-    match peer_ms(&usual) {
+    match peer_ms(&typical) {
         Ok(peer) => println!(
             "oslo.config parses it, without looking at a value, in {peer:.2} ms, {:.1} times ours",
-            peer / ours
+            peer / load_ms
         ),
         Err(problem) => println!("oslo.config was not measured: {problem}"),
     }
 }
 
-/// A block for each option with comments, as the sample generator writes it, between options of other
+/// Builds a typical file: a commented block per option, as the sample generator writes it, between options of other
 /// services.
-fn usual() -> String {
+fn typical() -> String {
     let mut lines: Vec<String> = Vec::with_capacity(LINES);
     let mut number = 0;
     while lines.len() < LINES {
@@ -74,7 +74,7 @@ fn usual() -> String {
     lines.join("\n")
 }
 
-/// The same mistake never twice.
+/// Builds a file of misspelt options, all different.
 fn misspelt() -> String {
     let names = OPTIONS.iter().cycle().enumerate();
     let lines = names.map(|(number, spec)| format!("{}_{number} = 1", spec.name));

@@ -1,10 +1,10 @@
-//! Measures one coverage report of 1,000 hosts and 50,000 instances: at most 2 s beyond the API's own time.
+//! Times one coverage report for 1,000 hosts and 50,000 instances. The limit is 2 s on top of the API's response time.
 //!
 //! `cargo bench --bench coverage -- mariadb` uses MariaDB instead of SQLite. The time includes the requests, parsing,
-//! reading the database and publishing. The API is a stand-in on loopback, and its own time is that of the same
-//! requests from a bare socket.
+//! reading the database and publishing. The API is a mock on loopback; its response time is measured by replaying the
+//! same requests over a plain socket.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -14,7 +14,7 @@
     missing_docs
 )]
 
-#[allow(dead_code)] // only the tests change its contents
+#[allow(dead_code)] // only the tests modify the fleet
 #[path = "../tests/system/coverage/fleet.rs"]
 mod fleet;
 #[path = "../tests/support/mod.rs"]
@@ -57,8 +57,8 @@ async fn main() {
     };
     let (url, api) = (&scratch.url, FLEET.serve());
     FLEET.report(&scratch.open().await).await;
-    let folder = tempfile::tempdir().unwrap();
-    let clouds = folder.path().join("clouds.yaml");
+    let directory = tempfile::tempdir().unwrap();
+    let clouds = directory.path().join("clouds.yaml");
     write_private(&clouds, api.clouds_yaml());
     let nova = Arc::new(Nova::from_clouds_yaml(&clouds, None, TIMEOUT).unwrap());
 
@@ -93,7 +93,7 @@ async fn main() {
     println!("{} hosts, {instances} instances", FLEET.hosts);
     let mut digests = None;
     for run in 0..RUNS {
-        // Every other report is a new leader's, which writes all rows.
+        // Every other report simulates a new leader, which writes all rows.
         digests.take_if(|_| run % 2 == 0);
         let kind = if digests.is_some() {
             "no row changed"
@@ -193,7 +193,7 @@ async fn prove_listening(database: &Database, listener: &mut ListeningCollector)
     database.prove_listening(listener, heartbeat).await.unwrap();
 }
 
-/// Sends the requests again and discards the responses. Returns the time and their size.
+/// Sends the requests again and discards the responses. Returns the elapsed time and the response bytes.
 fn replay(url: &str, requests: &[Request]) -> (Duration, u64) {
     let (began, mut bytes) = (Instant::now(), 0);
     for request in requests {

@@ -1,9 +1,8 @@
-//! How long a real cut takes to become a stored 0: the agent and the collector in network
-//! namespaces, the shipped interval of 1 s, and the storage link cut at random moments of the round.
-//! Prints p50, p99 and the worst beside the limit of 3 s; 100 cuts, in several networks at a time.
-//! Needs root.
+//! Measures the latency from a real storage link failure to a stored 0. The agent and collector run in network
+//! namespaces with the shipped interval of 1 s, and the link is cut at random points in the polling cycle. Makes 100
+//! cuts, in several networks in parallel, and prints p50, p99 and the maximum next to the limit of 3 s. Needs root.
 
-// A benchmark measures time, waits for random moments and may stop at the first thing that is wrong.
+// A benchmark reads the clock, sleeps for random times and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -23,7 +22,7 @@ use support::lab::{AgentConfig, Family, Lab, verdict};
 use support::{query, wait_for};
 
 const CUTS: usize = 100;
-/// Networks at a time: few enough that they don't starve each other on two cores.
+/// Number of parallel lab networks, low enough that they do not starve each other on two cores.
 const LABS: usize = 4;
 const LIMIT_SECONDS: f64 = 3.0;
 
@@ -56,14 +55,15 @@ fn cuts(count: usize) -> Vec<f64> {
     (0..count).map(|number| cut(&lab, number)).collect()
 }
 
-/// Cuts, waits for the 0, mends, waits for the 1.
+/// Cuts the link once storage is reachable, waits for the stored 0 and restores the link. Returns the latency in
+/// seconds.
 fn cut(lab: &Lab, number: usize) -> f64 {
     lab.wait_for_node("storage to be reached", |node| verdict(node) == "reachable");
     std::thread::sleep(Duration::from_millis(
         RandomState::new().hash_one(number) % 1000,
     ));
-    // A cable pulled at the switch leaves the node's route and address in place: only silence tells.
-    let (cut, mend) = (
+    // Unplugging at the switch leaves the node's route and address intact, so only lost pings reveal the failure.
+    let (cut, restore) = (
         "ip link set gw1 down; ip link set gw2 down",
         "ip link set gw1 up; ip link set gw2 up",
     );
@@ -73,6 +73,6 @@ fn cut(lab: &Lab, number: usize) -> f64 {
     let stored_at = wait_for("a stored 0", || {
         query(&lab.database(), &sql)[0]["at"].as_f64()
     });
-    lab.inside("switch", mend);
+    lab.inside("switch", restore);
     stored_at - cut_at
 }

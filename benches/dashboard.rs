@@ -1,8 +1,9 @@
-//! What the dashboard costs, and how soon it shows a loss, on a fleet with three kinds of trouble: hosts without their storage,
-//! silent ones, and names that two agents use. Ten thousand hosts with 50 instances each report every second, unless another
-//! number of hosts is given. Prints each figure beside its limit. With `SHOT=FILE` it saves what the browser shows; 300 hosts give a picture like docs/dashboard.png.
+//! Measures the dashboard's resource use and how quickly it displays a storage loss. The fleet has three kinds of
+//! problems: hosts without storage, silent hosts, and host names used by two agents. By default, 10,000 hosts with 50
+//! instances each report every second; an argument overrides the host count. Prints each figure next to its limit.
+//! `SHOT=FILE` saves a browser screenshot; 300 hosts give a picture like docs/dashboard.png.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -29,11 +30,12 @@ use support::{program, query, run, wait_within};
 const HOSTS: usize = 10_000;
 const PAGES: usize = 50;
 const FOLLOWED_FOR: Duration = Duration::from_secs(30);
-/// As in live.js.
+/// The refetch interval of live.js.
 const REFETCH_PAUSE: Duration = Duration::from_secs(5);
-/// A large fleet takes its time until all of it has reported.
+/// Time allowed for all hosts of a large fleet to report.
 const START_LIMIT: Duration = Duration::from_secs(240);
-/// It tells of its loss while it is looked at. Before that the first page doesn't have it: it lists some hosts, by name.
+/// The host that reports a storage loss while the browser is open. Its name sorts last, so the first page does not list
+/// it while it is healthy.
 const HOST: &str = "z-bench";
 
 fn main() {
@@ -42,7 +44,7 @@ fn main() {
     let site = Site::new();
     let config = site.collector_config("");
     let text = fs::read_to_string(&config).unwrap();
-    // As shipped: history gets some of the readings.
+    // Use the shipped default, which downsamples history.
     let text = text.replace("history_interval = 0\n", "");
     fs::write(&config, text).unwrap();
     let start = |name: &str, arguments: &[&str]| {
@@ -65,27 +67,27 @@ fn main() {
 
     let page = format!("http://{}:8780/", site.ip);
     let mut seq = 0;
-    let mut tell = |volume| {
+    let mut report = |volume| {
         seq += 1;
-        let mut told = reading(HOST, seq);
-        told.sample.volume = Volume::Int(volume);
-        site.send(&signed(&told));
+        let mut connectivity = reading(HOST, seq);
+        connectivity.sample.volume = Volume::Int(volume);
+        site.send(&signed(&connectivity));
     };
     let kinds = ["no storage connectivity", "not reported", "two agents"];
     wait_within(START_LIMIT, "three kinds of trouble", || {
-        tell(1);
+        report(1);
         let (text, ..) = get(&page);
-        // It begins with less than all, which it says.
-        let is_whole = !text.contains("Showing host states only");
-        let all_there = is_whole && kinds.iter().all(|kind| text.contains(kind));
-        all_there.then_some(()).ok_or(text)
+        // While starting, the dashboard shows partial data and a notice about it.
+        let is_complete = !text.contains("Showing host states only");
+        let shows_all = is_complete && kinds.iter().all(|kind| text.contains(kind));
+        shows_all.then_some(()).ok_or(text)
     });
 
     let cores = follow(&page, &dashboard);
     let limit = if hosts > 1000 { 0.1 } else { 0.03 };
     println!("with an open page: {cores:.3} cores (limit {limit})");
 
-    tell(1);
+    report(1);
     let mut pages: Vec<(f64, usize)> = (0..PAGES)
         .map(|_| {
             let (_, ms, bytes) = get(&page);
@@ -101,7 +103,7 @@ fn main() {
         median.1 as f64 / 1000.0
     );
 
-    tell(1);
+    report(1);
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut browser = Command::new(root.join("target/test-venv/bin/python"));
     let mut browser = browser
@@ -111,10 +113,10 @@ fn main() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let mut told = BufReader::new(browser.stdout.take().unwrap()).lines();
-    let mut next = || -> f64 { told.next().unwrap().unwrap().parse().unwrap() };
+    let mut browser_lines = BufReader::new(browser.stdout.take().unwrap()).lines();
+    let mut next = || -> f64 { browser_lines.next().unwrap().unwrap().parse().unwrap() };
     println!("usable in Chromium after {:.2} s (limit 1)", next());
-    tell(0);
+    report(0);
     let sql = format!("SELECT 1 AS lost FROM ha_state WHERE observer = '{HOST}' AND volume = 0");
     let database = site.database();
     while query(&database, &sql).is_empty() {}
@@ -144,7 +146,7 @@ fn follow(page: &str, dashboard: &Process) -> f64 {
     cpu_seconds / began.elapsed().as_secs_f64()
 }
 
-/// A page, in how many milliseconds it came, and how many bytes it took on the wire.
+/// Fetches a page. Returns its text, the latency in milliseconds and the transferred bytes.
 fn get(page: &str) -> (String, f64, usize) {
     let mut curl = Command::new("curl");
     let format = "\n%{time_total} %{size_download}";

@@ -1,9 +1,9 @@
-//! How long a host's death takes to become `host_dead`, with the shipped pipeline on five nodes and
-//! one, two or three controllers in network namespaces. Needs root.
+//! Measures the time from a host's power loss to `host_dead`, with the shipped pipeline on five nodes and one, two or
+//! three controllers in network namespaces. Needs root.
 //!
 //! Usage: `cargo bench --bench death [-- RUNS]`; the default is 30 runs per number of controllers.
 
-// A benchmark measures time, waits for random moments and may stop at the first thing that is wrong.
+// A benchmark reads the clock, sleeps for random times and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

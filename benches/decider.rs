@@ -3,7 +3,7 @@
 //! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
 //! `SEED` and `HOST_YEARS` change the simulation.
 
-// A benchmark reads a clock, and its simulated cloud fails as a test does.
+// A benchmark reads the clock, and the simulated cloud panics on errors as a test does.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -14,7 +14,7 @@
 
 #[path = "../tests/quick/decider/fleet/mod.rs"]
 mod fleet;
-#[allow(dead_code)] // Scenarios and crash tests use the rest.
+#[allow(dead_code)] // Only the scenarios and crash tests use the remaining items.
 #[path = "../tests/quick/decider/world/mod.rs"]
 mod world;
 
@@ -31,7 +31,7 @@ use self::world::{World, utc};
 const HOSTS: usize = 10_000;
 const STEP_LIMIT_MS: f64 = 10.0;
 const MASS_OUTAGE_LIMIT_MS: f64 = 50.0;
-/// The later situations are mass outages.
+/// Number of leading situations with at most 10 failed hosts. The rest are mass outages.
 const SMALL_SITUATIONS: usize = 3;
 /// How many simulated seconds each situation is timed for.
 const SECONDS: usize = 90;
@@ -130,7 +130,8 @@ fn large_cloud() -> World {
     world
 }
 
-/// Copies the first host's device check to all hosts, spread over the last hour. Real checks would take most of it.
+/// Copies the first host's device check to all hosts, spread over the last hour. Real checks would take most of that
+/// hour.
 fn verify_all(world: &mut World) {
     let World {
         cloud,
@@ -149,7 +150,8 @@ fn verify_all(world: &mut World) {
     daemons[0].discard();
 }
 
-/// Advances the world, and returns how long its step took and whether that received a service listing.
+/// Advances the simulation by one tick. Returns the step's CPU time in ms and whether the step received a service
+/// listing.
 fn timed_tick(world: &mut World) -> (f64, bool) {
     let mut measured = (0.0, false);
     world.tick_with(&mut Trace::default(), &mut |policy, state, facts, now| {
@@ -163,7 +165,8 @@ fn timed_tick(world: &mut World) -> (f64, bool) {
     measured
 }
 
-/// A step never waits, so its CPU time is its duration without the effect of other programs.
+/// Returns the thread's CPU time. A step never blocks, so this is its duration without interference from other
+/// programs.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .unwrap()
@@ -176,7 +179,7 @@ fn sorted(times: impl Iterator<Item = f64>) -> Vec<f64> {
     times
 }
 
-/// Returns whether the simulations found no problem. The hostile one runs a tenth of the time.
+/// Returns whether the simulations found no problem. The hostile mix simulates a tenth as many host-years.
 fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let seed = std::env::var("SEED").map_or(1, |text| text.parse().expect("SEED is a number"));
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {

@@ -1,9 +1,10 @@
 //! Measures the CPU time and memory of `compute-ha decide` while `simulate-fleet` feeds a real collector.
 //!
-//! `cargo bench --bench decider_idle -- mariadb 1000 60 1` is 1,000 hosts for 60 s, each reporting every second; the
-//! default is `sqlite 1000 60 1`. With `outage`, all hosts but two then fall silent, and it measures again.
+//! `cargo bench --bench decider_idle -- mariadb 1000 60 1` runs 1,000 hosts for 60 s, each reporting every second; the
+//! default is `sqlite 1000 60 1`. With `outage`, a second measurement follows in which all hosts but two stop
+//! reporting.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -29,7 +30,7 @@ use support::{program, run, wait_within};
 /// The kernel counts CPU time in hundredths of a second.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// How long the fleet may take to reach a state.
+/// Timeout for the fleet to reach an expected verdict.
 const SETTLE_LIMIT: Duration = Duration::from_secs(120);
 
 fn main() {

@@ -1,16 +1,16 @@
-//! Sampling instances:
+//! Benchmarks instance polling:
 //!
-//! - the bulk state of all domains through our link (a thread, a deadline, safe types) against the
-//!   bare libvirt call in the same process, interleaved: at most 1.2 × that. Beside it the call with
-//!   the UUID of each record, without which nobody knows whose state it is: libvirt takes a
-//!   microsecond for each, because it writes every call's arguments down for a log that is off;
-//! - an agent at rest, with two gateways every second and fifty domains every ten: memory against a
-//!   bare client of libvirt and tokio (within 8 MB), CPU over a minute (at most 0.5 % of a core);
-//! - from an event of a real guest to the row in the database.
+//! - The bulk state query through `LibvirtLink` (a thread, a deadline, safe types) against the bare libvirt call,
+//!   interleaved in one process. The limit is 1.2 times the bare call. A third variant also fetches each record's UUID,
+//!   which is needed to identify the domain. That costs a microsecond per record, because libvirt formats every call's
+//!   arguments for its log even when logging is off.
+//! - An idle agent that polls two gateways every second and fifty domains every 10 s: memory (at most 8 MB more than a
+//!   bare libvirt and tokio client) and CPU over a minute (at most 0.5 % of a core).
+//! - The latency from a real guest's lifecycle event to the database row.
 //!
 //! Twenty guests are real QEMUs under a private libvirtd. Needs root.
 
-// A benchmark measures time and may stop at the first thing that is wrong; the bare call is C.
+// A benchmark reads the clock and may panic on the first error. The bare libvirt call needs `unsafe`.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -45,8 +45,8 @@ const CALLS: usize = 2000;
 const RATIO_LIMIT: f64 = 1.2;
 const RUNNING: u32 = 20;
 const DEFINED: u32 = 30;
-const REST: Duration = Duration::from_secs(60);
-/// Until what is allocated once is allocated.
+const IDLE_PERIOD: Duration = Duration::from_secs(60);
+/// Warm-up time for one-off allocations to finish.
 const SETTLE: Duration = Duration::from_secs(15);
 const EVENTS: usize = 50;
 
@@ -64,7 +64,7 @@ fn main() {
     for number in 0..DEFINED {
         node.define(&Guest::idle(&format!("spare-{number}")));
     }
-    rest(&node);
+    idle_usage(&node);
 }
 
 fn bulk(node: &Hypervisor) {
@@ -74,12 +74,12 @@ fn bulk(node: &Hypervisor) {
         "domains", "bare call", "with UUIDs", "ours", "ratio", "to the latter"
     );
     compare(&format!("{RUNNING} QEMU"), &node.read_only_uri());
-    let folder = tempfile::tempdir().unwrap();
-    let uri = test_domains(&folder.path().join("node.xml"), 500);
+    let directory = tempfile::tempdir().unwrap();
+    let uri = test_domains(&directory.path().join("node.xml"), 500);
     compare("500 of the test driver", &uri);
 }
 
-/// A file for the test driver with so many domains, which it starts.
+/// Writes a file with `count` running domains for libvirt's test driver, and returns its URI.
 fn test_domains(path: &Path, count: u32) -> String {
     let mut xml = "<node>\n".to_owned();
     for number in 0..count {
@@ -115,16 +115,16 @@ fn compare(what: &str, uri: &str) {
             took.push(start.elapsed());
         }
     }
-    let [bare, named, ours] = took.map(median);
+    let [bare, named, linked] = took.map(median);
     println!(
-        "{what:>24} {bare:>12.1?} {named:>12.1?} {ours:>12.1?} {:>7.2} {:>12.2}   limit {RATIO_LIMIT}",
-        ours.as_secs_f64() / bare.as_secs_f64(),
-        ours.as_secs_f64() / named.as_secs_f64(),
+        "{what:>24} {bare:>12.1?} {named:>12.1?} {linked:>12.1?} {:>7.2} {:>12.2}   limit {RATIO_LIMIT}",
+        linked.as_secs_f64() / bare.as_secs_f64(),
+        linked.as_secs_f64() / named.as_secs_f64(),
     );
 }
 
-/// What a C program does: the call, whose record each is if that is asked for, and the release of
-/// what it gave. Returns one byte of all UUIDs.
+/// Does what a C client would: makes the call, fetches each record's UUID if `named`, and frees the records. Returns
+/// the last byte of each UUID.
 fn bare_call(connect: &Connect, named: bool) -> Vec<u8> {
     let mut records = std::ptr::null_mut();
     let mut seen = Vec::new();
@@ -152,8 +152,8 @@ fn median(mut took: Vec<Duration>) -> Duration {
     took[took.len() / 2]
 }
 
-/// From just before `virsh` is started to the commit of the reading that the event brought; the
-/// round that would find it otherwise comes once an hour.
+/// Measures the time from starting `virsh` to the commit of the resulting reading. The polling interval is one hour, so
+/// only the event can trigger that reading.
 fn events(node: &Hypervisor) {
     let site = Site::new();
     let _collector = site.collector();
@@ -191,8 +191,11 @@ fn events(node: &Hypervisor) {
     );
 }
 
-fn rest(node: &Hypervisor) {
-    println!("\nat rest for {REST:?}, {} domains", RUNNING + DEFINED);
+fn idle_usage(node: &Hypervisor) {
+    println!(
+        "\nat rest for {IDLE_PERIOD:?}, {} domains",
+        RUNNING + DEFINED
+    );
     println!(
         "{:>34} {:>10} {:>10} {:>8}",
         "", "resident", "private", "CPU"
@@ -204,16 +207,16 @@ fn rest(node: &Hypervisor) {
         1,
         "storage_connectivity, storage_gateway.*, compute.heartbeat",
     );
-    let alone = weigh("agent, gateways alone", || agent(&site, &uri, &gateways));
+    let alone = measure_usage("agent, gateways alone", || agent(&site, &uri, &gateways));
     let with_instances = format!(
         "{gateways}{}{}",
         source(1, "hypervisor.connectivity"),
         source(10, "instance, power.state, instance.state, instance.round")
     );
-    let whole = weigh("agent, gateways and instances", || {
+    let whole = measure_usage("agent, gateways and instances", || {
         agent(&site, &uri, &with_instances)
     });
-    let bare = weigh("bare client, libvirt and tokio", || {
+    let bare = measure_usage("bare client, libvirt and tokio", || {
         let program = std::env::current_exe().unwrap();
         let mut command = Command::new(program);
         Process::start(
@@ -233,37 +236,37 @@ fn rest(node: &Hypervisor) {
     );
 }
 
-struct Weight {
+struct Usage {
     resident: f64,
     private: f64,
     cpu: f64,
 }
 
-/// Memory in MB and CPU in per cent of one core, of a process that settled.
-fn weigh(what: &str, start: impl FnOnce() -> Process) -> Weight {
+/// Measures a process after its warm-up: memory in MB, and CPU in per cent of one core.
+fn measure_usage(what: &str, start: impl FnOnce() -> Process) -> Usage {
     let process = start();
     std::thread::sleep(SETTLE);
     let before = ticks(process.pid());
-    std::thread::sleep(REST);
+    std::thread::sleep(IDLE_PERIOD);
     let used = ticks(process.pid()) - before;
-    let cpu = used as f64 / REST.as_secs_f64();
+    let cpu = used as f64 / IDLE_PERIOD.as_secs_f64();
     let rollup = fs::read_to_string(format!("/proc/{}/smaps_rollup", process.pid())).unwrap();
     let of = |name: &str| -> f64 {
         let line = rollup.lines().find(|line| line.starts_with(name)).unwrap();
         let kilobytes: f64 = line.split_whitespace().nth(1).unwrap().parse().unwrap();
         kilobytes / 1024.0
     };
-    let weight = Weight {
+    let usage = Usage {
         resident: of("Rss:"),
         private: of("Private_Clean:") + of("Private_Dirty:"),
         cpu,
     };
     println!(
         "{what:>34} {:>7.1} MB {:>7.1} MB {:>6.2} %",
-        weight.resident, weight.private, weight.cpu
+        usage.resident, usage.private, usage.cpu
     );
     process.kill();
-    weight
+    usage
 }
 
 fn source(interval: u32, meters: &str) -> String {
@@ -273,7 +276,7 @@ fn source(interval: u32, meters: &str) -> String {
     )
 }
 
-/// The agent of this site with these sources and this libvirt.
+/// Starts the site's agent with the given pipeline sources and libvirt URI.
 fn agent(site: &Site, uri: &str, sources: &str) -> Process {
     let config = site.agent_config();
     let text = fs::read_to_string(&config).unwrap();
@@ -292,8 +295,8 @@ fn agent(site: &Site, uri: &str, sources: &str) -> Process {
     )
 }
 
-/// The least that a client of libvirt on tokio is: a runtime, the event loop, a connection with
-/// keepalive, and the bulk call every ten seconds. Never returns.
+/// Runs a minimal libvirt client on tokio: a runtime, the event loop, a connection with keepalive, and the bulk call
+/// every 10 s. Never returns.
 fn bare_client(uri: &str) -> ! {
     virt::error::clear_error_callback();
     virt::event::event_register_default_impl().unwrap();

@@ -1,9 +1,9 @@
-//! Measures the agent at rest with service and path probes, including its I/O probe process, and the CPU time that a
-//! probe costs each server. Needs root.
+//! Measures the idle agent with service and path probes, including its I/O probe process, and the CPU time that a probe
+//! costs each server. Needs root.
 //!
 //! `cargo bench --bench probes -- 120` measures for 120 s; the default is 60.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,

@@ -1,12 +1,12 @@
-//! Compares what unchanged hosts cost the collector with what nine values per second and host cost Prometheus.
+//! Compares the collector's cost for hosts in a steady state with Prometheus scraping nine values per host and second.
 //!
-//! `cargo bench --bench prometheus -- 1000 60` measures 1,000 hosts for 60 s in each run, after a warm-up. It needs root
-//! for a network namespace, in which all traffic is the measured one, and the Prometheus that `make test` installs.
+//! `cargo bench --bench prometheus -- 1000 60` measures 1,000 hosts for 60 s in each run, after a warm-up. It needs
+//! root for a network namespace, which excludes unrelated traffic, and the Prometheus that `make test` installs.
 //!
-//! The collector runs with and without instances, and each of these with the default history and with next to none, which
-//! gives history's share of the writes.
+//! The collector runs with and without instances. Each case runs with the default history interval and with almost no
+//! history; the difference is history's share of the writes.
 
-// A benchmark measures time, paces what it does and may stop at the first thing that is wrong.
+// A benchmark reads the clock, sleeps to pace its work and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -33,14 +33,14 @@ use support::process::{Process, ticks};
 use support::site::{Daemon, Site};
 use support::{program, run};
 
-/// Every host has reported its instances by then.
+/// Long enough for every host to report its instances.
 const WARM_UP: Duration = Duration::from_secs(65);
 const PROMETHEUS_WARM_UP: Duration = Duration::from_secs(15);
 /// The kernel counts CPU time in hundredths of a second.
 const TICKS_PER_SECOND: f64 = 100.0;
 const EXPORTER_PORT: u16 = 9100;
 
-/// Cores, and bytes per host and second.
+/// CPU use in cores, and network and disk traffic in bytes per host and second.
 #[derive(Clone, Copy)]
 struct Cost {
     cores: f64,
@@ -50,31 +50,31 @@ struct Cost {
 
 fn main() {
     let mut numbers = std::env::args().filter_map(|word| word.parse().ok());
-    let [hosts, seconds]: [u32; 2] = [1000, 60].map(|usual| numbers.next().unwrap_or(usual));
+    let [hosts, seconds]: [u32; 2] = [1000, 60].map(|default| numbers.next().unwrap_or(default));
     unshare(CloneFlags::CLONE_NEWNET).expect("root, for a network namespace");
     run(Command::new("ip").args(["link", "set", "lo", "up"]));
     let (_, files) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
     setrlimit(Resource::RLIMIT_NOFILE, files, files).unwrap();
 
     println!("{hosts} hosts, {seconds} s per run; bytes are per host and second");
-    let peer = prometheus(hosts, seconds);
+    let baseline = prometheus(hosts, seconds);
     println!(
         "Prometheus: {:.3} cores, {:.0} B on the network, {:.0} B written",
-        peer.cores, peer.network, peer.written
+        baseline.cores, baseline.network, baseline.written
     );
     for instances in [0, 50] {
-        let (ours, _) = collector(hosts, seconds, instances, 30);
+        let (with_history, _) = collector(hosts, seconds, instances, 30);
         let (state, samples) = collector(hosts, seconds, instances, 3600);
         println!(
             "collector, {instances} instances: {:.3} cores ({:.2} of Prometheus), {:.0} B on the network ({:.2}), \
              {:.0} B written for current state ({:.1}; {samples} samples in that run) and {:.0} B for history",
-            ours.cores,
-            ours.cores / peer.cores,
-            ours.network,
-            ours.network / peer.network,
+            with_history.cores,
+            with_history.cores / baseline.cores,
+            with_history.network,
+            with_history.network / baseline.network,
             state.written,
-            state.written / peer.written,
-            ours.written - state.written,
+            state.written / baseline.written,
+            with_history.written - state.written,
         );
     }
 }
@@ -104,7 +104,7 @@ fn measure(process: &Process, hosts: u32, seconds: u32) -> Cost {
     }
 }
 
-/// The collector's cost with the system allocator, and how many samples it stored meanwhile.
+/// Returns the collector's cost with the system allocator, and the number of samples stored during the measurement.
 fn collector(hosts: u32, seconds: u32, instances: u32, history_interval: u32) -> (Cost, u64) {
     let site = Site::new();
     let lines = format!("[database]\nhistory_interval = {history_interval}");

@@ -1,11 +1,10 @@
-//! One ping round against `fping -i0`, the peer, in the same run: CPU and wall time of whole
-//! processes for 2, 16 and 1,000 targets on loopback, median of interleaved runs; and the wall time
-//! of rounds with dead gateways.
+//! Compares one ping round with `fping -i0` in the same run: process CPU time and wall time for 2, 16 and 1,000
+//! loopback targets, as the median of interleaved runs. Also measures the wall time of rounds with dead gateways.
 //!
-//! Limits stated beside the figures: CPU at most 1.1 × fping's, wall at most spacing × (count − 1)
-//! + timeout + 0.1 s, no reply lost. Needs root (or CAP_NET_RAW) and fping.
+//! Limits: CPU time at most 1.1 × fping's, wall time at most spacing × (count − 1) + timeout + 0.1 s, and no lost
+//! reply. Needs root (or `CAP_NET_RAW`) and fping.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -32,7 +31,7 @@ const PLAN: Plan = Plan {
     count: 4,
     spacing: Duration::from_millis(100),
     timeout: Duration::from_millis(500),
-    // Every one, as the peer does.
+    // Wait for all replies, as fping does.
     enough: 4,
 };
 
@@ -61,7 +60,7 @@ fn main() {
     dead_gateways();
 }
 
-/// One dead gateway and sixteen, beside one that answers.
+/// Times rounds with one live gateway and 0, 1 or 16 dead ones.
 fn dead_gateways() {
     let lab = Lab::new();
     lab.silence("gw1", true);
@@ -87,10 +86,10 @@ fn dead_gateways() {
 }
 
 fn compare(targets: usize) {
-    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    let (mut prober_runs, mut fping_runs) = (Vec::new(), Vec::new());
     let mut lost = 0;
     for run in 0..=RUNS {
-        let mine = measure(
+        let prober_run = measure(
             Command::new(std::env::current_exe().unwrap())
                 .arg("--one-round")
                 .args(addresses(targets).iter().map(IpAddr::to_string)),
@@ -100,15 +99,15 @@ fn compare(targets: usize) {
                 .args(["-i0", "-q", "-c4", "-p100", "-t500"])
                 .args(addresses(targets).iter().map(IpAddr::to_string)),
         );
-        lost += mine
+        lost += prober_run
             .output
             .trim()
             .parse::<usize>()
             .expect("the number of lost probes");
         if run > 0 {
             // The first run only warms up.
-            ours.push((mine.cpu, mine.wall));
-            theirs.push((peer.cpu, peer.wall));
+            prober_runs.push((prober_run.cpu, prober_run.wall));
+            fping_runs.push((peer.cpu, peer.wall));
         }
     }
     let median = |runs: &[(Duration, Duration)], which: fn(&(Duration, Duration)) -> Duration| {
@@ -116,14 +115,17 @@ fn compare(targets: usize) {
         values.sort();
         values[values.len() / 2]
     };
-    let (cpu, peer_cpu) = (median(&ours, |run| run.0), median(&theirs, |run| run.0));
+    let (cpu, peer_cpu) = (
+        median(&prober_runs, |run| run.0),
+        median(&fping_runs, |run| run.0),
+    );
     println!(
         "{targets:>8} {:>12.2?} {:>12.2?} {:>9.2} {:>11.1?} {:>11.1?} {lost:>9}",
         cpu,
         peer_cpu,
         cpu.as_secs_f64() / peer_cpu.as_secs_f64(),
-        median(&ours, |run| run.1),
-        median(&theirs, |run| run.1),
+        median(&prober_runs, |run| run.1),
+        median(&fping_runs, |run| run.1),
     );
 }
 
@@ -152,10 +154,10 @@ fn measure(command: &mut Command) -> Run {
     }
 }
 
-/// What the pollster does in a round: look every path up, probe, and count.
+/// Runs one round as the pollster does: looks up each route, probes, and counts lost replies.
 fn one_round(addresses: Vec<IpAddr>) {
     let mut routes = Routes::open().expect("open a netlink socket");
-    let aims: Vec<ProbeTarget> = addresses
+    let targets: Vec<ProbeTarget> = addresses
         .into_iter()
         .map(|address| {
             let path = routes.path(address, None, None).expect("look up a route");
@@ -166,7 +168,7 @@ fn one_round(addresses: Vec<IpAddr>) {
             }
         })
         .collect();
-    let findings = prober::probe(PLAN, aims, &[]);
+    let findings = prober::probe(PLAN, targets, &[]);
     assert_eq!(findings.void, None);
     let lost: u32 = findings
         .tallies

@@ -1,10 +1,9 @@
-//! What it costs to keep readings in the spool and to read them back, in batches of one round of 4 readings
-//! and of 100. The peer is a plain write of the same bytes to one file with a sync after each, in the same
-//! run on the same disk, in turns; and one plain read of that file.
+//! Measures spool append and replay rates for batches of 4 and of 100 readings. The baseline writes the same bytes to a
+//! plain file with a sync after each batch, then reads the file in one call. Both alternate on the same disk.
 //!
-//! The disk is that of the working directory's `target`, or of the folder that is given as an argument.
+//! The files go into `target` in the working directory, or into the directory given as an argument.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark reads the clock and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -23,27 +22,29 @@ use ceilometer_ha::publisher::spool::disk::DiskFolder;
 use ceilometer_ha::publisher::spool::record::{Position, Record};
 use ceilometer_ha::publisher::spool::store::Store;
 
-/// Runs of each kind in turns, of which the median counts.
+/// Alternating runs per variant; the median is reported.
 const RUNS: usize = 7;
-/// Batches of a run.
+/// Batches per run.
 const BATCHES: u64 = 200;
-/// Records that are read at once, as the worker does.
+/// Records per read, as in the spool worker.
 const READ_AT_ONCE: usize = 64;
 
 fn main() {
-    let below = std::env::args()
+    let parent = std::env::args()
         .skip(1)
         .find(|argument| !argument.starts_with('-'))
         .unwrap_or_else(|| "target".to_owned());
-    let folder = tempfile::tempdir_in(&below).expect("make a folder");
-    println!("readings/s, median of {RUNS} runs of {BATCHES} batches, each synced, below {below}:");
+    let directory = tempfile::tempdir_in(&parent).expect("create a directory");
+    println!(
+        "readings/s, median of {RUNS} runs of {BATCHES} batches, each synced, below {parent}:"
+    );
     for readings in [4, 100] {
         let batches: Vec<Vec<Reading>> = (0..BATCHES).map(|seq| batch(seq, readings)).collect();
         let mut rates = [const { Vec::new() }; 4];
         for run in 0..RUNS {
-            let path = folder.path().join(format!("{readings}-{run}"));
-            let (append, replay) = ours(&path, &batches);
-            let (write, read) = plain(&path.join("plain"), &batches);
+            let path = directory.path().join(format!("{readings}-{run}"));
+            let (append, replay) = time_spool(&path, &batches);
+            let (write, read) = time_plain_file(&path.join("plain"), &batches);
             for (kind, seconds) in rates.iter_mut().zip([append, write, replay, read]) {
                 kind.push(seconds);
             }
@@ -63,8 +64,8 @@ fn main() {
     }
 }
 
-/// Seconds of appending and of reading back.
-fn ours(path: &Path, batches: &[Vec<Reading>]) -> (f64, f64) {
+/// Returns the seconds that the spool needs to append the batches and to read them back.
+fn time_spool(path: &Path, batches: &[Vec<Reading>]) -> (f64, f64) {
     let now = UtcTime::from_unix_micros(1_700_000_000_000_000);
     let mut store = Store::open(DiskFolder::open(path).unwrap(), 1 << 30).unwrap();
     let start = Instant::now();
@@ -92,8 +93,8 @@ fn ours(path: &Path, batches: &[Vec<Reading>]) -> (f64, f64) {
     (append, replay)
 }
 
-/// The same bytes, encoded before.
-fn plain(path: &Path, batches: &[Vec<Reading>]) -> (f64, f64) {
+/// Returns the seconds needed to write the same bytes, already encoded, to a plain file and to read them back.
+fn time_plain_file(path: &Path, batches: &[Vec<Reading>]) -> (f64, f64) {
     let now = UtcTime::from_unix_micros(1_700_000_000_000_000);
     let records: Vec<Vec<u8>> = batches
         .iter()
@@ -124,7 +125,7 @@ fn median(mut runs: Vec<f64>) -> f64 {
     runs[runs.len() / 2]
 }
 
-/// A round as a node's gateways make it.
+/// Builds a batch of typical gateway readings.
 fn batch(seq: u64, readings: usize) -> Vec<Reading> {
     let reading = |number: usize| {
         let metadata = [

@@ -1,9 +1,8 @@
-//! How long after the start of a process its first reading is stored, on loopback: an agent beside a
-//! collector that runs already, and the standalone, which makes its database first. Each start has
-//! another host name, because the name decides how far the first round is put off. Prints p50 and the
-//! worst beside the limit of 1.5 s.
+//! Measures the time from process start to the first stored reading, on loopback, for an agent with a running collector
+//! and for the standalone program, which first creates its database. Each start uses a different host name, because the
+//! name determines the first poll's offset. Prints p50 and the maximum next to the limit of 1.5 s.
 
-// A benchmark measures time and may stop at the first thing that is wrong.
+// A benchmark may panic on the first error.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -62,7 +61,7 @@ fn main() {
     print("standalone, no database yet", &standalones);
 }
 
-/// The agent's files with the intervals that are shipped.
+/// Writes the agent's configuration and pipeline with the shipped intervals.
 fn agent_config(site: &Site) -> PathBuf {
     let config = site.agent_config();
     let pipeline = site.path("pipeline_ha.yaml");
@@ -73,10 +72,10 @@ fn agent_config(site: &Site) -> PathBuf {
     config
 }
 
-/// Seconds to the first reading and to the first verdict on the storage.
-type Took = (f64, f64);
+/// Seconds until the first reading and until the first `storage_connectivity` reading.
+type Latencies = (f64, f64);
 
-fn measure(once: impl FnMut(usize) -> Took) -> Vec<Took> {
+fn measure(once: impl FnMut(usize) -> Latencies) -> Vec<Latencies> {
     (0..STARTS).map(once).collect()
 }
 
@@ -87,7 +86,7 @@ fn start(
     host: &str,
     state: &Path,
     database: &Path,
-) -> Took {
+) -> Latencies {
     let mut command = Command::new(program(name));
     command
         .arg("--config-file")
@@ -102,9 +101,9 @@ fn start(
         &site.path(&format!("{host}.log")),
     );
     let took = ["%", "storage_connectivity"].map(|meter| {
-        let sql = first_of(host, meter);
+        let sql = first_stored_query(host, meter);
         let stored_at = wait_for("a stored reading", || {
-            // The standalone makes its database while we look.
+            // The standalone program may not have created its database yet.
             database.exists().then_some(())?;
             query(database, &sql).first()?["at"].as_f64()
         });
@@ -114,16 +113,19 @@ fn start(
     (took[0], took[1])
 }
 
-/// The query for when the first reading of this host was stored.
-fn first_of(host: &str, meter: &str) -> String {
+/// Returns a query for the time at which the host's first reading of `meter` was stored.
+fn first_stored_query(host: &str, meter: &str) -> String {
     format!(
         "SELECT min((julianday(s.recorded_at) - 2440587.5) * 86400.0) AS at FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name LIKE '{meter}' AND (r.resource_id = '{host}' OR r.resource_id LIKE '{host}/%')"
     )
 }
 
-fn print(what: &str, took: &[Took]) {
+fn print(what: &str, took: &[Latencies]) {
     for (reading, pick) in [
-        ("first reading", (|took: &Took| took.0) as fn(&Took) -> f64),
+        (
+            "first reading",
+            (|took: &Latencies| took.0) as fn(&Latencies) -> f64,
+        ),
         ("first verdict on the storage", |took| took.1),
     ] {
         let mut seconds: Vec<f64> = took.iter().map(pick).collect();

@@ -1,7 +1,7 @@
-//! What it costs to take one datagram in: verify its signature and read it. Ceilometer's own code
-//! does the same for the same datagram in the same run, as the peer.
+//! Measures the cost of verifying and decoding one datagram. As a baseline, Ceilometer's own code processes the same
+//! datagram in the same run.
 
-// A benchmark is the one kind of program here whose business is to read a clock.
+// A benchmark has to read the clock.
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)]
 
 #[path = "../tests/ceilometer/mod.rs"]
@@ -15,19 +15,19 @@ use ceilometer_ha::model::{
 };
 use ceilometer_ha::wire;
 
-/// What taking one datagram of a plain sender in may cost.
+/// Time limit for receiving one datagram from a plain Ceilometer sender.
 const LIMIT_US: f64 = 4.0;
-/// How many times as much one of ours may cost, which has a proof as well.
+/// Limit for an agent's datagram, which also has a MAC, as a multiple of the plain cost.
 const LIMIT_TIMES: f64 = 2.0;
-/// Runs, of which the median counts.
+/// Number of runs; the median is reported.
 const RUNS: usize = 9;
-/// Datagrams in one run: long enough that a clock's resolution is nothing.
+/// Datagrams per run: enough to make the clock's resolution negligible.
 const COUNT: u32 = 50_000;
-/// Messages in a body, as a small round has them.
+/// Messages per AMQP body, as in a small polling round.
 const BODY_MESSAGES: u32 = 20;
-/// Bodies in one run.
+/// AMQP bodies per run.
 const BODY_COUNT: u32 = COUNT / BODY_MESSAGES;
-/// The peer is slower and takes fewer.
+/// Datagrams per run for Ceilometer, which is slower.
 const PEER_COUNT: u32 = 5_000;
 
 fn main() {
@@ -41,12 +41,12 @@ fn main() {
     let bytes = datagram.len();
     println!("a datagram of {bytes} bytes, median of {RUNS} runs:");
 
-    let ours = median_us(COUNT, || receive(&datagram, &verifier));
+    let with_mac = median_us(COUNT, || receive(&datagram, &verifier));
     let without = median_us(COUNT, || receive(&plain, &verifier));
     println!("verify and decode without a proof: {without:.2} us (limit {LIMIT_US:.0} us)");
     println!(
-        "with a proof: {ours:.2} us, {:.2} times as much (limit {LIMIT_TIMES:.0})",
-        ours / without
+        "with a proof: {with_mac:.2} us, {:.2} times as much (limit {LIMIT_TIMES:.0})",
+        with_mac / without
     );
     let body = body(&reading, &signing);
     let of_body = median_us(BODY_COUNT, || {
@@ -55,7 +55,7 @@ fn main() {
     }) / f64::from(BODY_MESSAGES);
     println!(
         "that in an AMQP body of {BODY_MESSAGES}: {of_body:.2} us a message, {:.2} times",
-        of_body / ours
+        of_body / with_mac
     );
     let another = wire::Verifier::new(Secret::new("another secret"));
     let refused = median_us(COUNT, || receive(&datagram, &another));
@@ -66,13 +66,13 @@ fn main() {
     match peer_us(&datagram) {
         Ok(peer) => println!(
             "Ceilometer's verify and decode: {peer:.2} us, {:.1} times ours",
-            peer / ours
+            peer / with_mac
         ),
         Err(problem) => println!("Ceilometer was not measured: {problem}"),
     }
 }
 
-/// A message of the same length that names no observer, as a plain sender's.
+/// Builds a message of the same length without the `ha_*` fields, as a plain Ceilometer sender would send it.
 fn plain(reading: &Reading, path: &str, signing: &wire::Signing) -> Vec<u8> {
     let message = wire::signed(reading, path, signing).into_iter();
     let mut message: Vec<(String, Value)> = message
@@ -89,7 +89,7 @@ fn receive(datagram: &[u8], verifier: &wire::Verifier) -> usize {
     received.len() + refusals.len()
 }
 
-/// The same reading as often as a body has messages.
+/// Builds an AMQP body with `BODY_MESSAGES` copies of the reading.
 fn body(reading: &Reading, signing: &wire::Signing) -> Vec<u8> {
     let message = wire::signed(reading, "notifier://?topic=t", signing);
     let notification = wire::envelope::Notification {
@@ -123,7 +123,7 @@ fn peer_us(datagram: &[u8]) -> Result<f64, String> {
     answer.as_f64().ok_or(format!("verify.py said {answer}"))
 }
 
-/// A reading whose datagram has about 600 bytes, as a gateway's has with its metadata.
+/// Builds a typical gateway reading, whose datagram has about 600 bytes.
 fn reading() -> Reading {
     let cluster = vec![("cluster".to_owned(), Value::from("rack-7"))];
     let metadata = [

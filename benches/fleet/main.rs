@@ -1,15 +1,18 @@
-//! What a fleet costs a controller: simulated hosts say what hosts say to a new collector and a new database on the same
-//! machine, and a few of them have each kind of trouble. The decider runs, and a dashboard is open.
+//! Measures the load that a fleet puts on a controller. Simulated hosts send realistic readings to a new collector and
+//! database on the same machine, and each kind of fault affects a few of them. The decider runs, and a dashboard page
+//! is open.
 //!
-//! `cargo bench --bench fleet -- mariadb 1000 600 50 1` is a thousand hosts for 600 s, with 50 instances and a round each
-//! second; numbers may be left out from the end. Instead of `mariadb` there are `sqlite`, `galera` with three nodes, and
-//! `rabbitmq`, which brings the readings to SQLite. With `faults` behind it, a database server is killed and hangs in the
-//! first half of the time; MariaDB alone is also read-only for a while, and its disk is full.
+//! `cargo bench --bench fleet -- mariadb 1000 600 50 1` runs 1,000 hosts for 600 s, with 50 instances each and a
+//! polling interval of 1 s; trailing numbers are optional. The alternatives to `mariadb` are `sqlite`, `galera` (three
+//! nodes) and `rabbitmq` (RabbitMQ transport with SQLite). With a final `faults`, a database server is killed and then
+//! suspended during the first half of the run. Standalone MariaDB is also made read-only for a while, and its disk is
+//! filled.
 //!
-//! It says what the collector and the servers took, how soon a reader saw what hosts said, and whether the database shows it
-//! in the end. The collector has the package's priority, if run as root, and its allocator, which `make bench` installs.
+//! Prints the resource use of the collector and the servers, the latency until a reader sees a reading, and whether the
+//! final database contents match what was sent. The collector runs with the packaged priority (if run as root) and the
+//! packaged allocator, which `make bench` installs.
 
-// A benchmark measures time, paces what it does and may stop at the first thing that is wrong.
+// A benchmark reads the clock, sleeps to pace its work and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -42,81 +45,84 @@ use support::process::{Process, ticks};
 use support::site::{Daemon, Site};
 use support::{program, rabbitmq, run};
 
-/// How long a fault lasts.
+/// Duration of each injected fault.
 const FAULT: Duration = Duration::from_secs(10);
-/// How many hosts a reader watches, at the most: those that lose their storage.
+/// Maximum number of hosts that the reader polls. These are the hosts that lose their storage.
 const WATCHED: u32 = 5;
-/// How often it looks. It sees a reading up to so much later than it could have.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// InnoDB's sizes, other than those of the tests.
+/// The reader's polling interval per host. Measured latencies are too high by up to this much.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// InnoDB sizes that override the test defaults.
 const SIZES: [&str; 2] = [
     "--innodb-buffer-pool-size=256M",
     "--innodb-log-file-size=96M",
 ];
-/// The size of the disk that gets full.
+/// Size of the disk that the disk-full fault fills.
 const DISK_BYTES: u64 = 1 << 30;
 /// The kernel counts processor time in hundredths of a second.
 const TICKS: f64 = 100.0;
 
-/// How fast the fleet joins the new database, unless that takes more than a quarter of the run.
+/// Rate at which hosts start reporting to the new database. The ramp-up is capped at a quarter of the run.
 const HOSTS_STARTED_PER_SECOND: f64 = 70.0;
-/// What an open page does: it follows the event stream, and fetches itself for each change.
+/// Simulates an open page, which follows the event stream and reloads on each change.
 const VIEWER: &str = r#"curl -sN --noproxy '*' "$1"live | while read -r line; do
     [[ $line != data:* ]] || curl -s --noproxy '*' --compressed -o /dev/null "$1"; done"#;
 
-/// What stands between the hosts and the present.
-enum Way {
+/// The database and transport under test.
+enum Backend {
     Sqlite,
     Mariadb(Server),
     Galera(Cluster),
     Rabbitmq(rabbitmq::Server),
 }
 
-impl Way {
+impl Backend {
     fn start(name: &str, site: &Site) -> Self {
         match name {
             "mariadb" => {
                 fs::create_dir_all(site.path("disk")).unwrap();
-                Way::Mariadb(Server::start_in(&site.path("disk"), &SIZES))
+                Backend::Mariadb(Server::start_in(&site.path("disk"), &SIZES))
             }
-            "galera" => Way::Galera(Cluster::start_with(&SIZES)),
-            "rabbitmq" => Way::Rabbitmq(rabbitmq::Server::start()),
-            _ => Way::Sqlite,
+            "galera" => Backend::Galera(Cluster::start_with(&SIZES)),
+            "rabbitmq" => Backend::Rabbitmq(rabbitmq::Server::start()),
+            _ => Backend::Sqlite,
         }
     }
 
     fn connection(&self, site: &Site) -> String {
         match self {
-            Way::Sqlite | Way::Rabbitmq(_) => {
+            Backend::Sqlite | Backend::Rabbitmq(_) => {
                 format!("sqlite:///{}", site.path("ha.sqlite").display())
             }
-            Way::Mariadb(server) => server.url(),
-            Way::Galera(cluster) => cluster.url(&[0, 1, 2]),
+            Backend::Mariadb(server) => server.url(),
+            Backend::Galera(cluster) => cluster.url(&[0, 1, 2]),
         }
     }
 
     fn pids(&self) -> Vec<u32> {
         match self {
-            Way::Sqlite => Vec::new(),
-            Way::Mariadb(server) => vec![server.pid()],
-            Way::Galera(cluster) => cluster.nodes.iter().map(Server::pid).collect(),
-            Way::Rabbitmq(server) => vec![server.pid()],
+            Backend::Sqlite => Vec::new(),
+            Backend::Mariadb(server) => vec![server.pid()],
+            Backend::Galera(cluster) => cluster.nodes.iter().map(Server::pid).collect(),
+            Backend::Rabbitmq(server) => vec![server.pid()],
         }
     }
 
-    /// Kills the server that is written to, and returns the one that is from then on: itself, or the next node.
+    /// Kills the database server that takes the writes. Returns its successor: the restarted server, or the next Galera
+    /// node.
     fn kill(&mut self) -> &Server {
         match self {
-            Way::Mariadb(server) => {
+            Backend::Mariadb(server) => {
                 server.kill();
                 server.start_again();
                 server
             }
-            Way::Galera(cluster) => {
+            Backend::Galera(cluster) => {
                 cluster.nodes.remove(0).kill();
                 &cluster.nodes[0]
             }
-            Way::Sqlite | Way::Rabbitmq(_) => panic!("there is no database server to be killed"),
+            Backend::Sqlite | Backend::Rabbitmq(_) => {
+                panic!("there is no database server to be killed")
+            }
         }
     }
 }
@@ -129,15 +135,15 @@ fn main() {
         .find(|name| arguments.iter().any(|one| one == name));
     let name = name.unwrap_or("sqlite");
     let mut numbers = arguments.iter().filter_map(|one| one.parse().ok());
-    let numbers = [1000, 60, 50, 1].map(|usual| numbers.next().unwrap_or(usual));
+    let numbers = [1000, 60, 50, 1].map(|default| numbers.next().unwrap_or(default));
     measure(name, numbers, arguments.iter().any(|one| one == "faults"));
 }
 
 fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faults: bool) {
     let site = Arc::new(Site::new());
     let _disk = has_faults.then(|| Disk::of(DISK_BYTES, &site.path("disk")));
-    let mut way = Way::start(name, &site);
-    let connection = way.connection(&site);
+    let mut backend = Backend::start(name, &site);
+    let connection = backend.connection(&site);
     let mut lines = format!("[database]\nhistory_interval = 30\nconnection = {connection}\n");
     lines += &format!(
         "[decider]\nhttp_listen = {}\n[dashboard]\nhttp_listen = {}:8780\n",
@@ -145,7 +151,7 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
         site.ip
     );
     let mut to = format!("{}?format=compact", site.url());
-    if let Way::Rabbitmq(server) = &way {
+    if let Backend::Rabbitmq(server) = &backend {
         lines += &format!("[DEFAULT]\ntransport_url = {}", server.url());
         to = "notifier://".to_owned();
     }
@@ -181,7 +187,7 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let ramp = (f64::from(hosts) / HOSTS_STARTED_PER_SECOND).clamp(0.05, f64::from(seconds) / 4.0);
     let few = (hosts / 10).clamp(1, WATCHED);
     let simulate = format!(
-        "simulate-fleet --publisher {to} --manifest told.json --hosts {hosts} --for {seconds} \
+        "simulate-fleet --publisher {to} --manifest manifest.json --hosts {hosts} --for {seconds} \
          --instances {instances} --interval {interval} --ramp {ramp} \
          --cut {few} --silent {few} --restart {few} --double {few} --lossy {few} --skewed {few}"
     );
@@ -199,13 +205,13 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let observed = Arc::clone(&site);
     let timeline = std::thread::spawn(move || timeline::print(&observed, length));
     if has_faults {
-        befall(&mut way, &site, length / 20);
+        inject_faults(&mut backend, &site, length / 20);
     }
     sleep(middle.saturating_duration_since(Instant::now()));
     let first_half = losses(&site);
     let pids = [
         vec![collector.pid()],
-        way.pids(),
+        backend.pids(),
         vec![fleet.pid()],
         vec![decider.pid()],
         vec![dashboard.pid()],
@@ -220,15 +226,15 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
     let cores = [0, 1, 2, 3, 4].map(|who| (after[who] - before[who]) / took);
     timeline.join().unwrap();
     while fleet.is_running() {
-        sleep(LOOK_EVERY);
+        sleep(POLL_INTERVAL);
     }
 
     println!(
         "  cores in the second half: collector {:.3}, servers {:.2}, simulation {:.2}, decider {:.2}, dashboard {:.2}",
         cores[0], cores[1], cores[2], cores[3], cores[4]
     );
-    let [most, now] = ["VmHWM", "VmRSS"].map(|which| collector.status(which) / 1024);
-    println!("  collector's memory: {most} MB at most, {now} MB in the end");
+    let [peak, now] = ["VmHWM", "VmRSS"].map(|which| collector.status(which) / 1024);
+    println!("  collector's memory: {peak} MB at most, {now} MB in the end");
     let [of_decider, of_dashboard] = [&decider, &dashboard].map(|it| it.status("VmHWM") / 1024);
     println!("  decider's and dashboard's memory: {of_decider} and {of_dashboard} MB at most");
     println!("  {}\n  {seen}", fleet.log().lines().last().unwrap());
@@ -236,16 +242,19 @@ fn measure(name: &str, [hosts, seconds, instances, interval]: [u32; 4], has_faul
         "  dropped in the first half: {first_half}; in all: {}",
         losses(&site)
     );
-    if let Way::Rabbitmq(server) = &way {
+    if let Backend::Rabbitmq(server) = &backend {
         let waiting = server.queue_length(&format!("{TOPIC}.sample")).unwrap();
         println!("  the history of {waiting} messages still waits in the broker");
     }
-    let verified = command("compute-ha", "simulate-fleet --verify told.json")
+    let verified = command("compute-ha", "simulate-fleet --verify manifest.json")
         .output()
         .unwrap();
-    let said = [verified.stdout, verified.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    for line in said.lines().filter(|line| !line.starts_with("warning")) {
+    let verify_output = [verified.stdout, verified.stderr].concat();
+    let verify_output = String::from_utf8_lossy(&verify_output);
+    for line in verify_output
+        .lines()
+        .filter(|line| !line.starts_with("warning"))
+    {
         println!("  {line}");
     }
 }
@@ -261,15 +270,17 @@ fn allocator() -> impl Iterator<Item = (&'static str, &'static str)> {
     set.filter(|(name, _)| ["LD_PRELOAD", "MALLOC_CONF"].contains(name))
 }
 
-/// One fault after the other, with a pause before each.
-fn befall(way: &mut Way, site: &Site, pause: Duration) {
+/// Injects the faults in sequence, with a pause before each.
+fn inject_faults(backend: &mut Backend, site: &Site, pause: Duration) {
     sleep(pause);
-    let server = way.kill();
+    let server = backend.kill();
     sleep(pause);
     server.signal(Signal::SIGSTOP);
     sleep(FAULT);
     server.signal(Signal::SIGCONT);
-    let Way::Mariadb(server) = way else { return };
+    let Backend::Mariadb(server) = backend else {
+        return;
+    };
     sleep(pause);
     server.sql("SET GLOBAL read_only = ON");
     sleep(FAULT);
@@ -277,24 +288,24 @@ fn befall(way: &mut Way, site: &Site, pause: Duration) {
     sleep(pause);
     let ballast = site.path("disk/ballast");
     fill(&ballast);
-    // What InnoDB has in its files already is used up first.
+    // Allow time for InnoDB to use up the free space in its existing files.
     sleep(3 * FAULT);
     fs::remove_file(ballast).unwrap();
     server.start_if_it_ended();
 }
 
-/// Reads the present of the first hosts for so long, and says how long after a host had looked at its storage a reader saw
-/// that. The collector's own histogram doesn't know what waits unread.
+/// Polls the current state of the first `hosts` hosts for `length`, and summarises the latency from a storage probe
+/// until a reader sees its result. The collector's own histogram omits the time that a message waits unread.
 #[tokio::main(flavor = "current_thread")]
 async fn watch(connection: &Secret, hosts: u32, joining: Duration, length: Duration) -> String {
     let database = Database::open_read_only(connection).await.unwrap();
     let (joined, end) = (Instant::now() + joining, Instant::now() + length);
     let (mut last, mut lags, mut loss_lag) = (HashMap::new(), Vec::new(), 0_f64);
-    let mut looks = tokio::time::interval(LOOK_EVERY / hosts);
-    looks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut polls = tokio::time::interval(POLL_INTERVAL / hosts);
+    polls.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     for host in (1..=hosts).cycle().take_while(|_| Instant::now() < end) {
-        looks.tick().await;
-        // A database that is away shows nothing.
+        polls.tick().await;
+        // Skip this poll if the database is unavailable.
         let states = database.states_of(&format!("simulated-{host:05}")).await;
         let mut states = states.into_iter().flatten();
         let Some(state) = states.find(|it| it.meter == meters::STORAGE_CONNECTIVITY.name) else {
@@ -327,7 +338,7 @@ async fn watch(connection: &Secret, hosts: u32, joining: Duration, length: Durat
     )
 }
 
-/// What the collector had no room or no time for.
+/// Summarises what the collector dropped because of overload.
 fn losses(site: &Site) -> String {
     let [datagrams, history, states, errors] = [
         "datagrams_dropped_total{transport=\"udp\"}",

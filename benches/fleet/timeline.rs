@@ -1,4 +1,4 @@
-//! Prints the collector's load during a run, which grows until every state has its first sample.
+//! Prints the collector's load during a run. The load grows until every series has stored its first sample.
 
 use std::thread::sleep;
 use std::time::{Duration, Instant};

@@ -1,4 +1,4 @@
-//! What a fleet sends: the meters of the shipped pipeline, at its pace.
+//! Generates a fleet's readings, with the meters and intervals of the shipped pipeline.
 
 use ceilometer_ha::model::{
     Identity, Metadata, Meter, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
@@ -7,17 +7,17 @@ use ceilometer_ha::wire;
 
 use super::support::site::SECRET;
 
-/// Compute nodes, each with two gateways.
+/// Number of compute nodes. Each has two gateways.
 pub(crate) const HOSTS: usize = 250;
-/// Instances on each.
+/// Instances per host.
 const INSTANCES: usize = 20;
-/// Each host looks at its instances in every 30th round, as shipped: not all hosts in the same one.
+/// Each host polls its instances every 30th round, as shipped. The hosts are staggered.
 const SLOW: u64 = 30;
-/// In the first rounds all do, so that everything is known from then on.
+/// Number of initial rounds in which every host polls its instances, so that all resources exist afterwards.
 pub(crate) const FULL: u64 = 2;
 const EPOCH: u64 = 1_790_000_000_000;
 
-/// All readings of these rounds, host by host.
+/// Returns all readings of the given rounds, ordered by round and then by host.
 pub(crate) fn rounds(which: impl IntoIterator<Item = u64>) -> Vec<Reading> {
     let all = which.into_iter();
     all.flat_map(|round| (0..HOSTS).flat_map(move |host| of_host(host, round)))
@@ -28,15 +28,15 @@ fn is_slow(host: usize, round: u64) -> bool {
     round < FULL || (round + host as u64).is_multiple_of(SLOW)
 }
 
-/// What one pollster of a host sees in one look.
-struct Look {
-    /// Seconds until the next one.
+/// The result of one poll by one pollster.
+struct Poll {
+    /// The polling interval in seconds.
     interval: f64,
-    seen: Vec<(Meter, String, f64)>,
+    values: Vec<(Meter, String, f64)>,
 }
 
-/// What a host says in one round; the heartbeat comes last.
-fn looks(host: usize, round: u64) -> Vec<Look> {
+/// Returns a host's polls in one round. The heartbeat comes last.
+fn polls(host: usize, round: u64) -> Vec<Poll> {
     let name = host_name(host);
     let own = |meter: Meter, volume| vec![(meter, name.clone(), volume)];
     let mut storage = own(meters::STORAGE_CONNECTIVITY, 1.0);
@@ -46,38 +46,38 @@ fn looks(host: usize, round: u64) -> Vec<Look> {
         storage.push((meters::GATEWAY_RTT, resource.clone(), 0.25));
         storage.push((meters::GATEWAY_STATUS, resource, 0.0));
     }
-    let fast = |seen| Look {
+    let fast = |values| Poll {
         interval: 1.0,
-        seen,
+        values,
     };
-    let mut looks = vec![
+    let mut polls = vec![
         fast(storage),
         fast(own(meters::HYPERVISOR_CONNECTIVITY, 1.0)),
     ];
     if is_slow(host, round) {
         let instance = |number: usize| format!("{host:08x}-0000-4000-8000-{number:012x}");
         let all = |meter: Meter| (0..INSTANCES).map(move |n| (meter.clone(), instance(n), 1.0));
-        let mut seen: Vec<_> = all(meters::INSTANCE_STATE).collect();
-        seen.extend(own(meters::INSTANCE_ROUND, INSTANCES as f64));
-        seen.extend(all(meters::INSTANCE));
-        seen.extend(all(meters::POWER_STATE));
-        looks.push(Look {
+        let mut values: Vec<_> = all(meters::INSTANCE_STATE).collect();
+        values.extend(own(meters::INSTANCE_ROUND, INSTANCES as f64));
+        values.extend(all(meters::INSTANCE));
+        values.extend(all(meters::POWER_STATE));
+        polls.push(Poll {
             interval: SLOW as f64,
-            seen,
+            values,
         });
     }
-    looks.push(fast(own(meters::HEARTBEAT, 1.0)));
-    looks
+    polls.push(fast(own(meters::HEARTBEAT, 1.0)));
+    polls
 }
 
 fn of_host(host: usize, round: u64) -> Vec<Reading> {
     let before: usize = (0..round).map(|round| samples_in(host, round)).sum();
     let began = 1_790_000_000_000_000 + i64::try_from(round).unwrap() * 1_000_000;
-    // Each look takes a millisecond.
-    let looks = (began..).step_by(1000).zip(looks(host, round));
-    let samples = looks.flat_map(|(at, Look { interval, seen })| {
-        let seen = seen.into_iter();
-        seen.map(move |(meter, resource_id, volume)| Sample {
+    // Each poll takes a millisecond.
+    let polls = (began..).step_by(1000).zip(polls(host, round));
+    let samples = polls.flat_map(|(at, Poll { interval, values })| {
+        let values = values.into_iter();
+        values.map(move |(meter, resource_id, volume)| Sample {
             meter,
             volume: Volume::ratio(volume),
             resource_id,
@@ -123,7 +123,7 @@ fn host_name(host: usize) -> String {
     format!("compute-{host:03}.example.org")
 }
 
-/// Signed and packed as an agent does on an Ethernet, host by host and round by round.
+/// Signs and packs the readings as an agent does for an Ethernet MTU, separately for each host and round.
 pub(crate) fn datagrams(readings: &[Reading]) -> Vec<wire::Datagram> {
     let secret = Secret::new(SECRET);
     let is_end = |one: &Reading, _: &Reading| one.sample.meter.name != meters::HEARTBEAT.name;
@@ -142,10 +142,10 @@ pub(crate) fn datagrams(readings: &[Reading]) -> Vec<wire::Datagram> {
         .collect()
 }
 
-/// The same readings as a collector takes them in.
+/// Returns the readings as a collector decodes them.
 pub(crate) fn received(readings: &[Reading]) -> Vec<Received> {
     let secret = Secret::new(SECRET);
-    let taken = datagrams(readings).into_iter().flat_map(|datagram| {
+    let accepted = datagrams(readings).into_iter().flat_map(|datagram| {
         let (received, refusals) = wire::receive(
             &datagram.bytes,
             &wire::Verifier::new(secret.clone()),
@@ -154,5 +154,5 @@ pub(crate) fn received(readings: &[Reading]) -> Vec<Received> {
         assert!(refusals.is_empty());
         received
     });
-    taken.collect()
+    accepted.collect()
 }

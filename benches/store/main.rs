@@ -1,18 +1,16 @@
-//! Storing a fleet's readings, in steady state, with the real indexes, on each engine:
+//! Benchmarks storing a fleet's readings in steady state, with the real indexes, on each database engine:
 //!
-//! - the engine's own bulk load of every row that we write, all tables: rows of a run of ours were
-//!   logged by triggers, and the engine loads them again, all in one transaction, and in transactions
-//!   of the same rows as ours;
-//! - ours through [`Database::store`] in batches of the shipped size and of a small one, and from
-//!   the wire: signed datagrams sent to a collector process as fast as it stores them without a loss;
-//! - one commit for each sample;
-//! - from a datagram to the state that another connection reads, at 10 and 50 % of what the
-//!   collector stores.
+//! - Baseline: the engine's native bulk load of every row that the collector writes. Triggers log the rows of a real
+//!   run, and the engine reloads them, once in a single transaction and once with one transaction per batch.
+//! - [`Database::store`] with the shipped batch size and with a small one.
+//! - End to end: signed datagrams sent to a collector process as fast as it can store them without loss.
+//! - One commit per sample.
+//! - The latency from a datagram until another connection reads the state, at 10 and 50 % of the collector's capacity.
 //!
-//! Every commit is on the disk. What is compared runs in turns, because a machine that is busy changes
-//! from minute to minute. `sqlite` or `mariadb` as an argument takes one engine alone.
+//! Every commit is synced to disk. The variants alternate, because the machine's load changes from minute to minute.
+//! The argument `sqlite` or `mariadb` selects a single engine.
 
-// A benchmark measures time, paces what it sends and may stop at the first thing that is wrong.
+// A benchmark reads the clock, sleeps to pace its work and may panic on the first error.
 #![allow(
     clippy::disallowed_methods,
     clippy::unwrap_used,
@@ -41,27 +39,27 @@ use ceilometer_ha::storage::Database;
 use fleet::{FULL, HOSTS, received, rounds};
 use wire::Wire;
 
-/// Samples in a batch: the shipped `batch_size`.
+/// Samples per batch: the shipped `batch_size`.
 const BATCH: usize = 5000;
-/// A small one.
+/// A smaller batch size for comparison.
 const BATCH_SMALL: usize = 1000;
-/// Rounds of all hosts in one run.
+/// Number of measured polling rounds per run.
 const ROUNDS: u64 = 40;
-/// What comes before the first of them: all that a host says, and once more what it says each second. Its runs of values
-/// may begin anew with the first, where the one before was too long ago.
-const BEFORE: std::ops::Range<u64> = FULL - 1..FULL + 1;
-/// Runs in turns, of which the median counts.
+/// The warm-up rounds: one with all meters, then one with the per-second meters. The first may start new runs of equal
+/// values, if the previous reading is too old.
+const WARM_UP_ROUNDS: std::ops::Range<u64> = FULL - 1..FULL + 1;
+/// Alternating runs per variant; the median is reported.
 const RUNS: usize = 5;
-/// One commit a sample is so slow that fewer have to do.
-const SINGLY: usize = 500;
+/// Number of samples for the one-commit-per-sample variant, which is too slow for the full load.
+const UNBATCHED_SAMPLES: usize = 500;
 const BULK_SHARE: f64 = 0.5;
 const LAG_LIMIT: Duration = Duration::from_millis(300);
 
-/// A table that a batch in steady state writes to.
+/// A table that is written in steady state.
 #[derive(Clone, Copy)]
 struct Table {
     name: &'static str,
-    /// None where rows are only added.
+    /// The primary key for upserts, or `None` for an append-only table.
     key: Option<&'static str>,
 }
 
@@ -96,31 +94,31 @@ const WRITTEN: [Table; 7] = [
     },
 ];
 
-/// How a bulk load commits.
+/// The transaction granularity of a bulk load.
 #[derive(Clone, Copy)]
 enum Bulk {
-    /// Once, one load for each table.
-    InOne,
-    /// As often as ours, each time the rows of one batch of ours.
-    InOurs,
+    /// A single transaction with one load per table.
+    SingleTransaction,
+    /// One transaction for each of the collector's batches.
+    PerBatch,
 }
 
-/// What a run needs of an engine beside [`Database`].
+/// The engine-specific operations that the benchmark needs besides [`Database`].
 trait Engine {
     const NAME: &'static str;
 
     fn url(&self) -> Secret;
-    /// Keeps what is in the database now, for each run to begin with.
-    async fn keep(&mut self);
-    /// Brings that back.
+    /// Saves a snapshot of the database, from which each run starts.
+    async fn save_snapshot(&mut self);
+    /// Restores the snapshot.
     async fn reset(&mut self);
-    /// Begins to log rows as they are written, without a number of a batch yet.
+    /// Starts logging written rows. Rows logged before the first `next_batch` are ignored.
     async fn begin_log(&mut self);
-    /// Logs with the next number.
+    /// Increments the batch number under which rows are logged.
     async fn next_batch(&mut self);
-    /// Makes of the log what is loaded; returns how many rows it has, by table.
+    /// Converts the log into bulk load input. Returns the row count of each table.
     async fn end_log(&mut self) -> Vec<u64>;
-    /// Loads what was logged; returns the seconds that it took.
+    /// Bulk-loads the logged rows. Returns the elapsed seconds.
     async fn bulk(&mut self, how: Bulk) -> f64;
 }
 
@@ -131,22 +129,21 @@ fn main() {
         .build()
         .unwrap();
     let arguments: Vec<String> = std::env::args().collect();
-    let is_asked = |name: &str| {
+    let is_selected = |name: &str| {
         let others = ["sqlite", "mariadb"].map(str::to_owned);
         !arguments.iter().any(|one| others.contains(one)) || arguments.contains(&name.to_owned())
     };
-    if is_asked("sqlite") {
+    if is_selected("sqlite") {
         let wire = runtime.block_on(Wire::on_sqlite());
         runtime.block_on(measure(sqlite::Sqlite::new(), wire));
     }
-    if is_asked("mariadb") {
+    if is_selected("mariadb") {
         let wire = runtime.block_on(Wire::on_mariadb());
         runtime.block_on(measure(mariadb::Mariadb::new(), wire));
     }
 }
 
-/// What is stored: once before the clock runs, so that the writer remembers what it does after a
-/// while, and then in each run.
+/// The readings to store: `before` warms up the writer's caches, and `batches` is timed.
 struct Load {
     before: Vec<Received>,
     batches: Vec<Received>,
@@ -157,30 +154,30 @@ async fn measure<E: Engine>(mut engine: E, mut wire: Wire) {
     let database = Database::open(&engine.url()).await.unwrap();
     store(&database, &received(&rounds(0..FULL - 1)), BATCH).await;
     database.close().await;
-    engine.keep().await;
+    engine.save_snapshot().await;
     let load = Load {
-        before: received(&rounds(BEFORE)),
-        batches: received(&rounds(BEFORE.end..BEFORE.end + ROUNDS)),
+        before: received(&rounds(WARM_UP_ROUNDS)),
+        batches: received(&rounds(WARM_UP_ROUNDS.end..WARM_UP_ROUNDS.end + ROUNDS)),
     };
     println!(
-        "{}: {} samples of {HOSTS} hosts, {} states, medians of {RUNS} runs in turns",
+        "{}: {} samples of {HOSTS} hosts, {} states, medians of {RUNS} alternating runs",
         E::NAME,
         load.batches.len(),
         received(&rounds(0..1)).len()
     );
-    let rate = in_turns(&mut engine, &load, BATCH, Some(&mut wire)).await;
-    in_turns(&mut engine, &load, BATCH_SMALL, None).await;
+    let rate = compare_variants(&mut engine, &load, BATCH, Some(&mut wire)).await;
+    compare_variants(&mut engine, &load, BATCH_SMALL, None).await;
     let singly = Load {
-        batches: load.batches[..SINGLY].to_vec(),
+        batches: load.batches[..UNBATCHED_SAMPLES].to_vec(),
         ..load
     };
-    let rate_singly = SINGLY as f64 / ours(&mut engine, &singly, 1).await;
+    let rate_singly = UNBATCHED_SAMPLES as f64 / time_store(&mut engine, &singly, 1).await;
     println!("  one commit a sample:                {rate_singly:>9.0} samples/s");
     show_lags(&mut wire, rate);
 }
 
-/// Compares in batches of one size; returns the rate from the wire.
-async fn in_turns<E: Engine>(
+/// Compares the variants at one batch size. Returns the end-to-end rate in samples per second.
+async fn compare_variants<E: Engine>(
     engine: &mut E,
     load: &Load,
     size: usize,
@@ -191,44 +188,44 @@ async fn in_turns<E: Engine>(
     let (mut rates, mut shares): ([Vec<f64>; 4], [Vec<f64>; 4]) = Default::default();
     for _ in 0..RUNS {
         engine.reset().await;
-        let in_one = samples / engine.bulk(Bulk::InOne).await;
+        let single = samples / engine.bulk(Bulk::SingleTransaction).await;
         engine.reset().await;
-        let in_ours = samples / engine.bulk(Bulk::InOurs).await;
-        let stored = samples / ours(engine, load, size).await;
+        let per_batch = samples / engine.bulk(Bulk::PerBatch).await;
+        let stored = samples / time_store(engine, load, size).await;
         let from_the_wire = wire.as_mut().map_or(f64::NAN, |wire| wire.rate(ROUNDS));
         for (rates, rate) in rates
             .iter_mut()
-            .zip([in_one, in_ours, stored, from_the_wire])
+            .zip([single, per_batch, stored, from_the_wire])
         {
             rates.push(rate);
         }
         let pairs = [
-            stored / in_one,
-            stored / in_ours,
-            from_the_wire / in_one,
-            from_the_wire / in_ours,
+            stored / single,
+            stored / per_batch,
+            from_the_wire / single,
+            from_the_wire / per_batch,
         ];
         for (shares, share) in shares.iter_mut().zip(pairs) {
             shares.push(share);
         }
     }
-    let [in_one, in_ours, stored, from_the_wire] = rates.map(median);
-    println!("  bulk load, one transaction:         {in_one:>9.0} samples/s");
-    println!("  bulk load, transactions of {size:>6}:  {in_ours:>9.0} samples/s");
-    let [of_one, of_ours, wire_of_one, wire_of_ours] = shares.map(spread);
+    let [single, per_batch, stored, from_the_wire] = rates.map(median);
+    println!("  bulk load, one transaction:         {single:>9.0} samples/s");
+    println!("  bulk load, transactions of {size:>6}:  {per_batch:>9.0} samples/s");
+    let [of_single, of_per_batch, wire_of_single, wire_of_per_batch] = shares.map(spread);
     println!(
-        "  ours, batches of {size:>6}:            {stored:>9.0} samples/s, of the bulk load in one transaction {of_one}, in ours {of_ours} (wanted {BULK_SHARE})"
+        "  ours, batches of {size:>6}:            {stored:>9.0} samples/s, of the bulk load in one transaction {of_single}, in ours {of_per_batch} (wanted {BULK_SHARE})"
     );
     if let Some(wire) = wire {
         println!(
-            "  ours, from the wire:                {from_the_wire:>9.0} samples/s, of the bulk load in one transaction {wire_of_one}, in ours {wire_of_ours} (wanted {BULK_SHARE}), {} lost",
+            "  ours, from the wire:                {from_the_wire:>9.0} samples/s, of the bulk load in one transaction {wire_of_single}, in ours {wire_of_per_batch} (wanted {BULK_SHARE}), {} lost",
             wire.losses()
         );
     }
     from_the_wire
 }
 
-/// Stores all once while each row that is written is logged.
+/// Stores the load once while logging every written row.
 async fn log_rows<E: Engine>(engine: &mut E, load: &Load, size: usize) {
     engine.reset().await;
     engine.begin_log().await;
@@ -248,8 +245,8 @@ async fn log_rows<E: Engine>(engine: &mut E, load: &Load, size: usize) {
     println!(" in batches of {size}, rows written: {}", counts.join(", "));
 }
 
-/// Stores the load from the beginning; returns the seconds that it took.
-async fn ours<E: Engine>(engine: &mut E, load: &Load, size: usize) -> f64 {
+/// Stores the load, starting from the snapshot. Returns the elapsed seconds.
+async fn time_store<E: Engine>(engine: &mut E, load: &Load, size: usize) -> f64 {
     engine.reset().await;
     let database = Database::open(&engine.url()).await.unwrap();
     store(&database, &load.before, BATCH).await;
@@ -287,9 +284,9 @@ fn median(mut took: Vec<f64>) -> f64 {
     took[took.len() / 2]
 }
 
-/// The median of ratios, with the least and the greatest.
+/// Formats the median, minimum and maximum of the ratios.
 fn spread(mut ratios: Vec<f64>) -> String {
     ratios.sort_by(f64::total_cmp);
-    let [least, greatest] = [ratios[0], ratios[ratios.len() - 1]];
-    format!("{:.2} ({least:.2}-{greatest:.2})", median(ratios))
+    let [min, max] = [ratios[0], ratios[ratios.len() - 1]];
+    format!("{:.2} ({min:.2}-{max:.2})", median(ratios))
 }

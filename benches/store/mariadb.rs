@@ -1,5 +1,5 @@
-//! MariaDB's bulk load: `LOAD DATA INFILE` of files that the server itself has written, with `REPLACE`
-//! where rows may be there already. That neither sends anything over a connection nor writes a row twice.
+//! MariaDB's bulk load: `LOAD DATA INFILE` from files that the server wrote itself, with `REPLACE` for tables whose
+//! rows may already exist. No row crosses a connection or is written twice.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,7 +12,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Row, raw_sql};
 use super::support::mariadb::{DATABASE, Server, USER};
 use super::{Bulk, Engine, Table, WRITTEN};
 
-/// A server with room for the data, as a production one has, and each commit on the disk.
+/// Production-like server options: a buffer pool that fits the data, and a disk sync on each commit.
 const OPTIONS: [&str; 4] = [
     "--innodb-buffer-pool-size=256M",
     "--innodb-log-file-size=128M",
@@ -20,16 +20,16 @@ const OPTIONS: [&str; 4] = [
     "--secure-file-priv=",
 ];
 
-/// What every batch writes on this engine alone: whose turn it was.
-const TURN: Table = Table {
+/// The table that records the most recent writer. Every batch updates it, on this engine only.
+const WRITER: Table = Table {
     name: "ha_writer",
     key: Some("id"),
 };
 
-/// A database in a server of its own, and a copy of what each run begins with.
+/// A database on a private server, and the snapshot from which each run starts.
 pub(crate) struct Mariadb {
     server: Server,
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     batches: usize,
 }
 
@@ -37,12 +37,12 @@ impl Mariadb {
     pub(crate) fn new() -> Self {
         Mariadb {
             server: server(),
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
             batches: 0,
         }
     }
 
-    /// As the administrator, in a session like ours.
+    /// Connects as root, with the collector's isolation level.
     async fn connect(&self) -> MySqlConnection {
         let mut conn = connect(&self.server.socket()).await;
         run(
@@ -55,7 +55,7 @@ impl Mariadb {
 
     fn file(&self, table: &str, batch: Option<usize>) -> PathBuf {
         let batch = batch.map_or_else(|| "all".to_owned(), |batch| batch.to_string());
-        self.folder.path().join(format!("{table}.{batch}"))
+        self.directory.path().join(format!("{table}.{batch}"))
     }
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn connect(socket: &Path) -> MySqlConnection {
 }
 
 fn tables() -> impl Iterator<Item = Table> {
-    WRITTEN.into_iter().chain([TURN])
+    WRITTEN.into_iter().chain([WRITER])
 }
 
 impl Engine for Mariadb {
@@ -84,14 +84,14 @@ impl Engine for Mariadb {
         Secret::new(self.server.url())
     }
 
-    async fn keep(&mut self) {
+    async fn save_snapshot(&mut self) {
         let mut conn = self.connect().await;
         run(
             &mut conn,
             "CREATE DATABASE kept; CREATE DATABASE log; CREATE TABLE log.batch (n INT)",
         )
         .await;
-        // Where an UPDATE joins tables, whoever runs it needs the rights of the triggers.
+        // For a multi-table UPDATE, the calling user needs the privileges that the triggers use.
         run(
             &mut conn,
             &format!("GRANT ALL ON log.* TO {USER}@localhost"),
@@ -181,8 +181,8 @@ impl Engine for Mariadb {
             columns_of.push((table, columns(&mut conn, table.name).await.join(", ")));
         }
         let batches: Vec<Option<usize>> = match how {
-            Bulk::InOne => vec![None],
-            Bulk::InOurs => (1..=self.batches).map(Some).collect(),
+            Bulk::SingleTransaction => vec![None],
+            Bulk::PerBatch => (1..=self.batches).map(Some).collect(),
         };
         let load = |batch: Option<usize>| {
             let loads = columns_of.iter().filter_map(|(table, columns)| {
@@ -212,7 +212,7 @@ impl Engine for Mariadb {
     }
 }
 
-/// A table for what is written to this one, and triggers that fill it.
+/// Returns SQL that creates a log table for this table's writes, and the triggers that fill it.
 fn logged(Table { name, key }: Table, columns: &[String]) -> String {
     let new: Vec<String> = columns.iter().map(|name| format!("NEW.{name}")).collect();
     let (columns, new) = (columns.join(", "), new.join(", "));
@@ -238,7 +238,7 @@ async fn run(conn: &mut MySqlConnection, text: &str) {
         .unwrap_or_else(|error| panic!("{text}: {error}"));
 }
 
-/// Without the number of a sample, which the engine gives.
+/// Returns a table's columns, except the auto-generated `sample.id`.
 async fn columns(conn: &mut MySqlConnection, table: &str) -> Vec<String> {
     let text = format!(
         "SELECT column_name FROM information_schema.columns \

@@ -1,5 +1,4 @@
-//! SQLite's bulk load: `INSERT … SELECT` from an attached database, which goes through no parser and no
-//! client for each row.
+//! SQLite's bulk load: `INSERT … SELECT` from an attached database, which avoids per-row parsing and client calls.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,23 +10,23 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Row, raw_sql};
 
 use super::{Bulk, Engine, Table, WRITTEN};
 
-/// A database in a file, and a copy of what each run begins with.
+/// A database file, and the snapshot from which each run starts.
 pub(crate) struct Sqlite {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl Sqlite {
     pub(crate) fn new() -> Self {
         Sqlite {
-            folder: tempfile::tempdir().unwrap(),
+            directory: tempfile::tempdir().unwrap(),
         }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
-    /// With the settings of our own writer, a commit on the disk included.
+    /// Connects with the settings of the collector's writer, including a disk sync on each commit.
     async fn connect(&self) -> SqliteConnection {
         SqliteConnectOptions::new()
             .filename(self.path("run"))
@@ -50,7 +49,7 @@ impl Engine for Sqlite {
         Secret::new(format!("sqlite:///{}", self.path("run").display()))
     }
 
-    async fn keep(&mut self) {
+    async fn save_snapshot(&mut self) {
         fs::copy(self.path("run"), self.path("kept")).unwrap();
     }
 
@@ -79,7 +78,7 @@ impl Engine for Sqlite {
 
     async fn end_log(&mut self) -> Vec<u64> {
         let mut conn = self.connect().await;
-        // What is attached has to be there.
+        // `ATTACH` needs an existing file.
         let log = self.path("log");
         remove(&log);
         fs::write(&log, "").unwrap();
@@ -110,11 +109,11 @@ impl Engine for Sqlite {
             let columns = columns(&mut conn, table.name).await;
             texts.push(upsert(table, &columns));
         }
-        let in_one = [format!("batch BETWEEN 1 AND {last}")];
-        let in_ours: Vec<String> = (1..=last).map(|n| format!("batch = {n}")).collect();
+        let single = [format!("batch BETWEEN 1 AND {last}")];
+        let per_batch: Vec<String> = (1..=last).map(|n| format!("batch = {n}")).collect();
         let transactions = match how {
-            Bulk::InOne => &in_one[..],
-            Bulk::InOurs => &in_ours,
+            Bulk::SingleTransaction => &single[..],
+            Bulk::PerBatch => &per_batch,
         };
         let start = Instant::now();
         for which in transactions {
@@ -130,7 +129,7 @@ impl Engine for Sqlite {
     }
 }
 
-/// A table for what is written to this one, and triggers that fill it.
+/// Returns SQL that creates a log table for this table's writes, and the triggers that fill it.
 fn logged(table: Table, columns: &[String]) -> String {
     let Table { name, key } = table;
     let new: Vec<String> = columns.iter().map(|name| format!("NEW.{name}")).collect();
@@ -146,7 +145,7 @@ fn logged(table: Table, columns: &[String]) -> String {
     format!("CREATE TABLE log_{name} (batch INTEGER, {columns});\n{inserts}{updates}")
 }
 
-/// What writes a table's rows, before and after what says which.
+/// Returns the parts of a table's upsert statement that come before and after the `WHERE` clause.
 fn upsert(Table { name, key }: Table, columns: &[String]) -> (String, String) {
     let set: Vec<String> = columns
         .iter()
@@ -184,7 +183,7 @@ async fn number(conn: &mut SqliteConnection, text: &str) -> i64 {
         .unwrap()
 }
 
-/// Without the number of a sample, which the engine gives.
+/// Returns a table's columns, except the auto-generated `id`.
 async fn columns(conn: &mut SqliteConnection, table: &str) -> Vec<String> {
     let text = format!("SELECT name FROM pragma_table_info('{table}')");
     let rows = raw_sql(AssertSqlSafe(text)).fetch_all(conn).await.unwrap();

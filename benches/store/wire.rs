@@ -1,4 +1,5 @@
-//! Storing from the wire: a collector process, signed datagrams, and another connection that looks.
+//! The end-to-end benchmark: sends signed datagrams to a collector process and polls its database on another
+//! connection.
 
 use std::collections::HashMap;
 use std::io::{Read, Write};
@@ -20,26 +21,27 @@ use super::support::process::Process;
 use super::support::site::{Daemon, Site};
 use super::support::wait_for;
 
-/// Messages that may be on their way to the database: enough to keep it busy, and fewer than one sender may have waiting.
+/// Maximum number of messages sent but not yet stored: enough to keep the database busy, and below the per-sender queue
+/// limit.
 const IN_FLIGHT: u64 = 15_000;
-/// How long each load is kept up.
+/// Duration of each latency measurement.
 const LAG_RUN: Duration = Duration::from_secs(15);
-/// The series that counts what is in history.
+/// The metric that counts stored readings.
 const STORED: &str = "ceilometer_ha_readings_total{result=\"stored\"} ";
-/// How often it is looked at what is stored.
-const STORED_EVERY: Duration = Duration::from_millis(50);
-/// How often the state is looked at, to be added to what is measured.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+/// Polling interval for the stored-readings metric.
+const STORED_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Polling interval for current state. Measured latencies are too high by up to this much.
+const STATE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A collector process with a database of its own, and what was sent to it.
+/// A collector process with a private database, and counters of what was sent to it.
 pub(crate) struct Wire {
     site: Site,
     server: Option<Server>,
     _collector: Process,
     sent: u64,
     next: u64,
-    /// The last sample that every run finds.
-    kept: i64,
+    /// The highest sample ID that is kept between runs.
+    last_kept_id: i64,
 }
 
 impl Wire {
@@ -58,7 +60,7 @@ impl Wire {
         let lines = server.as_ref().map_or_else(String::new, |server| {
             format!("[database]\nconnection = {}", server.url())
         });
-        // The readings have times of their own.
+        // The generated readings have fixed timestamps, so disable the clock check.
         let lines = format!("clock_tolerance = 0\n{lines}");
         let collector = site.collector_with(&lines);
         let mut wire = Wire {
@@ -67,43 +69,48 @@ impl Wire {
             _collector: collector,
             sent: 0,
             next: 0,
-            kept: 0,
+            last_kept_id: 0,
         };
-        // Everything is known from here on.
+        // Send the full rounds first, so that all resources exist before the measurement.
         let datagrams = datagrams(&wire.next_rounds(FULL));
         wire.send_all(&datagrams);
         wire.wait();
-        wire.kept = wire.ask("SELECT max(id) FROM sample").unwrap_or(0);
+        wire.last_kept_id = wire.query_number("SELECT max(id) FROM sample").unwrap_or(0);
         wire
     }
 
-    /// Takes out what earlier runs stored: the bulk load finds none of it either.
+    /// Deletes the samples of earlier runs, so that this run starts from the same data as the bulk load.
     fn reset(&mut self) {
-        let kept = self.kept;
-        self.ask(&format!("DELETE FROM sample WHERE id > {kept}"));
-        // Somebody else wrote, so the collector reads anew what it knew.
+        let last_kept_id = self.last_kept_id;
+        self.query_number(&format!("DELETE FROM sample WHERE id > {last_kept_id}"));
+        // The external write invalidates the collector's caches, so warm them up again.
         let datagrams = datagrams(&self.next_rounds(2));
         self.send_all(&datagrams);
         self.wait();
     }
 
-    /// Runs a statement in the collector's database; returns the number that it answers with.
-    fn ask(&self, text: &str) -> Option<i64> {
-        let (place, text) = (self.place(), AssertSqlSafe(text.to_owned()));
-        let ask = async || match place {
-            Place::Sqlite(file) => {
+    /// Runs a statement in the collector's database. Returns its scalar result, if any.
+    fn query_number(&self, text: &str) -> Option<i64> {
+        let (location, text) = (self.location(), AssertSqlSafe(text.to_owned()));
+        let query_number = async || match location {
+            Location::Sqlite(file) => {
                 let options = SqliteConnectOptions::new().filename(file);
                 let mut conn = options.connect().await.unwrap();
                 let answer = sqlx::query_scalar(text).fetch_optional(&mut conn);
                 answer.await.unwrap()
             }
-            Place::Mariadb(socket) => {
+            Location::Mariadb(socket) => {
                 let mut conn = mariadb::connect(&socket).await;
                 let answer = sqlx::query_scalar(text).fetch_optional(&mut conn);
                 answer.await.unwrap()
             }
         };
-        std::thread::scope(|scope| scope.spawn(|| runtime().block_on(ask())).join().unwrap())
+        std::thread::scope(|scope| {
+            scope
+                .spawn(|| runtime().block_on(query_number()))
+                .join()
+                .unwrap()
+        })
     }
 
     fn next_rounds(&mut self, count: u64) -> Vec<Reading> {
@@ -112,7 +119,7 @@ impl Wire {
         rounds(first..self.next)
     }
 
-    /// Sends this many rounds as fast as they are stored; returns samples a second.
+    /// Sends `count` rounds as fast as they are stored. Returns samples per second.
     pub(crate) fn rate(&mut self, count: u64) -> f64 {
         self.reset();
         let readings = self.next_rounds(count);
@@ -123,7 +130,8 @@ impl Wire {
         readings.len() as f64 / start.elapsed().as_secs_f64()
     }
 
-    /// Asked over a bare socket: a program for each look would take from what is measured.
+    /// Returns the number of stored readings. Uses a plain socket, because starting curl for each poll would distort
+    /// the measurement.
     fn stored(&self) -> u64 {
         let mut http = TcpStream::connect(self.site.http_address(Daemon::Collector)).unwrap();
         http.write_all(b"GET /metrics HTTP/1.1\r\nHost: bench\r\nConnection: close\r\n\r\n")
@@ -138,7 +146,7 @@ impl Wire {
         let mut stored = self.stored();
         for datagram in datagrams {
             while self.sent - stored > IN_FLIGHT {
-                std::thread::sleep(STORED_EVERY);
+                std::thread::sleep(STORED_POLL_INTERVAL);
                 stored = self.stored();
             }
             self.site.send(&datagram.bytes);
@@ -152,21 +160,21 @@ impl Wire {
         });
     }
 
-    /// Readings whose history was lost, and datagrams that the kernel dropped.
+    /// Returns the number of readings dropped from history plus the datagrams dropped by the kernel.
     pub(crate) fn losses(&self) -> u64 {
         let series = "messages_dropped_total{reason=\"queue_full\"}";
         self.site.metric(Daemon::Collector, series) + self.site.datagrams().1
     }
 
-    /// Sends at a rate; returns how long each heartbeat took to be readable, sorted.
+    /// Sends `rate` readings per second. Returns the sorted latencies until each heartbeat became readable.
     pub(crate) fn lags(&mut self, rate: f64) -> Vec<Duration> {
         let of_a_round = rounds(FULL..FULL + 1).len() as f64;
         let count = (rate * LAG_RUN.as_secs_f64() / of_a_round).ceil().max(2.0) as u64;
         let readings = self.next_rounds(count);
         let datagrams = datagrams(&readings);
-        let (tell, sent) = std::sync::mpsc::channel();
-        let place = self.place();
-        let reader = std::thread::spawn(move || watch(place, &sent));
+        let (sender, sent) = std::sync::mpsc::channel();
+        let location = self.location();
+        let reader = std::thread::spawn(move || watch(location, &sent));
         let start = Instant::now();
         let mut rest = &readings[..];
         for datagram in &datagrams {
@@ -184,12 +192,13 @@ impl Wire {
                 .filter(|one| one.sample.meter == meters::HEARTBEAT);
             for beat in beats {
                 let seq = i64::try_from(beat.identity.seq).unwrap();
-                tell.send((beat.identity.observer.clone(), seq, at))
+                sender
+                    .send((beat.identity.observer.clone(), seq, at))
                     .unwrap();
             }
             self.sent += datagram.messages as u64;
         }
-        drop(tell);
+        drop(sender);
         let mut lags = reader.join().unwrap();
         assert_eq!(lags.len() as u64, count * HOSTS as u64);
         self.wait();
@@ -197,18 +206,18 @@ impl Wire {
         lags
     }
 
-    fn place(&self) -> Place {
+    fn location(&self) -> Location {
         match &self.server {
-            None => Place::Sqlite(self.site.database()),
-            Some(server) => Place::Mariadb(server.socket()),
+            None => Location::Sqlite(self.site.database()),
+            Some(server) => Location::Mariadb(server.socket()),
         }
     }
 }
 
-/// A host's heartbeat by its number, and when it was sent.
+/// A sent heartbeat: host, sequence number and send time.
 type Sent = (String, i64, Instant);
 
-enum Place {
+enum Location {
     Sqlite(PathBuf),
     Mariadb(PathBuf),
 }
@@ -219,13 +228,13 @@ enum Reader {
 }
 
 impl Reader {
-    async fn open(place: Place) -> Self {
-        match place {
-            Place::Sqlite(file) => {
+    async fn open(location: Location) -> Self {
+        match location {
+            Location::Sqlite(file) => {
                 let options = SqliteConnectOptions::new().filename(file).read_only(true);
                 Reader::Sqlite(options.connect().await.unwrap())
             }
-            Place::Mariadb(socket) => Reader::Mariadb(mariadb::connect(&socket).await),
+            Location::Mariadb(socket) => Reader::Mariadb(mariadb::connect(&socket).await),
         }
     }
 
@@ -248,32 +257,32 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// Looks until nobody sends and each heartbeat is there. One that was overtaken by the next one became
-/// readable when that was seen.
-fn watch(place: Place, sent: &std::sync::mpsc::Receiver<Sent>) -> Vec<Duration> {
+/// Polls until the sender has finished and every heartbeat is readable, and returns the latencies. A heartbeat that was
+/// overwritten counts as readable when its successor is seen.
+fn watch(location: Location, sent: &std::sync::mpsc::Receiver<Sent>) -> Vec<Duration> {
     runtime().block_on(async {
-        let mut reader = Reader::open(place).await;
+        let mut reader = Reader::open(location).await;
         let mut open: HashMap<String, Vec<(i64, Instant)>> = HashMap::new();
         let mut lags = Vec::new();
         let mut is_over = false;
         while !is_over || open.values().any(|waiting| !waiting.is_empty()) {
             let shown = reader.heartbeats().await;
             let now = Instant::now();
-            is_over = take(sent, &mut open);
+            is_over = drain_sent(sent, &mut open);
             for (host, shown) in shown {
                 let waiting = open.entry(host).or_default();
                 let seen = waiting.iter().filter(|(seq, _)| *seq <= shown);
                 lags.extend(seen.map(|(_, at)| now.saturating_duration_since(*at)));
                 waiting.retain(|(seq, _)| *seq > shown);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(STATE_POLL_INTERVAL).await;
         }
         lags
     })
 }
 
-/// Takes in what was sent; returns whether that was all.
-fn take(
+/// Moves newly sent heartbeats into `open`. Returns whether the sender has finished.
+fn drain_sent(
     sent: &std::sync::mpsc::Receiver<Sent>,
     open: &mut HashMap<String, Vec<(i64, Instant)>>,
 ) -> bool {

@@ -1,4 +1,4 @@
-//! The bodies of the targets, which the main test suite runs as well.
+//! Exports the fuzz target implementations, which the main test suite also runs.
 
 #[path = "../../tests/targets/mod.rs"]
 pub mod targets;

@@ -10,37 +10,36 @@ use super::msgpack::Message as Decoded;
 use super::{Refusal, json};
 use crate::model::{UtcTime, Value, uuid};
 
-/// The longest body that is looked at. A round of ours has some hundred messages of 0.7 kB, a poll of a
-/// whole region by Ceilometer some thousand. A longer one is refused whole.
+/// Maximum size of an AMQP body. An agent's poll has a few hundred messages of 0.7 kB, and Ceilometer's poll of a whole
+/// region a few thousand. A larger body is rejected entirely.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// The most messages in one body: more than fit in one of honest messages. A longer list is refused from
-/// there on.
+/// Maximum number of messages per body, more than a body of valid messages can hold. Messages beyond it are rejected.
 pub const BODY_MESSAGES_MAX: usize = 10_000;
 
-/// What a notification says beside its messages.
+/// The header fields of a notification.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notification<'a> {
-    /// The host that sends it.
+    /// The sending host.
     pub host: &'a str,
-    /// The topic, and behind a dot the meter's name where there is a notification for each meter.
+    /// The topic, followed by a dot and the meter name if each meter has its own notification.
     pub event_type: &'a str,
-    /// An id of its own, of 128 random bits.
+    /// The notification's unique ID: 128 random bits.
     pub id: u128,
-    /// When it is sent.
+    /// The send time.
     pub at: UtcTime,
 }
 
-/// The content type of a body.
+/// The AMQP content type of a body.
 pub const CONTENT_TYPE: &str = "application/json";
-/// Its encoding.
+/// The AMQP content encoding of a body.
 pub const CONTENT_ENCODING: &str = "utf-8";
-/// Persistent, as oslo.messaging sends: a durable queue keeps it over a restart of the broker.
+/// Persistent delivery, as in oslo.messaging: a durable queue keeps the message across a broker restart.
 pub const DELIVERY_MODE: u8 = 2;
 
-/// The body that brings these messages.
+/// Encodes messages as a notification body.
 ///
-/// None where a message can't be told in JSON, which holds for no message of ours.
+/// Returns `None` if a message cannot be represented in JSON, which never applies to an agent's messages.
 pub fn encode<K: AsRef<str>>(
     notification: &Notification<'_>,
     messages: &[Vec<(K, Value)>],
@@ -59,11 +58,11 @@ pub fn encode<K: AsRef<str>>(
     serde_json::to_vec(&outer).ok()
 }
 
-/// The messages of a body, as the text that they are. Its syntax was checked, and the body's from begin to end.
+/// The unparsed JSON text of a body's messages. The syntax of the whole body has been checked.
 #[derive(Debug)]
 pub struct Body<'a>(Cow<'a, str>);
 
-/// Opens a body.
+/// Removes the envelope from a body and extracts its payload.
 pub fn open(body: &[u8]) -> Result<Body<'_>, Refusal> {
     let payload = match notification(body)? {
         Cow::Borrowed(text) => payload(text)?.map(Cow::Borrowed),
@@ -72,7 +71,7 @@ pub fn open(body: &[u8]) -> Result<Body<'_>, Refusal> {
     payload.map(Body).ok_or(Refusal::NotAnEnvelope)
 }
 
-/// The text of the notification in a body. Without an envelope it is the body itself, as for oslo.messaging.
+/// Returns the notification's JSON text. As in oslo.messaging, a body without an envelope is itself the notification.
 pub(super) fn notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
     if body.len() > BODY_BYTES_MAX {
         return Err(Refusal::TooLarge);
@@ -81,18 +80,18 @@ pub(super) fn notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
     let [Some(message), Some(version)] = parts(text, ["oslo.message", "oslo.version"])? else {
         return Ok(Cow::Borrowed(text));
     };
-    // Another minor version says the same and more.
+    // Minor versions are backward compatible.
     let version = json::string(version)?;
-    let is_ours = version.is_some_and(|text| text.split('.').next() == Some("2"));
-    let message = json::string(message)?.filter(|_| is_ours);
+    let is_supported = version.is_some_and(|text| text.split('.').next() == Some("2"));
+    let message = json::string(message)?.filter(|_| is_supported);
     message
         .map(|text| Cow::Owned(text.into_owned()))
         .ok_or(Refusal::NotAnEnvelope)
 }
 
 impl Body<'_> {
-    /// Its messages, not yet verified, one after the other: a bad one costs itself alone, and no more than
-    /// one is in memory unless somebody keeps it.
+    /// Decodes the messages lazily, without verifying them. An invalid message does not affect the others, and only one
+    /// is in memory at a time unless the caller keeps them.
     pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
         let messages = json::messages(&self.0)
             .take(BODY_MESSAGES_MAX + 1)
@@ -104,13 +103,13 @@ impl Body<'_> {
     }
 }
 
-/// The text of a notification's messages.
+/// Returns the JSON text of a notification's payload.
 fn payload(notification: &str) -> Result<Option<&str>, Refusal> {
     let [payload] = parts(notification, ["payload"])?;
     Ok(payload)
 }
 
-/// The texts of these members of a map.
+/// Returns the JSON texts of the named members of an object.
 fn parts<'a, const N: usize>(
     text: &'a str,
     names: [&str; N],
@@ -126,7 +125,7 @@ fn parts<'a, const N: usize>(
     Ok(parts)
 }
 
-/// A notification in the order in which oslo.messaging writes it.
+/// A notification, with its fields in the order in which oslo.messaging writes them.
 #[derive(Serialize)]
 #[serde(bound = "K: AsRef<str>")]
 struct Inner<'a, K> {
@@ -149,7 +148,7 @@ impl<K: AsRef<str>> Serialize for Message<'_, K> {
     }
 }
 
-/// A value as JSON, whose text reads back as the same value: what was signed is its Python text.
+/// Serialises a value as JSON that parses back to the same value, because the signature covers its Python text.
 struct Json<'a>(&'a Value);
 
 impl Serialize for Json<'_> {

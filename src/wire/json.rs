@@ -13,11 +13,12 @@ use super::Refusal;
 use super::msgpack::{self, DEPTH_MAX, ENTRIES_MAX, Message};
 use crate::model::Value;
 
-/// How deep a whole body may nest: what its deepest message may, and the notification around it. A deeper
-/// one is refused whole, before any message of it is read.
+/// Maximum nesting depth of a whole body, which allows for the deepest message plus the enclosing notification. A
+/// deeper body is rejected entirely, before any message is read.
 pub(super) const BODY_DEPTH_MAX: usize = 2 * DEPTH_MAX;
 
-/// Calls `each` with the key and the text of every member of the one map that a text is. Syntax is checked to the end.
+/// Parses `text` as one JSON object and calls `each` with every member's key and raw value. Checks the syntax of the
+/// whole text.
 pub(super) fn members<'a>(
     text: &'a str,
     mut each: impl FnMut(&str, &'a str) -> Result<(), Refusal>,
@@ -29,7 +30,7 @@ pub(super) fn members<'a>(
     } else {
         reader.raw(0)?;
     }
-    reader.blank();
+    reader.skip_whitespace();
     match reader.peek() {
         Some(_) => Err(Refusal::NotJson),
         None if is_map => Ok(()),
@@ -37,19 +38,20 @@ pub(super) fn members<'a>(
     }
 }
 
-/// The messages in the list that a text is; the text itself is one where it is no list. Its syntax was checked before.
+/// Decodes each message of a JSON array, or `text` as one message if it is not an array. The syntax must already have
+/// been checked.
 pub(super) fn messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, Refusal>> {
     let mut reader = Reader::new(text);
-    let is_list = reader.next_is(b'[') && reader.pass(b'[');
+    let is_list = reader.next_is(b'[') && reader.consume(b'[');
     std::iter::from_fn(move || {
-        reader.blank();
+        reader.skip_whitespace();
         if is_list {
-            reader.pass(b',');
+            reader.consume(b',');
         }
         let start = reader.at;
         let message = reader.message();
         if message.is_err() {
-            // A bad one is passed over. Behind the last one there is no value.
+            // Skip an invalid message. At the end of the input there is no value to skip, which ends the iteration.
             reader.at = start;
             reader.raw(1).ok()?;
         }
@@ -57,12 +59,12 @@ pub(super) fn messages(text: &str) -> impl Iterator<Item = Result<Message<'_>, R
     })
 }
 
-/// The message that a text is.
+/// Decodes `text` as one message.
 pub(super) fn message(text: &str) -> Result<Message<'_>, Refusal> {
     Reader::new(text).message()
 }
 
-/// The string that a text is; None if it is another value.
+/// Decodes `text` as a JSON string. Returns `None` for any other type.
 pub(super) fn string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
     let mut reader = Reader::new(text);
     match reader.next_is(b'"') {
@@ -71,11 +73,11 @@ pub(super) fn string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
     }
 }
 
-/// Reads a text from its begin to its end.
+/// A cursor over JSON text.
 struct Reader<'a> {
     text: &'a str,
     at: usize,
-    /// How many more values the message being read may have.
+    /// The number of values that the current message may still contain.
     entries_left: usize,
 }
 
@@ -97,14 +99,14 @@ impl<'a> Reader<'a> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
-        self.blank();
+        self.skip_whitespace();
         match self.peek() {
             Some(b'"') => Ok(Value::Text(self.string()?.into_owned())),
             Some(b'[') => {
                 enter(depth, DEPTH_MAX)?;
                 let mut items = Vec::new();
                 self.elements(b']', |reader| {
-                    reader.pay()?;
+                    reader.charge_entry()?;
                     items.push(reader.value(depth + 1)?);
                     Ok(())
                 })?;
@@ -122,29 +124,29 @@ impl<'a> Reader<'a> {
         enter(depth, DEPTH_MAX)?;
         let mut entries = Vec::new();
         self.members(|key, reader| {
-            reader.pay()?;
+            reader.charge_entry()?;
             entries.push((K::from(key), reader.value(depth + 1)?));
             Ok(())
         })?;
-        if msgpack::has_twins(&entries) {
+        if msgpack::has_duplicate_keys(&entries) {
             return Err(Refusal::DuplicateKey);
         }
         Ok(entries)
     }
 
-    fn pay(&mut self) -> Result<(), Refusal> {
+    fn charge_entry(&mut self) -> Result<(), Refusal> {
         let left = self.entries_left.checked_sub(1);
         self.entries_left = left.ok_or(Refusal::TooManyEntries)?;
         Ok(())
     }
 
-    /// The text of the value that comes next, its syntax checked. Nothing else of it is kept.
+    /// Skips the next value, checking its syntax, and returns its raw text.
     fn raw(&mut self, depth: usize) -> Result<&'a str, Refusal> {
         enter(depth, BODY_DEPTH_MAX + 1)?;
-        self.blank();
+        self.skip_whitespace();
         let start = self.at;
         match self.peek() {
-            Some(b'"') => self.pass_string()?,
+            Some(b'"') => self.skip_string()?,
             Some(b'[') => self.elements(b']', |reader| reader.raw(depth + 1).map(drop))?,
             Some(b'{') => self.members(|_, reader| reader.raw(depth + 1).map(drop))?,
             _ => drop(self.scalar()?),
@@ -152,35 +154,35 @@ impl<'a> Reader<'a> {
         self.text.get(start..self.at).ok_or(Refusal::NotJson)
     }
 
-    /// The members of the map that begins here: `each` reads the value behind the key.
+    /// Parses the object at the cursor. `each` receives a key and must read its value.
     fn members(
         &mut self,
         mut each: impl FnMut(Cow<'a, str>, &mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         self.elements(b'}', |reader| {
-            reader.blank();
+            reader.skip_whitespace();
             let key = reader.string()?;
-            reader.blank();
+            reader.skip_whitespace();
             reader.expect(b':')?;
             each(key, reader)
         })
     }
 
-    /// What stands between the bracket here and its counterpart, divided by commas.
+    /// Parses comma-separated elements from the opening bracket at the cursor up to `close`.
     fn elements(
         &mut self,
         close: u8,
         mut each: impl FnMut(&mut Self) -> Result<(), Refusal>,
     ) -> Result<(), Refusal> {
         self.at += 1;
-        self.blank();
-        if self.pass(close) {
+        self.skip_whitespace();
+        if self.consume(close) {
             return Ok(());
         }
         loop {
             each(self)?;
-            self.blank();
-            if self.pass(close) {
+            self.skip_whitespace();
+            if self.consume(close) {
                 return Ok(());
             }
             self.expect(b',')?;
@@ -194,25 +196,26 @@ impl<'a> Reader<'a> {
         if let Some(text) = self.escaped_string() {
             return Ok(Cow::Owned(text));
         }
-        // Half a character of UTF-16 is in Python's strings and in no text.
-        self.pass_string().and(Err(Refusal::BadText))
+        // A lone UTF-16 surrogate is valid in a Python string but not in UTF-8.
+        self.skip_string().and(Err(Refusal::BadText))
     }
 
-    fn pass_string(&mut self) -> Result<(), Refusal> {
-        let is_one = self.plain_string().is_some() || self.escaped_string::<IgnoredAny>().is_some();
-        is_one.then_some(()).ok_or(Refusal::NotJson)
+    fn skip_string(&mut self) -> Result<(), Refusal> {
+        let is_string =
+            self.plain_string().is_some() || self.escaped_string::<IgnoredAny>().is_some();
+        is_string.then_some(()).ok_or(Refusal::NotJson)
     }
 
-    /// The string that begins here, if it has no escapes. Else the reader stays where it is.
+    /// Reads the string at the cursor if it has no escapes. Otherwise leaves the cursor unchanged.
     fn plain_string(&mut self) -> Option<&'a str> {
         let inside = self.rest().strip_prefix('"')?;
         let is_special = |byte: u8| matches!(byte, b'"' | b'\\' | 0..=0x1f);
-        let (text, behind) = inside.split_at_checked(inside.bytes().position(is_special)?)?;
-        self.at = self.text.len() - behind.strip_prefix('"')?.len();
+        let (text, after) = inside.split_at_checked(inside.bytes().position(is_special)?)?;
+        self.at = self.text.len() - after.strip_prefix('"')?.len();
         Some(text)
     }
 
-    /// The same of any string, in one pass: a notification in an envelope is one, with an escape at each of its quotes.
+    /// Reads a string with escapes in one pass. An enveloped notification is such a string, with every quote escaped.
     fn escaped_string<T: Deserialize<'a>>(&mut self) -> Option<T> {
         self.rest().strip_prefix('"')?;
         let mut values = serde_json::Deserializer::from_str(self.rest()).into_iter();
@@ -235,36 +238,36 @@ impl<'a> Reader<'a> {
             "Infinity" => Value::Float(f64::INFINITY),
             "-Infinity" => Value::Float(f64::NEG_INFINITY),
             number => {
-                check(number)?;
+                check_number(number)?;
                 match number.parse() {
                     Ok(number) => Value::Int(number),
                     Err(_) if number.contains(['.', 'e', 'E']) => {
                         Value::Float(number.parse().map_err(|_| Refusal::NotJson)?)
                     }
-                    // An integer that is greater than any database's stays its text: what was signed is the same.
+                    // An integer too large for any database is kept as text, which has the same signature.
                     Err(_) => Value::from(number),
                 }
             }
         })
     }
 
-    /// Passes over this byte if it stands here.
-    fn pass(&mut self, byte: u8) -> bool {
-        let is_there = self.peek() == Some(byte);
-        self.at += usize::from(is_there);
-        is_there
+    /// Consumes `byte` if it is next, and returns whether it was.
+    fn consume(&mut self, byte: u8) -> bool {
+        let is_next = self.peek() == Some(byte);
+        self.at += usize::from(is_next);
+        is_next
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), Refusal> {
-        self.pass(byte).then_some(()).ok_or(Refusal::NotJson)
+        self.consume(byte).then_some(()).ok_or(Refusal::NotJson)
     }
 
     fn next_is(&mut self, byte: u8) -> bool {
-        self.blank();
+        self.skip_whitespace();
         self.peek() == Some(byte)
     }
 
-    fn blank(&mut self) {
+    fn skip_whitespace(&mut self) {
         while matches!(self.peek(), Some(b' ' | b'\t' | b'\n' | b'\r')) {
             self.at += 1;
         }
@@ -279,12 +282,12 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn enter(depth: usize, most: usize) -> Result<(), Refusal> {
-    (depth < most).then_some(()).ok_or(Refusal::TooDeep)
+fn enter(depth: usize, limit: usize) -> Result<(), Refusal> {
+    (depth < limit).then_some(()).ok_or(Refusal::TooDeep)
 }
 
-/// Whether a number is written as JSON has it.
-fn check(text: &str) -> Result<(), Refusal> {
+/// Checks that `text` is a valid JSON number.
+fn check_number(text: &str) -> Result<(), Refusal> {
     let read: Result<IgnoredAny, _> = serde_json::from_str(text);
     read.map(drop).map_err(|_| Refusal::NotJson)
 }

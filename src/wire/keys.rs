@@ -19,18 +19,19 @@ use sha2::Sha256;
 use super::signature::{HmacSha256, from_hex};
 use crate::model::{Secret, is_host_name};
 
-/// The number of the keys that are derived from the secret that the fleet shares.
+/// The key number of keys derived from the fleet's shared secret.
 pub(super) const SHARED: u32 = 0;
 
-/// The longest keys file, in bytes: forty thousand hosts with a line each. A longer one is refused.
+/// Maximum size of a collector's keys file in bytes, enough for 40,000 hosts with one line each. A larger file is
+/// rejected.
 pub const KEYS_BYTES_MAX: usize = 4 << 20;
-/// The longest file of a node's own key, in bytes: one line and room for comments. A longer one is
-/// something else, and is refused.
+/// Maximum size of a node's key file in bytes: one line plus comments. A larger file cannot be a key file and is
+/// rejected.
 pub const HOST_KEY_BYTES_MAX: usize = 4096;
 
 const SALT: &[u8] = b"ceilometer-ha host key";
 
-/// The key of one host, ready to be used.
+/// A host's key with its precomputed HMAC state.
 #[derive(Clone)]
 pub struct HostKey {
     host: String,
@@ -40,12 +41,12 @@ pub struct HostKey {
 }
 
 impl HostKey {
-    /// A host's key of this number.
+    /// Creates a host key from its number and secret.
     pub fn new(host: &str, number: u32, secret: [u8; 32]) -> Self {
-        // HMAC fills a short key up with zeros.
+        // HMAC pads a short key with zeros.
         let mut block = [0; 64];
-        for (place, byte) in block.iter_mut().zip(secret) {
-            *place = byte;
+        for (slot, byte) in block.iter_mut().zip(secret) {
+            *slot = byte;
         }
         HostKey {
             host: host.to_owned(),
@@ -55,14 +56,15 @@ impl HostKey {
         }
     }
 
-    /// The key that every host of the fleet can derive for this one; None without a secret.
+    /// Derives a host's key from the shared secret, as any host in the fleet can. Returns `None` if the secret is
+    /// empty.
     pub(super) fn shared(secret: &Secret, host: &str) -> Option<Self> {
         let master = secret.expose().as_bytes();
         let secret = derive(master, host, SHARED).filter(|_| !master.is_empty())?;
         Some(HostKey::new(host, SHARED, secret))
     }
 
-    /// Reads the file of a node's own key.
+    /// Parses a node's key file.
     pub fn parse(text: &str) -> Result<Self, KeysError> {
         const EXPECTED: &str =
             "expected one line HOST NUMBER KEY, as `compute-ha key issue` writes it";
@@ -83,17 +85,17 @@ impl HostKey {
         key.map_err(|message| KeysError { line, message })
     }
 
-    /// The host that it is the key of.
+    /// Returns the host that owns the key.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// Its number.
+    /// Returns the key number.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// The file that a node is given: its secret in the open.
+    /// Returns the contents of the node's key file, including the secret in plain text.
     pub fn issued(&self) -> String {
         let secret = base16ct::lower::encode_string(&self.secret);
         format!("{} {} {secret}\n", self.host, self.number)
@@ -114,23 +116,23 @@ impl PartialEq for HostKey {
 impl Eq for HostKey {}
 
 impl fmt::Debug for HostKey {
-    /// Leaves the secret out.
+    /// Omits the secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "HostKey({} {})", self.host, self.number)
     }
 }
 
-/// What is wrong with a file of keys. It never repeats what may be a secret.
+/// An error in a key file. The message never quotes text that could be a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct KeysError {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: usize,
-    /// What was found and what was expected.
+    /// A description of the error and the expected format.
     pub message: String,
 }
 
-/// All keys that a collector knows, and those that it believes no more.
+/// A collector's master secrets, host keys and retired key numbers.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct KeyRing {
     masters: BTreeMap<u32, [u8; 32]>,
@@ -140,17 +142,17 @@ pub struct KeyRing {
 }
 
 impl KeyRing {
-    /// Reads a keys file.
+    /// Parses a collector's keys file.
     pub fn parse(text: &str) -> Result<Self, KeysError> {
         let mut ring = KeyRing::default();
         for (line, words) in lines(text) {
-            let taken = ring.take(&words);
-            taken.map_err(|message| KeysError { line, message })?;
+            let added = ring.add_line(&words);
+            added.map_err(|message| KeysError { line, message })?;
         }
         Ok(ring)
     }
 
-    fn take(&mut self, words: &[&str]) -> Result<(), String> {
+    fn add_line(&mut self, words: &[&str]) -> Result<(), String> {
         let is_new = match words {
             ["master", number, secret] => {
                 let (number, secret) = (issued_number(number)?, read_secret(secret)?);
@@ -183,18 +185,19 @@ impl KeyRing {
         keys.insert(key.number, key.secret);
     }
 
-    /// Whether there is no key in it at all.
+    /// Whether the ring has neither master secrets nor host keys.
     pub fn is_empty(&self) -> bool {
         self.masters.is_empty() && self.keys.is_empty()
     }
 
-    /// Whether a number is no longer believed of a host.
+    /// Whether a key number is retired for this host.
     pub fn is_retired(&self, host: &str, number: u32) -> bool {
         let of_host = self.retired_of.get(host);
         self.retired.contains(&number) || of_host.is_some_and(|numbers| numbers.contains(&number))
     }
 
-    /// The key of a host, if this number is known and not retired. A line of its own goes before the master of that number.
+    /// Returns a host's key if its number is known and not retired. An explicit `key` line takes precedence over the
+    /// master with that number.
     pub fn find(&self, host: &str, number: u32) -> Option<HostKey> {
         let own = self.keys.get(host).and_then(|keys| keys.get(&number));
         let own = own.copied().or_else(|| {
@@ -205,26 +208,26 @@ impl KeyRing {
         Some(HostKey::new(host, number, secret))
     }
 
-    /// The newest key of a host that a master yields and that is not retired.
+    /// Returns the host's key for the newest master that is not retired for that host.
     pub fn newest(&self, host: &str) -> Option<HostKey> {
         let mut numbers = self.masters.keys().rev();
         numbers.find_map(|number| self.find(host, *number))
     }
 
-    /// The number of the next master; None if numbers have run out.
+    /// Returns the number for the next master, or `None` if the numbers are exhausted.
     pub fn next_number(&self) -> Option<u32> {
         let of_hosts = self.keys.values().flat_map(BTreeMap::keys);
         let all = self.masters.keys().chain(of_hosts).chain(&self.retired);
         all.max().map_or(Some(1), |last| last.checked_add(1))
     }
 
-    /// The numbers of masters, and whether each is retired.
+    /// Returns each master's number and whether it is retired.
     pub fn masters(&self) -> impl Iterator<Item = (u32, bool)> + '_ {
         let numbers = self.masters.keys().copied();
         numbers.map(|number| (number, self.retired.contains(&number)))
     }
 
-    /// The hosts that have keys of their own here, with their numbers.
+    /// Returns the host and number of each explicit host key.
     pub fn keys(&self) -> impl Iterator<Item = (&str, u32)> {
         let hosts = self.keys.iter();
         hosts.flat_map(|(host, keys)| keys.keys().map(|number| (host.as_str(), *number)))
@@ -232,7 +235,7 @@ impl KeyRing {
 }
 
 impl fmt::Debug for KeyRing {
-    /// Leaves the secrets out.
+    /// Omits the secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("KeyRing")
             .field("masters", &self.masters.keys())
@@ -242,7 +245,7 @@ impl fmt::Debug for KeyRing {
     }
 }
 
-/// The line of a new master.
+/// Formats the keys file line for a new master.
 pub fn master_line(number: u32, secret: &[u8; 32]) -> String {
     format!(
         "master {number} {}\n",
@@ -250,7 +253,7 @@ pub fn master_line(number: u32, secret: &[u8; 32]) -> String {
     )
 }
 
-/// The line by which a number is retired, of one host or of all.
+/// Formats the keys file line that retires a key number for one host or for all hosts.
 pub fn retired_line(number: u32, host: Option<&str>) -> String {
     match host {
         Some(host) => format!("retired {number} {host}\n"),
@@ -258,7 +261,7 @@ pub fn retired_line(number: u32, host: Option<&str>) -> String {
     }
 }
 
-/// The secret of a host's key. None only if HKDF could not yield 32 bytes, which it always can.
+/// Derives a host key's secret. Returns `None` only if HKDF cannot produce 32 bytes, which never happens.
 fn derive(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
     let length = u32::try_from(host.len()).ok()?.to_be_bytes();
     let info = [&length[..], host.as_bytes(), &number.to_be_bytes()].concat();
@@ -268,13 +271,13 @@ fn derive(master: &[u8], host: &str, number: u32) -> Option<[u8; 32]> {
     Some(secret)
 }
 
-/// The lines that say something, with their numbers and words.
+/// Returns the line number and words of each line that is not blank or a comment.
 fn lines(text: &str) -> impl Iterator<Item = (usize, Vec<&str>)> {
     let lines = (1..).zip(text.lines());
     lines.filter_map(|(number, line)| {
         let words: Vec<&str> = line.split_ascii_whitespace().collect();
-        let says_something = words.first().is_some_and(|word| !word.starts_with('#'));
-        says_something.then_some((number, words))
+        let has_content = words.first().is_some_and(|word| !word.starts_with('#'));
+        has_content.then_some((number, words))
     })
 }
 
@@ -295,7 +298,7 @@ fn read_secret(word: &str) -> Result<[u8; 32], String> {
     })
 }
 
-/// The number of a key that was issued: from 1, in digits alone, without zeros before it.
+/// Parses the number of an issued key: at least 1, digits only, no leading zeros.
 pub(super) fn read_number(text: &str) -> Option<u32> {
     let is_plain = text.bytes().all(|digit| digit.is_ascii_digit()) && !text.starts_with('0');
     text.parse().ok().filter(|_| is_plain)
@@ -311,10 +314,9 @@ mod tests {
         KeyRing::parse(text).unwrap()
     }
 
-    /// What another program that derives has to come to. The keys were made with Python's hmac, by the
-    /// words of RFC 5869.
+    /// Test vectors for other implementations, computed with Python's `hmac` following RFC 5869.
     #[test]
-    fn a_host_s_key_is_derived_from_its_name_and_the_number() {
+    fn host_key_is_derived_from_host_name_and_key_number() {
         let ring = ring(&format!("master 1 {HEX}\nmaster 12 {HEX}"));
         let issued = |host, number| ring.find(host, number).unwrap().issued();
         assert_eq!(issued("node-1", 1), DERIVED_1);
@@ -327,7 +329,7 @@ mod tests {
         "node-1 12 2556d307f39334820e3f9877ecc2b127427b203ab2328675473b3e1c061cf74e\n";
 
     #[test]
-    fn the_table_of_lookups() {
+    fn key_lookup_distinguishes_valid_retired_and_unknown_keys() {
         let ring = ring(&format!(
             "# comment\n\nmaster 1 {HEX}\n  master 2 {HEX}\nkey a 3 {HEX}\nretired 1\nretired 2 b\n"
         ));
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_without_a_line_is_unknown_where_there_is_no_master() {
+    fn unlisted_host_has_no_key_without_a_master() {
         let ring = ring(&format!("key a 3 {HEX}"));
         assert!(!ring.is_empty());
         assert!(ring.find("a", 3).is_some() && ring.find("b", 3).is_none());
@@ -365,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_with_its_line_and_without_the_secret() {
+    fn parse_errors_give_the_line_number_and_omit_the_secret() {
         let long = "h".repeat(256);
         for (text, line, words) in [
             (format!("master 1 {HEX}\nmaster 1 {HEX}"), 2, "duplicate"),
@@ -397,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_s_file_is_what_was_issued() {
+    fn issued_key_file_round_trips_and_malformed_files_are_rejected() {
         let key = HostKey::new("n", 4, [0xab; 32]);
         assert_eq!(HostKey::parse(&key.issued()).unwrap(), key);
         let commented = format!("# of n\n{}\n", key.issued());
@@ -414,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_is_printed_holds_a_key() {
+    fn debug_output_omits_secrets() {
         let ring = ring(&format!("master 1 {HEX}\nkey a 3 {HEX}"));
         let key = ring.newest("a").unwrap();
         let text = format!("{ring:?} {key:?} {:?}", ring.find("a", 3));

@@ -1,7 +1,7 @@
-//! Decides which agents of release 3bc7489 are still accepted, and verifies their MAC format.
+//! Decides which agents of release 0.1 are still accepted, and verifies their MAC format.
 //!
-//! Those agents send an empty `ha_proof` unless they have a host key. With one, the MAC covers a
-//! different encoding of the message than it does today.
+//! Those agents send an empty `ha_proof` unless they have a host key. With a host key, their MAC covers a different
+//! encoding of the message than the current format.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,13 +14,13 @@ use parking_lot::RwLock;
 use super::signature::HmacSha256;
 use crate::model::Value;
 
-/// The hosts of a migrated 3bc7489 database that have not authenticated yet. Clones share the set.
+/// The hosts in a database migrated from release 0.1 that have not authenticated yet. Clones share the set.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
 
 impl LegacyHosts {
-    /// Takes the list from the database. After the first call the set only shrinks, because the
-    /// database learns of an authentication later than the verifier does.
+    /// Loads the hosts listed in the database. After the first call the set only shrinks, because the database records
+    /// an authentication later than the verifier sees it.
     pub(crate) fn load(&self, hosts: &[String]) {
         let mut current = self.0.write();
         let is_left = |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
@@ -31,7 +31,7 @@ impl LegacyHosts {
         self.0.read().as_ref().is_some_and(|set| set.contains(host))
     }
 
-    /// Called for every authenticated message, so it takes the write lock only when needed.
+    /// Removes a host. This runs for every authenticated message, so it takes the write lock only when needed.
     pub(super) fn remove(&self, host: &str) {
         if self.contains(host)
             && let Some(set) = &mut *self.0.write()
@@ -41,7 +41,7 @@ impl LegacyHosts {
     }
 }
 
-/// Feeds the entries of a message to a MAC as release 3bc7489 did.
+/// Feeds a message's entries to a MAC in the encoding of release 0.1.
 pub(super) fn digest(entries: Vec<(&str, &Value)>, mut mac: HmacSha256) -> HmacSha256 {
     mac.update(b"ceilometer-ha proof 1\0");
     write_map(&mut mac, entries);

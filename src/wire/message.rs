@@ -15,47 +15,47 @@ use crate::model::{
     Volume, as_count, is_host_name,
 };
 
-/// What we write as `ha_v`. A message with a greater one is read all the same, by the keys that
-/// are known here: a newer agent must not fall silent at an older collector.
+/// The format version sent as `ha_v`. A message with a higher version is still decoded, using the known fields, so that
+/// an older collector does not see a newer agent as silent.
 pub const VERSION: u64 = 1;
 
-/// Makes the signed message of a reading for one path, in msgpack. It is signed last, as current
-/// Ceilometer signs.
+/// Encodes a reading as a signed msgpack message for one path. The signature is computed last, in the same way as in
+/// current Ceilometer.
 ///
-/// Doubles are brought into a form whose text old and new verifiers agree on (see [`agreed`]).
-/// Only text or maps inside lists are left on which the two differ; no meter of ours has any.
+/// Floats are rounded so that old and current verifiers format them identically (see [`portable_float`]). The verifiers then
+/// differ only on strings or maps inside lists, which no built-in meter uses.
 ///
-/// An empty secret yields an empty signature, as in Ceilometer, which [`receive`] refuses.
+/// An empty secret yields an empty signature, as in Ceilometer. [`receive`] rejects such a message.
 pub fn encode(reading: &Reading, path: &str, signing: &Signing) -> Vec<u8> {
-    let mut out = ByteBuf::with_capacity(USUAL_BYTES);
+    let mut out = ByteBuf::with_capacity(TYPICAL_BYTES);
     msgpack::write_map(&mut out, &signed(reading, path, signing));
     out.into_vec()
 }
 
-/// The signed message of a reading for one path, its entries in sorted order of their keys.
+/// Builds the signed message of a reading for one path, with its entries sorted by key.
 pub fn signed(reading: &Reading, path: &str, signing: &Signing) -> Message {
     let mut message = entries(reading, &signing.source, path);
     signing.sign(&mut message);
     message
 }
 
-/// A message of ours.
+/// The entries of an outgoing message.
 pub type Message = Vec<(&'static str, Value)>;
 
-/// What makes a message of a reading. Readings are signed when they are sent and not before, so that a
-/// new secret holds for those that wait as well.
+/// The source name and keys used to sign messages. Readings are signed when they are sent, so a new secret also applies
+/// to readings that are already queued.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signing {
     source: String,
     secret: Secret,
-    /// The key that its host was issued.
+    /// The key issued to this host, if any.
     own: Option<HostKey>,
-    /// The one that the secret yields for the first observer: an agent has no other.
+    /// The key derived from the shared secret for the first observer. An agent has only one observer.
     shared: OnceLock<Option<HostKey>>,
 }
 
 impl Signing {
-    /// Signs with the secret that the fleet shares, and proves with what it yields for each observer. `source` is
+    /// Creates a signer that signs with the shared secret and derives each observer's MAC key from it. `source` is
     /// Ceilometer's sample source.
     pub fn new(source: impl Into<String>, secret: Secret) -> Self {
         Signing {
@@ -66,19 +66,19 @@ impl Signing {
         }
     }
 
-    /// The same, with proofs by the host's own key if there is one.
+    /// Computes MACs with the host's own key, if one is given.
     pub fn proving(self, own: Option<HostKey>) -> Self {
         Signing { own, ..self }
     }
 
-    /// The same with the key at hand that the secret yields for this observer, so that no copy has to derive it.
+    /// Derives the shared key for `observer` in advance, so that clones do not have to.
     pub fn ready_for(self, observer: &str) -> Self {
         let shared = HostKey::shared(&self.secret, observer).into();
         Signing { shared, ..self }
     }
 
-    /// Puts proof and signature into a message: the proof comes first, so that the signature covers it too. One that names no
-    /// observer has nothing to prove.
+    /// Adds the MAC and the signature to a message. The MAC is added first, so that the signature covers it. A message
+    /// without `ha_observer` gets no MAC.
     pub fn sign<K: AsRef<str> + From<&'static str>>(&self, message: &mut Vec<(K, Value)>) {
         let observer = entry(message, "ha_observer").and_then(Value::as_str);
         if let Some(key) = observer.and_then(|observer| self.key_of(observer)) {
@@ -116,9 +116,8 @@ fn put<K: AsRef<str> + From<&'static str>>(
     }
 }
 
-/// Fills datagrams with encoded messages, in order: one message goes as it is, several as a list.
-/// Each datagram has at most `limit` bytes, but for a message that alone has more: it goes alone,
-/// and whether it arrives is for the network to say.
+/// Packs encoded messages into datagrams, in order: a single message as is, several as a list. Each datagram has at
+/// most `limit` bytes, except that an oversized message is sent alone and the network may drop it.
 pub fn pack(messages: Vec<Vec<u8>>, limit: usize) -> Vec<Datagram> {
     let mut datagrams: Vec<Datagram> = Vec::new();
     for message in messages {
@@ -141,24 +140,25 @@ pub fn pack(messages: Vec<Vec<u8>>, limit: usize) -> Vec<Datagram> {
     datagrams
 }
 
-/// Bytes to send at once, and how many messages they hold.
+/// An encoded datagram and its message count.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Datagram {
-    /// What goes over the wire.
+    /// The UDP payload.
     pub bytes: Vec<u8>,
-    /// Messages in it.
+    /// The number of messages in the payload.
     pub messages: usize,
 }
 
 impl Datagram {
-    /// Whether one more message of so many bytes fits, with the head of a list before all of them.
+    /// Whether another message of `bytes` bytes fits, allowing for the list header.
     fn has_room(&self, bytes: usize, limit: usize) -> bool {
         let head = msgpack::list_head(self.messages + 1).len();
         self.messages < msgpack::MESSAGES_MAX && head + self.bytes.len() + bytes <= limit
     }
 }
 
-/// Verifies and decodes a datagram in either format. In Ceilometer's, one bad message costs one message.
+/// Verifies and decodes a datagram in either format. In Ceilometer's format, an invalid message does not affect the
+/// others.
 pub fn receive(
     datagram: &[u8],
     verifier: &Verifier,
@@ -174,8 +174,8 @@ pub fn receive(
     accept_each(messages.into_iter(), verifier, via)
 }
 
-/// Takes a body from a message broker apart and every message through [`accept`]. What can't be opened is
-/// one refusal.
+/// Decodes an AMQP body and passes each message through [`accept`]. A body that cannot be opened counts as one
+/// rejection.
 pub fn receive_body(
     body: &[u8],
     verifier: &Verifier,
@@ -210,7 +210,7 @@ fn accept_each<K: AsRef<str>>(
     (received, refusals)
 }
 
-/// Verifies one decoded message and only then reads it.
+/// Verifies a decoded message, then extracts its fields.
 pub fn accept<K: AsRef<str>>(
     message: Vec<(K, Value)>,
     verifier: &Verifier,
@@ -227,11 +227,11 @@ pub fn accept<K: AsRef<str>>(
     Ok(received)
 }
 
-/// The room a message usually needs, so that encoding reserves memory once.
-const USUAL_BYTES: usize = 768;
+/// The typical size of a message, so that encoding allocates only once.
+const TYPICAL_BYTES: usize = 768;
 
-/// Every entry, the signature still null. Nothing is left out by `..`: a new field has to find its
-/// place here. In sorted order, because a verifier has to sort, and finds it done.
+/// Builds a message's entries, with a null signature. Destructures without `..`, so that a new field must be handled
+/// here. The entries are sorted, which makes the verifier's sort cheap.
 fn entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Value)> {
     let Reading {
         identity,
@@ -255,11 +255,11 @@ fn entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Va
     let text_or_null = |text: &Option<String>| text.as_deref().map_or(Value::Null, Value::from);
     let volume = match volume {
         Volume::Int(number) => Value::Int((*number).into()),
-        Volume::Float(number) => agreed(*number),
+        Volume::Float(number) => portable_float(*number),
     };
     let metadata = metadata
         .iter()
-        .map(|(key, value)| (key.clone(), agreed_value(value)));
+        .map(|(key, value)| (key.clone(), portable_value(value)));
     [
         ("counter_name", name.as_ref().into()),
         ("counter_type", kind.as_str().into()),
@@ -283,22 +283,23 @@ fn entries(reading: &Reading, source: &str, path: &str) -> Vec<(&'static str, Va
     .into()
 }
 
-/// Doubles alone or in maps; inside lists both dialects print them alike anyway.
-fn agreed_value(value: &Value) -> Value {
+/// Applies [`portable_float`] to floats at the top level and in maps. Both Python dialects already format floats in lists
+/// identically.
+fn portable_value(value: &Value) -> Value {
     match value {
-        Value::Float(number) => agreed(*number),
+        Value::Float(number) => portable_float(*number),
         Value::Map(entries) => {
             let entries = entries.iter();
-            let entries = entries.map(|(key, value)| (key.clone(), agreed_value(value)));
+            let entries = entries.map(|(key, value)| (key.clone(), portable_value(value)));
             Value::Map(entries.collect())
         }
         other => other.clone(),
     }
 }
 
-/// A double as old and current verifiers print it alike: at most six places and twelve digits,
-/// and from 1e11 on, where the one writes `1e+11` and the other `100000000000.0`, an integer.
-pub(super) fn agreed(number: f64) -> Value {
+/// Rounds a float so that old and current verifiers format it identically: at most six decimal places and twelve
+/// digits. From 1e11, where the old one writes `1e+11` and the current one `100000000000.0`, it becomes an integer.
+pub(super) fn portable_float(number: f64) -> Value {
     if as_count(number).is_some() {
         return Value::Float(number);
     }
@@ -318,16 +319,17 @@ pub(super) fn agreed(number: f64) -> Value {
     }
     let shorter: f64 = format!("{rounded:.11e}").parse().unwrap_or(rounded);
     match format!("{shorter:.0}").parse() {
-        // From 1e16 on both print a double in the scientific form again.
+        // From 1e16, both dialects use scientific notation.
         Ok(whole) if (1e11..1e16).contains(&shorter.abs()) => Value::Int(whole),
         _ => Value::Float(shorter),
     }
 }
 
-/// The entries of a verified message. What nobody takes is let go of: newer senders have more keys, and they were signed.
+/// The entries of a verified message. Unknown entries are ignored: newer senders add keys, and the signature covered
+/// them.
 struct Fields<K> {
     entries: Vec<(K, Value)>,
-    /// Where the next one is looked for first: senders sort their keys, and they are asked for in about that order.
+    /// The index where the next search starts. Senders sort their keys, and fields are requested in roughly that order.
     next: usize,
 }
 
@@ -359,7 +361,7 @@ impl<K: AsRef<str>> Fields<K> {
         })
     }
 
-    /// Takes a value out; each is asked for once.
+    /// Moves a value out of the message. Each name is requested only once.
     fn take(&mut self, name: &str) -> Option<Value> {
         let (before, after) = self.entries.split_at_mut_checked(self.next)?;
         let mut entries = (self.next..).zip(after).chain((0..).zip(before));
@@ -372,8 +374,8 @@ impl<K: AsRef<str>> Fields<K> {
         self.take(name).ok_or(Refusal::MissingField(name))
     }
 
-    /// All of version, observer, epoch and sequence make an identity, none of them is a plain
-    /// Ceilometer sender, and anything between is refused.
+    /// Reads the identity from `ha_v`, `ha_observer`, `ha_epoch` and `ha_seq`. A plain Ceilometer sender has none of
+    /// them; a message with only some is rejected.
     fn identity(&mut self) -> Result<Option<Identity>, Refusal> {
         let names = ["ha_epoch", "ha_observer", "ha_seq", "ha_v"];
         let (epoch, observer, seq, version) = match names.map(|name| self.take(name)) {
@@ -406,8 +408,8 @@ impl<K: AsRef<str>> Fields<K> {
         self.nullable_text(name)?.ok_or(Refusal::BadField(name))
     }
 
-    /// Text, or a number's text, as a database puts a number into a text column; a truth value is a
-    /// number there.
+    /// Reads a nullable string. Numbers are converted to text and booleans to 0 or 1, as a database does for a text
+    /// column.
     fn nullable_text(&mut self, name: &'static str) -> Result<Option<String>, Refusal> {
         let value = match self.required(name)? {
             Value::Null => return Ok(None),
@@ -421,7 +423,7 @@ impl<K: AsRef<str>> Fields<K> {
         Ok(Some(text))
     }
 
-    /// A number, null, or text that reads as a number, as the original's databases took them.
+    /// Reads a number, null or a numeric string, all of which Ceilometer's database backends accepted.
     fn volume(&mut self, name: &'static str) -> Result<Option<f64>, Refusal> {
         let number = match self.required(name)? {
             Value::Null => return Ok(None),

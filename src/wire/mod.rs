@@ -38,7 +38,7 @@ pub use refusal::Refusal;
 
 use crate::model::Value;
 
-/// The value of a message's entry, if it is there.
+/// Returns the value of a message's entry, if present.
 pub fn entry<'m, K: AsRef<str>>(message: &'m [(K, Value)], name: &str) -> Option<&'m Value> {
     let found = message.iter().find(|(key, _)| key.as_ref() == name);
     found.map(|(_, value)| value)

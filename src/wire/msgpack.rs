@@ -15,30 +15,28 @@ use super::Refusal;
 use super::pytext::{self, Dialect};
 use crate::model::Value;
 
-/// The longest datagram that is looked at: UDP's length field has sixteen bits. What is longer
-/// didn't come by UDP and is refused whole.
+/// Maximum datagram size, given by UDP's 16-bit length field. Longer input cannot have come over UDP and is rejected
+/// entirely.
 pub const DATAGRAM_BYTES_MAX: usize = 65_535;
 
-/// The most messages in one datagram. The smallest honest one has about 270 bytes, so that no
-/// more than 242 fit; a longer list is refused whole.
+/// Maximum number of messages per datagram. The smallest valid message has about 270 bytes, so at most 242 fit. A
+/// longer list is rejected entirely.
 pub const MESSAGES_MAX: usize = 256;
 
-/// How deep maps and lists may stand within each other. Ceilometer's metadata has three or four
-/// levels; a message beyond the limit is refused.
+/// Maximum nesting depth of maps and lists. Ceilometer's metadata has three or four levels. A deeper message is
+/// rejected.
 pub const DEPTH_MAX: usize = 32;
 
-/// The most values in one message, a key and its value counting as one. A message of a Nova
-/// instance has about fifty and Nova allows 128 metadata of a user's own; one beyond the limit is
-/// refused.
+/// Maximum number of values per message, counting a key-value pair as one. A Nova instance's message has about fifty,
+/// and Nova allows 128 user metadata items. A larger message is rejected.
 pub const ENTRIES_MAX: usize = 4096;
 
-/// A message: its entries, not yet verified. The keys point into the datagram, because they are
-/// only compared: owning them would be a third of the cost of decoding.
+/// The entries of an unverified message. Keys borrow from the datagram because they are only compared; copying them
+/// would account for a third of the decoding cost.
 pub type Message<'a> = Vec<(Cow<'a, str>, Value)>;
 
-/// Takes a datagram apart: one message, or a list of them. Each is decoded on its own, so that a
-/// bad one costs itself alone; where the bytes stop making sense, what is left of the datagram is
-/// one more refusal.
+/// Decodes a datagram that holds one message or a list of messages. An invalid message does not affect the others.
+/// After a syntax error, the rest of the datagram counts as one more rejection.
 pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     if datagram.len() > DATAGRAM_BYTES_MAX {
         return vec![Err(Refusal::TooLarge)];
@@ -66,7 +64,7 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     messages
 }
 
-/// Appends one value. An integer beyond 64 bits goes as text: its signed text is the same.
+/// Appends one value. An integer beyond 64 bits is written as a string, which has the same signature.
 pub fn write(out: &mut ByteBuf, value: &Value) {
     match value {
         Value::Null => {
@@ -99,7 +97,7 @@ pub fn write_map<K: AsRef<str>>(out: &mut ByteBuf, entries: &[(K, Value)]) {
     }
 }
 
-/// The head of a list of this many values, which follow it.
+/// Returns the header of a list of `count` values.
 pub fn list_head(count: usize) -> Vec<u8> {
     let mut head = ByteBuf::new();
     let Ok(_) = encode::write_array_len(&mut head, length(count));
@@ -116,26 +114,25 @@ fn write_int(out: &mut ByteBuf, number: i128) {
     }
 }
 
-/// msgpack counts in 32 bits; what has more entries doesn't fit the memory of a node.
+/// Converts a length to msgpack's 32 bits. A longer collection would not fit in a node's memory.
 pub(super) fn length(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// What the first bytes of a value say: a scalar as it is, the bytes of a string, or how many
-/// values follow.
+/// The decoded start of a value: a scalar, the bytes of a string, or the length of a collection.
 enum Head<'a> {
     Scalar(Value),
-    /// Old raw strings, new strings and binaries: all of them are text here.
+    /// A legacy raw string, a string or a binary. All three are decoded as text.
     Bytes(&'a [u8]),
     List(usize),
     Map(usize),
-    /// Its bytes are already taken.
+    /// An extension type, whose payload has been skipped.
     Extension,
 }
 
 struct Decoder<'a> {
     rest: &'a [u8],
-    /// How many more values the message being decoded may have.
+    /// The number of values that the current message may still contain.
     entries_left: usize,
 }
 
@@ -147,7 +144,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// The length of the list that stands here, or None if something else does.
+    /// Reads a list header and returns its length. Consumes nothing and returns `None` if the next value is not a list.
     fn list_header(&mut self) -> Result<Option<usize>, Refusal> {
         let before = self.rest;
         if let Head::List(count) = self.head()? {
@@ -157,8 +154,8 @@ impl<'a> Decoder<'a> {
         Ok(None)
     }
 
-    /// The next message. A refusal inside leaves the decoder behind the message; the outer one
-    /// means that its end can't be found.
+    /// Decodes the next message. After an inner error the decoder is positioned at the following message. An outer
+    /// error means that the end of the message cannot be found.
     fn message(&mut self) -> Result<Result<Message<'a>, Refusal>, Refusal> {
         let start = self.rest;
         self.entries_left = ENTRIES_MAX;
@@ -173,7 +170,7 @@ impl<'a> Decoder<'a> {
         Ok(message)
     }
 
-    /// Passes over one value without keeping anything of it and without recursion.
+    /// Skips one value without allocating or recursing.
     fn skip(&mut self) -> Result<(), Refusal> {
         let mut pending: usize = 1;
         while pending > 0 {
@@ -219,13 +216,13 @@ impl<'a> Decoder<'a> {
             let key = self.key()?;
             entries.push((K::from(key), self.value(depth + 1)?));
         }
-        if has_twins(&entries) {
+        if has_duplicate_keys(&entries) {
             return Err(Refusal::DuplicateKey);
         }
         Ok(entries)
     }
 
-    /// Pays for the entries of a list or map before memory is reserved for them.
+    /// Checks a list or map against the depth and entry limits before memory is reserved for it.
     fn enter(&mut self, count: usize, depth: usize) -> Result<(), Refusal> {
         if depth >= DEPTH_MAX {
             return Err(Refusal::TooDeep);
@@ -238,7 +235,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
-    /// A key: text, or the text that Python gives a number, a truth value or None.
+    /// Reads a map key. A number, boolean or nil key is converted to its Python `str()`.
     fn key(&mut self) -> Result<Cow<'a, str>, Refusal> {
         if let Some(bytes) = self.short_string() {
             return text(bytes).map(Cow::Borrowed);
@@ -253,7 +250,7 @@ impl<'a> Decoder<'a> {
         Ok(Cow::Owned(key))
     }
 
-    /// Takes a whole string of up to 31 bytes, if one stands here: four of five keys and values are.
+    /// Fast path for a string of up to 31 bytes, which covers four out of five keys and values.
     #[inline]
     fn short_string(&mut self) -> Option<&'a [u8]> {
         let (marker @ 0xa0..=0xbf, rest) = self.rest.split_first()? else {
@@ -315,12 +312,12 @@ impl<'a> Decoder<'a> {
     }
 }
 
-/// What was read, whatever a reader says is wrong with it.
+/// Maps any decoder error to `NotMsgpack`.
 fn read<T, E>(outcome: Result<T, E>) -> Result<T, Refusal> {
     outcome.map_err(|_| Refusal::NotMsgpack)
 }
 
-/// What doesn't fit is more than there is.
+/// Converts a length, saturating so that an overflow fails the later bounds check.
 fn size(count: u32) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
@@ -329,9 +326,8 @@ fn text(bytes: &[u8]) -> Result<&str, Refusal> {
     std::str::from_utf8(bytes).map_err(|_| Refusal::BadText)
 }
 
-/// Whether two entries have the same key. Senders that sort their keys, as ours do, are done with
-/// in one pass.
-pub(super) fn has_twins<K: Ord>(entries: &[(K, Value)]) -> bool {
+/// Whether two entries have the same key. Needs only one pass if the keys are sorted, as an agent's are.
+pub(super) fn has_duplicate_keys<K: Ord>(entries: &[(K, Value)]) -> bool {
     if entries.is_sorted_by(|left, right| left.0 < right.0) {
         return false;
     }
@@ -345,7 +341,7 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    /// The messages with keys of their own.
+    /// Decodes a datagram into messages with owned keys.
     fn owned(datagram: &[u8]) -> Vec<Result<Value, Refusal>> {
         let own = |message: Message<'_>| {
             let entries = message.into_iter();
@@ -365,7 +361,7 @@ mod tests {
         messages.remove(0)
     }
 
-    /// The one value in a message.
+    /// Decodes a single value by wrapping it in a message.
     fn value(bytes: &[u8]) -> Result<Value, Refusal> {
         match only(&[b"\x81\xa1k", bytes].concat())? {
             Value::Map(mut entries) => Ok(entries.remove(0).1),
@@ -380,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn every_format_is_read() {
+    fn every_msgpack_type_is_decoded_or_rejected() {
         let int = |number: i128| Ok(Value::Int(number));
         let cases: Vec<(&[u8], Result<Value, Refusal>)> = vec![
             (b"\x7f", int(127)),
@@ -429,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_no_text_become_their_python_text() {
+    fn non_string_keys_become_their_python_text() {
         let map =
             only(b"\x85\x01\xc0\xff\xc0\xc0\xc0\xc3\xc0\xcb\x3f\xf8\x00\x00\x00\x00\x00\x00\xc0");
         let keys: Vec<String> = match map.unwrap() {
@@ -440,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_message_costs_itself_alone() {
+    fn invalid_message_does_not_affect_others_in_the_datagram() {
         let one = b"\x81\xa1a\x01".as_slice();
         let good = || Ok(Value::Map(vec![("a".to_owned(), Value::Int(1))]));
         let nested = [b"\x81\xa1k".to_vec(), vec![0x91; DEPTH_MAX], vec![0xc0]].concat();
@@ -461,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn each_limit_holds_to_the_last_one() {
+    fn decoder_limits_apply_at_their_exact_boundaries() {
         let deep = |depth: usize| [b"\x81\xa1k".repeat(depth), vec![0xc0]].concat();
         assert!(only(&deep(DEPTH_MAX)).is_ok());
         assert_eq!(only(&deep(DEPTH_MAX + 1)), Err(Refusal::TooDeep));
@@ -486,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_that_cannot_be_there_is_not_believed() {
+    fn length_beyond_the_input_is_rejected_before_allocating() {
         for head in [b"\xdd\x00\x00\x10\x00", b"\xdf\x00\x00\x10\x00"] {
             let mut decoder = Decoder {
                 rest: head,
@@ -498,12 +494,12 @@ mod tests {
     }
 
     #[test]
-    fn many_keys_are_searched_for_twins_as_well() {
-        let entries = |twin: &str| {
+    fn duplicate_key_is_detected_in_a_large_unsorted_map() {
+        let entries = |last_key: &str| {
             let mut entries: Vec<_> = (0..100)
                 .map(|number| (number.to_string(), Value::Null))
                 .collect();
-            entries.push((twin.to_owned(), Value::Null));
+            entries.push((last_key.to_owned(), Value::Null));
             Value::Map(entries)
         };
         assert!(only(&encoded(&entries("100"))).is_ok());
@@ -511,37 +507,37 @@ mod tests {
     }
 
     #[test]
-    fn an_integer_beyond_64_bits_travels_as_its_digits() {
+    fn integer_beyond_64_bits_is_encoded_as_a_string() {
         let number = i128::from(u64::MAX) + 1;
         let outcome = value(&encoded(&Value::Int(number)));
         assert_eq!(outcome, Ok(Value::from("18446744073709551616")));
     }
 
-    /// Bytes that the value keeps alive.
-    fn weight(value: &Value) -> usize {
+    /// Returns the heap bytes that a value holds.
+    fn heap_bytes(value: &Value) -> usize {
         match value {
             Value::Text(text) => text.capacity(),
             Value::List(items) => {
-                items.capacity() * size_of::<Value>() + items.iter().map(weight).sum::<usize>()
+                items.capacity() * size_of::<Value>() + items.iter().map(heap_bytes).sum::<usize>()
             }
             Value::Map(entries) => {
                 let inner = entries.iter();
                 entries.capacity() * size_of::<(String, Value)>()
                     + inner
-                        .map(|(key, value)| key.capacity() + weight(value))
+                        .map(|(key, value)| key.capacity() + heap_bytes(value))
                         .sum::<usize>()
             }
             _ => 0,
         }
     }
 
-    /// Bytes that look like msgpack more often than any bytes do.
+    /// Generates bytes that are biased towards valid msgpack.
     fn plausible_bytes() -> impl Strategy<Value = Vec<u8>> {
         let byte = prop_oneof![
             any::<u8>(),
             prop::sample::select(b"\x81\x91\xa1\xdc\xdd\xde\xdf\xda\xc4\x00\x01\xff".as_slice()),
         ];
-        // Whole messages as well, in which room that was reserved for nothing would show.
+        // Include valid messages, which would reveal over-allocation.
         let whole =
             any_value().prop_map(|value| encoded(&Value::Map(vec![("v".to_owned(), value)])));
         prop_oneof![prop::collection::vec(byte, 0..400), whole]
@@ -567,14 +563,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_cost_no_more_than_stated(bytes in plausible_bytes()) {
+        fn decoded_size_is_bounded_by_input_size(bytes in plausible_bytes()) {
             for message in owned(&bytes).into_iter().flatten() {
-                prop_assert!(weight(&message) <= 65 * bytes.len());
+                prop_assert!(heap_bytes(&message) <= 65 * bytes.len());
             }
         }
 
         #[test]
-        fn what_is_encoded_decodes(value in any_value()) {
+        fn encoded_values_round_trip(value in any_value()) {
             let message = Value::Map(vec![("v".to_owned(), value)]);
             prop_assert_eq!(only(&encoded(&message)), Ok(message));
         }

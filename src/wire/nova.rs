@@ -7,10 +7,10 @@
 use super::{Refusal, entry, envelope, json};
 use crate::model::{NovaDetail, NovaEvent, NovaNotification, UtcTime, Value};
 
-/// The most characters that are kept of a text: what a column holds. Nova has no longer ones.
+/// Maximum number of characters kept of a string, which is the column width. Nova sends no longer strings.
 const TEXT_CHARS_MAX: usize = 255;
 
-/// The notification in a body; None if it isn't worth keeping, as most are.
+/// Parses the notification in an AMQP body. Returns `None` for irrelevant notifications, which are the majority.
 pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let text = envelope::notification(body)?;
     let entries = json::message(&text)?;
@@ -18,10 +18,10 @@ pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let payload = payload.unwrap_or_default();
     let versioned = entry(payload, "nova_object.data").and_then(Value::as_map);
     let head = |name: &str| text_of(entry(&entries, name));
-    Ok(kept(head, versioned.unwrap_or(payload)))
+    Ok(relevant_event(head, versioned.unwrap_or(payload)))
 }
 
-fn kept(
+fn relevant_event(
     head: impl Fn(&str) -> Option<String>,
     payload: &[(String, Value)],
 ) -> Option<NovaNotification> {
@@ -40,12 +40,12 @@ fn kept(
             (false, false) => (NovaEvent::Enabled, None),
         },
         name => {
-            let name = letters(name);
+            let name = normalized(name);
             let event = NovaEvent::ALL
                 .into_iter()
-                .find(|it| letters(it.as_str()) == name);
+                .find(|it| normalized(it.as_str()) == name);
             match event {
-                // A build that ended with an error created nothing.
+                // A `create.end` notification with priority ERROR means that the build failed.
                 Some(NovaEvent::Created) if head("priority").as_deref() == Some("ERROR") => {
                     (NovaEvent::CreateFailed, None)
                 }
@@ -53,16 +53,16 @@ fn kept(
                 None => detailed(
                     NovaDetail::ALL
                         .into_iter()
-                        .find(|it| letters(it.as_str()) == name)?,
+                        .find(|it| normalized(it.as_str()) == name)?,
                 ),
             }
         }
     };
-    // `nova-compute:HOST`, or unversioned `compute.HOST`.
+    // The publisher ID is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
     let publisher = head("publisher_id")?;
     let publisher = publisher.split_once([':', '.']);
     let publisher = publisher.map(|(_, host)| host.to_owned());
-    // Who sends it is one of two hosts, and the instance's own is the other.
+    // A move involves two hosts: the publisher is one, and the payload names the other.
     let (host, destination) = match (event, detail) {
         // The payload of an offloaded instance has no host.
         (_, Some(NovaDetail::Offloaded)) => (publisher, None),
@@ -74,10 +74,10 @@ fn kept(
         _ => (text("host"), None),
     };
     if destination.is_some() && destination == host {
-        // It was rebuilt or resized where it is.
+        // The instance was rebuilt or resized on the same host.
         return None;
     }
-    // A service has a UUID as well.
+    // A service's payload also has a `uuid`, which is not an instance ID.
     let ids: &[&str] = match text("binary") {
         Some(_) => &[],
         None => &["instance_id", "instance_uuid", "uuid"],
@@ -96,9 +96,10 @@ fn kept(
     })
 }
 
-/// What both formats have in common of a name: `compute.instance.live_migration.post.dest.start` is
-/// `instance.live_migration_post_dest.start`, and only a versioned failure ends in `.error`.
-fn letters(name: &str) -> String {
+/// Normalises an event type so that both formats compare equal. For example,
+/// `compute.instance.live_migration.post.dest.start` matches `instance.live_migration_post_dest.start`. Only versioned
+/// failures end in `.error`.
+fn normalized(name: &str) -> String {
     let name = name.trim_start_matches("compute.");
     name.trim_end_matches(".error").replace(['.', '_'], "")
 }
@@ -112,13 +113,13 @@ fn text_of(value: Option<&Value>) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// Recorded from Nova 34 on RabbitMQ, while an instance lived on three hosts. Of its contexts, request specifications and tracebacks
-    /// nothing is kept.
+    /// Notifications recorded from Nova 34 on RabbitMQ while an instance moved across three hosts. Contexts, request
+    /// specifications and tracebacks are removed.
     const RECORDED: &str = include_str!("../../tests/fixtures/nova-notifications.jsonl");
 
     #[test]
-    fn both_formats_tell_where_an_instance_went_and_which_host_was_disabled() {
-        let mut told = Vec::new();
+    fn recorded_notifications_yield_instance_and_service_events() {
+        let mut events = Vec::new();
         for line in RECORDED.lines() {
             let line: serde_json::Value = serde_json::from_str(line).unwrap();
             let body = line["body"].as_str().unwrap();
@@ -128,13 +129,13 @@ mod tests {
             let about = one.display_name.or(one.instance_id);
             let texts = [about, one.host, one.destination, one.reason];
             let texts: Vec<String> = texts.into_iter().flatten().collect();
-            told.push(format!("{:?} {}", one.event, texts.join(" ")));
+            events.push(format!("{:?} {}", one.event, texts.join(" ")));
         }
-        assert_eq!(told.len(), 15);
-        // Instances are told of in each format, services in one.
-        told.dedup();
+        assert_eq!(events.len(), 15);
+        // Instance events arrive in both formats, service events only in the versioned one.
+        events.dedup();
         assert_eq!(
-            told,
+            events,
             [
                 "Created web-1 cmp1",
                 "LiveMigrated web-1 cmp1 cmp2",
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_notification_of_nova_is_refused_or_left_alone() {
+    fn invalid_bodies_are_rejected_and_incomplete_ones_ignored() {
         for (body, expected) in [
             ("", Err(Refusal::NotJson)),
             ("[]", Err(Refusal::NotAnEnvelope)),

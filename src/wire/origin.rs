@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use super::entry;
 use crate::model::{Received, Value};
 
-/// Meters whose resource is the host that speaks, or something of it behind a slash.
-const OWN: [&str; 8] = [
+/// Meters whose resource must be the sending host: `HOST` or `HOST/…`.
+const OWN_METERS: [&str; 8] = [
     "hardware.ipmi.chassis.power",
     "storage_connectivity",
     "compute.heartbeat",
@@ -19,46 +19,46 @@ const OWN: [&str; 8] = [
     "hypervisor.connectivity",
     "pollster.failed",
 ];
-/// The same for every meter that begins so.
+/// Meter name prefixes with the same rule as `OWN_METERS`.
 const OWN_PREFIXES: [&str; 1] = ["storage_gateway."];
-/// Meters whose resource is a host that is looked at, or something of it behind a slash.
-const LOOKS: [&str; 2] = ["host.connectivity", "host.power"];
-/// The same for every meter that begins so.
-const LOOKS_PREFIXES: [&str; 1] = ["host_network."];
-/// What else the BMC of the host that speaks says: the resource is the host, or begins with it and a dash.
+/// External probe meters, whose resource is the probed host: `HOST` or `HOST/…`.
+const PROBE_METERS: [&str; 2] = ["host.connectivity", "host.power"];
+/// Meter name prefixes with the same rule as `PROBE_METERS`.
+const PROBE_PREFIXES: [&str; 1] = ["host_network."];
+/// The prefix of the remaining BMC meters, whose resource must be the sending host: `HOST` or `HOST-…`.
 const BMC_PREFIX: &str = "hardware.ipmi.";
-/// The meter whose metadata say where an instance is.
+/// The meter whose `host` metadata names an instance's host.
 const INSTANCE_STATE: &str = "instance.state";
-/// Where other meters of an instance say so, as Ceilometer has it.
+/// The metadata key that names the host in other instance meters, as in Ceilometer.
 const INSTANCE_HOST: &str = "instance_host";
 
-/// The way by which a message arrived, as the receiver knows it.
+/// The transport and destination through which the receiver got a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Via<'a> {
-    /// Nothing is known of it.
+    /// Unknown, so the message's path is not checked.
     Anywhere,
-    /// In a datagram to this address of ours.
+    /// A datagram sent to this local address.
     Udp(SocketAddr),
-    /// From the queue of this topic.
+    /// The queue of this topic.
     Topic(&'a str),
 }
 
-/// Whether an observer may say this: it speaks for itself alone, unless it is one of those that may
-/// look at others.
-pub(super) fn may_say(observer: &str, received: &Received, lookers: &BTreeSet<String>) -> bool {
-    // A database may take `Storage_Connectivity` for this meter too.
+/// Whether `observer` is authorised to report this reading. A host may report only on itself, except that the hosts in
+/// `probers` may report external probes of other hosts.
+pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet<String>) -> bool {
+    // A case-insensitive database treats `Storage_Connectivity` as the same meter.
     let meter = received.meter.name.to_ascii_lowercase();
     let meter = meter.as_str();
     let resource = received.resource_id.as_str();
     let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| meter.starts_with(prefix));
-    if OWN.contains(&meter) || begins(&OWN_PREFIXES) {
-        return is_of(observer, resource, '/');
+    if OWN_METERS.contains(&meter) || begins(&OWN_PREFIXES) {
+        return belongs_to(observer, resource, '/');
     }
-    if LOOKS.contains(&meter) || begins(&LOOKS_PREFIXES) {
-        return is_of(observer, resource, '/') || lookers.contains(observer);
+    if PROBE_METERS.contains(&meter) || begins(&PROBE_PREFIXES) {
+        return belongs_to(observer, resource, '/') || probers.contains(observer);
     }
     if meter.starts_with(BMC_PREFIX) {
-        return is_of(observer, resource, '-');
+        return belongs_to(observer, resource, '-');
     }
     let host = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
     if meter == INSTANCE_STATE {
@@ -67,33 +67,34 @@ pub(super) fn may_say(observer: &str, received: &Received, lookers: &BTreeSet<St
     host(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer))
 }
 
-fn is_of(observer: &str, resource: &str, separator: char) -> bool {
+fn belongs_to(observer: &str, resource: &str, separator: char) -> bool {
     let rest = resource.strip_prefix(observer);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(separator))
 }
 
-/// Whether a path is the way by which its message came.
-pub(super) fn is_the_way(path: Option<&str>, via: Via<'_>, accepted: &BTreeSet<String>) -> bool {
+/// Whether a message's `ha_path` matches the transport and destination through which it arrived.
+pub(super) fn path_matches(path: Option<&str>, via: Via<'_>, accepted: &BTreeSet<String>) -> bool {
     let is_accepted = |path: &str| accepted.contains(path);
     match (path, via) {
         (_, Via::Anywhere) => true,
         (None, _) => false,
-        (Some(path), Via::Udp(local)) => leads_to(path, local) || is_accepted(path),
+        (Some(path), Via::Udp(local)) => names_address(path, local) || is_accepted(path),
         (Some(path), Via::Topic(topic)) => {
             path.strip_prefix("notifier://?topic=") == Some(topic) || is_accepted(path)
         }
     }
 }
 
-/// Whether a path names this address of ours. A host's name may mean any of them; its port is told.
-fn leads_to(path: &str, local: SocketAddr) -> bool {
-    let place = path.strip_prefix("udp://").unwrap_or_default();
-    if let Ok(named) = place.parse::<SocketAddr>() {
+/// Whether a path names the local address. A host name could resolve to any local address, so only its port is
+/// compared.
+fn names_address(path: &str, local: SocketAddr) -> bool {
+    let authority = path.strip_prefix("udp://").unwrap_or_default();
+    if let Ok(named) = authority.parse::<SocketAddr>() {
         let [named, local] = [named, local].map(|at| (at.ip().to_canonical(), at.port()));
         return named == local;
     }
-    let place = place.rsplit_once(':');
-    place.is_some_and(|(host, port)| {
+    let authority = authority.rsplit_once(':');
+    authority.is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains(['[', ':']) && port.parse() == Ok(local.port())
     })
 }
@@ -129,8 +130,8 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_who_may_say_what() {
-        let lookers = BTreeSet::from(["c".to_owned()]);
+    fn senders_may_report_only_on_authorised_hosts() {
+        let probers = BTreeSet::from(["c".to_owned()]);
         let of = |key: &'static str, host: &'static str| vec![(key, host)];
         for (observer, meter, resource, metadata, expected) in [
             ("n", "storage_connectivity", "n", vec![], true),
@@ -185,13 +186,13 @@ mod tests {
             ("n", "of.a.plug.in", "whatever", vec![], true),
         ] {
             let received = received(meter, resource, &metadata);
-            let may = may_say(observer, &received, &lookers);
+            let may = may_report(observer, &received, &probers);
             assert_eq!(may, expected, "{observer} {meter} {resource} {metadata:?}");
         }
     }
 
     #[test]
-    fn the_table_of_ways() {
+    fn path_must_match_the_receiving_address_or_topic() {
         let v4 = Via::Udp("192.0.2.6:4953".parse().unwrap());
         let mapped = Via::Udp("[::ffff:192.0.2.6]:4953".parse().unwrap());
         let v6 = Via::Udp("[fd00::6]:4953".parse().unwrap());
@@ -222,7 +223,7 @@ mod tests {
             (None, Via::Anywhere, true),
         ] {
             assert_eq!(
-                is_the_way(path, via, &accepted),
+                path_matches(path, via, &accepted),
                 expected,
                 "{path:?} {via:?}"
             );

@@ -1,8 +1,8 @@
 //! Computes and verifies `ha_proof`, the per-host message authentication code (MAC).
 //!
-//! It is an HMAC-SHA256 under the host's key over all other entries except Ceilometer's signature, which
-//! is computed last and covers it. The input is canonical msgpack: sorted keys, shortest encodings. Types
-//! and lengths are explicit, so bytes cannot move between entries, and 1, `"1"` and `true` all differ.
+//! The MAC is an HMAC-SHA256 under the host's key over all other entries except Ceilometer's signature, which is
+//! computed last and covers the MAC. The input is canonical msgpack: sorted keys, shortest encodings. Types and lengths
+//! are explicit, so bytes cannot move between entries, and 1, `"1"` and `true` all differ.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,28 +15,28 @@ use super::signature::{self, from_hex};
 use super::{legacy, msgpack};
 use crate::model::Value;
 
-/// The key that holds the proof.
+/// The name of the message entry that holds the MAC.
 pub const KEY: &str = "ha_proof";
 
-/// The room that a message usually needs.
-const USUAL_BYTES: usize = 768;
+/// The typical encoded size of a message.
+const TYPICAL_BYTES: usize = 768;
 
-/// The proof of a message under a key: `<key number>:<64 hex digits>`.
+/// Computes a message's MAC, formatted as `<key number>:<64 hex digits>`.
 pub(super) fn make<K: AsRef<str>>(message: &[(K, Value)], key: &HostKey) -> String {
-    let sum = summed(message, key.mac()).finalize().into_bytes();
+    let sum = digest(message, key.mac()).finalize().into_bytes();
     format!("{}:{}", key.number(), base16ct::lower::encode_string(&sum))
 }
 
-/// A proof as a message claims it.
+/// A parsed, unverified `ha_proof` value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Claimed {
-    /// The number of the key.
+    /// The key number.
     pub(super) number: u32,
     sum: [u8; 32],
 }
 
 impl Claimed {
-    /// Reads a proof; None if it isn't spelt as [`make`] spells it.
+    /// Parses an `ha_proof` value. Returns `None` unless it has exactly the format that [`make`] writes.
     pub(super) fn read(text: &str) -> Option<Self> {
         let (number, sum) = text.split_once(':')?;
         let number = match number {
@@ -49,14 +49,18 @@ impl Claimed {
         })
     }
 
-    /// Whether it is what this key yields for this message.
-    pub(super) fn is_by<K: AsRef<str>>(&self, key: &HostKey, message: &[(K, Value)]) -> bool {
-        // This comparison takes the same time wherever the two differ.
-        summed(message, key.mac()).verify_slice(&self.sum).is_ok()
+    /// Whether the MAC is valid for this key and message.
+    pub(super) fn is_valid_for<K: AsRef<str>>(
+        &self,
+        key: &HostKey,
+        message: &[(K, Value)],
+    ) -> bool {
+        // Constant-time comparison.
+        digest(message, key.mac()).verify_slice(&self.sum).is_ok()
     }
 
-    /// Like [`Claimed::is_by`], for the MAC format of release 3bc7489.
-    pub(super) fn is_legacy_by<K: AsRef<str>>(
+    /// Like [`Claimed::is_valid_for`], for the MAC format of release 0.1.
+    pub(super) fn is_valid_legacy_for<K: AsRef<str>>(
         &self,
         key: &HostKey,
         message: &[(K, Value)],
@@ -73,8 +77,8 @@ fn covered<K: AsRef<str>>(message: &[(K, Value)]) -> Vec<(&str, &Value)> {
     covered
 }
 
-fn summed<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
-    let mut encoded = ByteBuf::with_capacity(USUAL_BYTES);
+fn digest<K: AsRef<str>>(message: &[(K, Value)], mut mac: HmacSha256) -> HmacSha256 {
+    let mut encoded = ByteBuf::with_capacity(TYPICAL_BYTES);
     write_map(&mut encoded, covered(message));
     mac.update(encoded.as_slice());
     mac
@@ -99,7 +103,7 @@ fn write(out: &mut ByteBuf, value: &Value) {
             let Ok(_) = encode::write_array_len(out, msgpack::length(items.len()));
             items.iter().for_each(|item| write(out, item));
         }
-        // Whatever bits a NaN has, JSON has a single one.
+        // Normalise NaN, because JSON does not preserve its bit pattern.
         Value::Float(number) if number.is_nan() => msgpack::write(out, &Value::Float(f64::NAN)),
         scalar => msgpack::write(out, scalar),
     }
@@ -117,9 +121,9 @@ mod tests {
         make(message, &key())
     }
 
-    /// What another program that verifies has to come to. The sum was made with Python's msgpack and hmac.
+    /// A test vector for other implementations, computed with Python's `msgpack` and `hmac`.
     #[test]
-    fn the_encoding_is_a_contract() {
+    fn mac_matches_current_and_legacy_test_vectors() {
         let message = [
             ("b", Value::Int(-7)),
             (
@@ -138,16 +142,16 @@ mod tests {
         ];
         assert_eq!(proof(&message), CONTRACT);
         let legacy = Claimed::read(LEGACY_CONTRACT).unwrap();
-        assert!(legacy.is_legacy_by(&key(), &message));
-        assert!(!legacy.is_legacy_by(&key(), &message[1..]));
+        assert!(legacy.is_valid_legacy_for(&key(), &message));
+        assert!(!legacy.is_valid_legacy_for(&key(), &message[1..]));
     }
-    /// The value that this test had in release 3bc7489.
+    /// The test vector of release 0.1.
     const LEGACY_CONTRACT: &str =
         "7:ae8dc2d8773250f854a42d5acedf9eca9d2ee2e1481efe110798642037145a14";
     const CONTRACT: &str = "7:24de19632f743756e937a36980d6f2e5ff587a7419e8f8f5aea7b0094c52664e";
 
     #[test]
-    fn what_reads_alike_is_not_the_same() {
+    fn messages_with_similar_text_have_different_macs() {
         let text = |text: &str| Value::from(text);
         let map = |key: &str, value| Value::Map(vec![(key.to_owned(), value)]);
         let messages: Vec<Vec<(&str, Value)>> = vec![
@@ -177,22 +181,22 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_entries_is_none() {
+    fn mac_is_independent_of_entry_order() {
         let inner = vec![
             ("x".to_owned(), Value::Int(1)),
             ("y".to_owned(), Value::Null),
         ];
-        let turned = inner.iter().rev().cloned().collect();
+        let reversed = inner.iter().rev().cloned().collect();
         let one = [("a", Value::Map(inner)), ("b", Value::Int(2))];
-        let other = [("b", Value::Int(2)), ("a", Value::Map(turned))];
+        let other = [("b", Value::Int(2)), ("a", Value::Map(reversed))];
         assert_eq!(proof(&one), proof(&other));
     }
 
     #[test]
-    fn a_proof_has_one_spelling() {
+    fn mac_is_accepted_only_in_canonical_form() {
         let message = [("a", Value::Int(1))];
         let good = proof(&message);
-        assert!(Claimed::read(&good).unwrap().is_by(&key(), &message));
+        assert!(Claimed::read(&good).unwrap().is_valid_for(&key(), &message));
         let sum = good.split_once(':').unwrap().1;
         for wrong in [
             String::new(),
@@ -209,13 +213,15 @@ mod tests {
         ] {
             assert_eq!(Claimed::read(&wrong), None, "{wrong}");
         }
-        for (host_key, is_it) in [
+        for (host_key, expected) in [
             (HostKey::new("n", 7, [9; 32]), true),
             (HostKey::new("n", 7, [8; 32]), false),
         ] {
             assert_eq!(
-                Claimed::read(&good).unwrap().is_by(&host_key, &message),
-                is_it
+                Claimed::read(&good)
+                    .unwrap()
+                    .is_valid_for(&host_key, &message),
+                expected
             );
         }
     }

@@ -9,21 +9,20 @@ use std::fmt;
 
 use crate::model::{Value, as_count};
 
-/// Which Python made the text.
+/// The Python version whose formatting is reproduced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Dialect {
-    /// Python 2.7: doubles of twelve digits, strings in lists without a prefix, integers beyond
-    /// 64 bits with sign in lists with an `L`.
+    /// Python 2.7: floats have twelve digits. Inside lists, strings have no prefix, and integers outside the signed
+    /// 64-bit range end in `L`.
     ///
-    /// A map inside a list is printed in sorted order of its keys. Python 2 used the order of its
-    /// hashes, which can't be known from here: with several keys such a message of an old sender
-    /// may fail to verify.
+    /// A map inside a list is formatted in key order. Python 2 used hash order, which cannot be reproduced here, so an
+    /// old sender's message with a multi-key map in a list may fail verification.
     Old,
-    /// Python 2.7 whose integers in lists were all of the type `long`, which prints with an `L`
-    /// whatever its size and leaves no trace in msgpack.
+    /// Python 2.7 with all integers in lists of type `long`. These end in `L` regardless of size, and msgpack does not
+    /// record the type.
     OldLong,
-    /// Python 3, as Ceilometer signs with it: doubles in the shortest form that reads back,
-    /// strings in lists as byte literals, maps in lists in sorted order of their keys.
+    /// Python 3, as Ceilometer uses it for signing: floats in the shortest form that round-trips, strings in lists as
+    /// byte literals, and maps in lists in key order.
     Current,
 }
 
@@ -39,7 +38,7 @@ pub fn write_str(out: &mut String, value: &Value, dialect: Dialect) {
     }
 }
 
-/// Appends `repr(value)`: how a value looks inside a list.
+/// Appends `repr(value)`, which Python uses for values inside a list.
 fn write_repr(out: &mut String, value: &Value, dialect: Dialect) {
     match value {
         Value::Null => out.push_str("None"),
@@ -93,7 +92,7 @@ fn write_int_in_a_list(out: &mut String, number: i128, dialect: Dialect) {
 
 fn write_int(out: &mut String, number: i128) {
     match i64::try_from(number) {
-        // The usual case, and much faster to print.
+        // Fast path: an `i64` formats much faster than an `i128`.
         Ok(short) => write(out, format_args!("{short}")),
         Err(_) => write(out, format_args!("{number}")),
     }
@@ -127,17 +126,17 @@ fn write_byte_literal(out: &mut String, text: &str, dialect: Dialect) {
     out.push(quote);
 }
 
-/// From this exponent on Python 2's `str()` of a double uses the scientific form.
+/// The smallest exponent for which Python 2's `str()` of a float uses scientific notation.
 const SCIENTIFIC_FROM_OLD: i32 = 11;
-/// Below this exponent every form is scientific.
+/// All dialects use scientific notation below this exponent.
 const SCIENTIFIC_BELOW: i32 = -4;
 
-/// Python 2's `str(float)`: `%.12g`, and `.0` behind a whole number.
+/// Appends Python 2's `str(float)`: `%.12g`, with `.0` after a whole number.
 fn write_float_of_12_digits(out: &mut String, number: f64) {
     let text = format!("{number:.11e}");
     let (mantissa, exponent) = parts(&text);
     if !number.is_finite() || (SCIENTIFIC_BELOW..SCIENTIFIC_FROM_OLD).contains(&exponent) {
-        // Twelve digits are the shortest text of the double that they are.
+        // A float parsed from twelve digits has those digits as its shortest representation.
         return write_shortest_float(out, text.parse().unwrap_or(number));
     }
     let mantissa = match keeps_zeros(number, exponent) {
@@ -147,12 +146,14 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
     write(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
-/// `repr(float)` in both Pythons, and Python 3's `str(float)`. Rust's `{:?}` is that text but for the exponent.
+/// Appends `repr(float)` of both Python versions, which is also Python 3's `str(float)`. Rust's `{:?}` differs only in
+/// the exponent.
 fn write_shortest_float(out: &mut String, number: f64) {
     if number.is_nan() {
         return out.push_str("nan");
     }
-    // Most are counts: intervals, no loss, all lost. Every Python prints these alike, and it takes a fraction of the time.
+    // Fast path for whole numbers, such as intervals and loss ratios of 0 or 1. They are the common case, and all
+    // Python versions format them identically.
     if let Some(whole) = as_count(number) {
         return write(out, format_args!("{whole}.0"));
     }
@@ -172,9 +173,9 @@ fn parts(scientific: &str) -> (&str, i32) {
     (mantissa, exponent.parse().unwrap_or(0))
 }
 
-/// The one case in which CPython's `dtoa.c` leaves trailing zeros standing: a whole number of 13 to
-/// 15 digits, exactly halfway between two of twelve, rounded down to the one that ends in zero.
-/// 1923030537105.0 prints as `1.92303053710e+12`.
+/// Detects the one case in which CPython's `dtoa.c` keeps trailing zeros: a whole number of 13 to 15 digits that lies
+/// exactly halfway between two 12-digit values and is rounded down to the one that ends in zero. 1923030537105.0 prints
+/// as `1.92303053710e+12`.
 fn keeps_zeros(number: f64, exponent: i32) -> bool {
     if !(12..15).contains(&exponent) || number.fract() != 0.0 {
         return false;
@@ -184,7 +185,7 @@ fn keeps_zeros(number: f64, exponent: i32) -> bool {
     parts.is_some_and(|(kept, rest)| kept.ends_with('0') && rest.trim_end_matches('0') == "5")
 }
 
-/// Formats into a String, which can't fail.
+/// Formats into a `String`, which cannot fail.
 fn write(out: &mut String, text: fmt::Arguments<'_>) {
     let _ = fmt::Write::write_fmt(out, text);
 }
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_print_as_the_old_sender_printed_them() {
+    fn floats_format_as_recorded_from_python_2() {
         let cases = golden(include_str!("../../tests/fixtures/float-text-old.jsonl"));
         assert_eq!(cases.len(), 684);
         for case in cases {
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_in_lists_print_as_the_old_sender_printed_them() {
+    fn strings_in_lists_format_as_recorded_from_python_2() {
         let cases = golden(include_str!("../../tests/fixtures/list-text-old.jsonl"));
         assert_eq!(cases.len(), 200);
         for case in cases {
@@ -234,9 +235,9 @@ mod tests {
         }
     }
 
-    /// Texts seen in CPython 2.7 and 3.11.
+    /// The expected strings were recorded from CPython 2.7 and 3.11.
     #[test]
-    fn values_print_as_each_python_prints_them() {
+    fn values_format_as_in_python_2_and_3() {
         let strings = |texts: &[&str]| texts.iter().map(|text| Value::from(*text)).collect();
         let map = |entries: &[(&str, i128)]| {
             let entries = entries.iter();
@@ -305,7 +306,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_shortest_text_reads_back(number in any::<f64>()) {
+        fn shortest_float_text_round_trips(number in any::<f64>()) {
             let text = text_of(&Value::Float(number), Dialect::Current);
             let back: f64 = text.parse().unwrap();
             prop_assert!(back == number || number.is_nan());

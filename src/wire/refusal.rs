@@ -1,24 +1,25 @@
-//! Lists the reasons for refusing a message, with their metric labels and log texts.
+//! Lists the reasons for rejecting a message, with their metric labels and log messages.
 //!
 //! Pure: no I/O and no clock.
 
 use std::mem::discriminant;
 
-/// Makes the enum from a table of names, metric labels and words. A member about a field has a sample of it.
+/// Generates the enum from a table of variant names, metric labels and messages. A variant that carries a field name
+/// also gives a placeholder for `ALL`.
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident $(($field:ty: $sample:literal))?, $label:literal, $words:tt;)*) => {
-        /// Why a message was refused. One refusal is one lost message, or one lost datagram where the
-        /// datagram could not even be divided into messages.
+        /// The reason for rejecting a message. Each value stands for one lost message, or for one lost datagram if it
+        /// could not be split into messages.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
         pub enum Refusal {
             $($(#[$doc])* #[error($words)] $name $(($field))?,)*
         }
 
         impl Refusal {
-            /// Every member, with `…` for the name of a field.
+            /// All variants, with `…` as the field name.
             pub const ALL: [Refusal; [$($label),*].len()] = [$(Refusal::$name $(($sample))?),*];
 
-            /// The name in metric labels.
+            /// Returns the metric label.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Refusal::$name { .. } => $label,)*
@@ -29,71 +30,69 @@ macro_rules! refusals {
 }
 
 refusals! {
-    /// Longer than a datagram can be or a body may be, or longer than a signature may cover.
+    /// The datagram, the AMQP body or the signed text exceeds its size limit.
     TooLarge, "too_large", "the message is too large";
-    /// Not msgpack: cut short, a reserved byte, or bytes left over behind the end.
+    /// Invalid msgpack: truncated input, a reserved byte or trailing bytes.
     NotMsgpack, "not_msgpack", "the datagram is not msgpack";
-    /// Valid msgpack of a kind that no metering message holds, such as an extension type.
+    /// A valid msgpack type that metering messages never use, such as an extension type.
     UnsupportedType, "unsupported_type", "the message contains an unsupported msgpack type";
-    /// A string that isn't UTF-8.
+    /// A string is not valid UTF-8.
     BadText, "bad_text", "the message contains a string that is not valid UTF-8";
-    /// Maps and lists within each other beyond the limit.
+    /// Maps and lists are nested beyond the depth limit.
     TooDeep, "too_deep", "the message is nested too deeply";
-    /// More values than the limit.
+    /// The message has more values than the limit allows.
     TooManyEntries, "too_many_entries", "the message has too many entries";
-    /// A list of more messages than the limit.
+    /// The datagram or body has more messages than the limit allows.
     TooManyMessages, "too_many_messages", "the datagram or AMQP body contains too many messages";
-    /// One key twice in one map: two readers could understand it in two ways.
+    /// A map has a duplicate key, which two parsers could interpret differently.
     DuplicateKey, "duplicate_key", "the message contains a duplicate map key";
-    /// Something else where a message should be.
+    /// The message is not a map.
     NotAMap, "not_a_map", "the message is not a map";
-    /// No signature, or an empty one.
+    /// The signature is missing or empty.
     NoSignature, "no_signature", "the message is not signed";
-    /// A signature that the shared secret doesn't yield for this message.
+    /// The signature does not match the shared secret.
     BadSignature, "bad_signature", "the message's signature is invalid: check that sender and collector have the same telemetry_secret";
-    /// A signed message without one of the twelve standard keys.
+    /// A signed message lacks one of the twelve standard fields.
     MissingField(&'static str: "…"), "missing_field", "the message lacks the required field {0}";
-    /// A signed message with a value that no table can hold.
+    /// A signed message has a field value that cannot be stored.
     BadField(&'static str: "…"), "bad_field", "the message's {0} is invalid";
-    /// A signed message with some of the keys that identify a reading of ours, but not all of
-    /// them, or with values that can't be an identity.
+    /// A signed message has only some of the identity fields, or invalid values in them.
     BadIdentity, "bad_identity", "the message's ha_observer, ha_epoch, ha_seq or ha_v is missing or invalid";
-    /// An observer with a name that many machines have, such as `localhost`, or that no host can have.
+    /// The observer's name is not a valid host name, or is a generic one such as `localhost`.
     NotAHost, "not_a_host", "the sender's host name is invalid or not unique, such as localhost";
-    /// A life of its observer that begins in our future.
+    /// The observer's epoch is in the future by the collector's clock.
     EpochAhead, "epoch_ahead",
         "the agent's start time (epoch) is in the future: check the clocks of the sender and this collector";
-    /// A signed message whose version isn't a whole number from 1.
+    /// A signed message's version is not a positive integer.
     UnsupportedVersion, "unsupported_version", "the message's format version (ha_v) is invalid";
-    /// A body from the message broker that isn't JSON.
+    /// An AMQP body is not JSON.
     NotJson, "not_json", "the AMQP body is not JSON";
-    /// A body from the message broker that is no notification: without a payload, or in an envelope of
-    /// another version.
+    /// An AMQP body is not a notification: it has no payload, or an unsupported envelope version.
     NotAnEnvelope, "not_an_envelope", "the AMQP body is not an oslo.messaging version 2 notification";
-    /// A proof that its observer's key doesn't yield for this message.
+    /// The MAC does not match the observer's key.
     BadProof, "bad_proof", "the message's MAC (ha_proof) is invalid: check the sender's host key";
-    /// An observer and no proof of it.
+    /// The message names an observer but has no MAC.
     NoProof, "no_proof",
         "the message has no current MAC (ha_proof): upgrade the outdated agent that sent it, or set [collector] accept_legacy_agents = true";
-    /// A proof that every host of the fleet can make, where the observer has a key of its own, or may have one: a collector
-    /// with keys that has not read yet who has takes no other proofs.
+    /// The MAC uses the shared key, which any host can derive, although the observer has its own key. A collector with
+    /// keys also rejects shared-key MACs until it has loaded the list of hosts that have their own.
     SharedProof, "shared_proof",
         "the message is authenticated with the shared secret, but its sender must use a host key";
-    /// A proof by a key whose number isn't known for its observer.
+    /// The MAC's key number is unknown for this observer.
     UnknownKey, "unknown_key", "the message is authenticated with an unknown host key";
-    /// A proof by a key that was retired.
+    /// The MAC uses a retired key.
     ExpiredKey, "expired_key", "the message is authenticated with a retired host key";
-    /// A message about another host than its observer, which may not look at others.
+    /// The message reports on another host, and its observer is not authorised to probe other hosts.
     WrongHost, "wrong_host", "the message reports on another host, but its sender is not in [collector] observers";
-    /// A message that names another path than the one by which it came.
+    /// The message's path differs from the one on which it arrived.
     OtherPath, "other_path", "the message arrived at a different address or topic than it was published to: behind NAT or a virtual IP, set [collector] accept_paths";
 }
 
 impl Refusal {
-    /// Its place in [`Refusal::ALL`].
+    /// Returns the variant's index in [`Refusal::ALL`].
     pub fn index(self) -> usize {
-        let is_it = |other: &Refusal| discriminant(other) == discriminant(&self);
-        Refusal::ALL.iter().position(is_it).unwrap_or_default()
+        let is_same = |other: &Refusal| discriminant(other) == discriminant(&self);
+        Refusal::ALL.iter().position(is_same).unwrap_or_default()
     }
 }
 
@@ -102,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_refusal_has_a_place_and_a_label_of_its_own() {
+    fn every_refusal_has_a_unique_index_and_label() {
         for (index, refusal) in Refusal::ALL.into_iter().enumerate() {
             assert_eq!(refusal.index(), index, "{refusal:?}");
         }
@@ -112,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_words_name_the_field() {
+    fn error_message_names_the_invalid_field() {
         let refusal = Refusal::BadField("counter_volume");
         assert_eq!(
             refusal.to_string(),

@@ -1,10 +1,10 @@
 //! Computes and verifies Ceilometer's message signature (`publisher.utils.compute_signature`).
 //!
-//! It is an HMAC-SHA256 over each entry's name and text in key order, with nested maps flattened by `:`.
+//! The signature is an HMAC-SHA256 over each entry's name and text in key order, with nested maps flattened by `:`.
 //!
-//! The format has weaknesses, which `proof` makes up for. Entries have no separator, so one signed text
-//! can be split into different messages. Null equals the text `None`, and 1 the text `1`. Old senders
-//! sign only twelve digits of a double.
+//! The format has weaknesses, which the MAC in `proof` compensates for. Entries have no separator, so different
+//! messages can have the same signed text. Null equals the string `None`, and 1 equals the string `1`. Old senders sign
+//! only twelve digits of a float.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,28 +15,27 @@ use super::pytext::{self, Dialect};
 use super::{Refusal, entry};
 use crate::model::{Secret, Value};
 
-/// The only kind of signature and proof.
+/// The algorithm of all signatures and MACs.
 pub(super) type HmacSha256 = Hmac<Sha256>;
 
-/// The key that holds the signature, and the only one that it doesn't cover.
+/// The name of the message entry that holds the signature. It is the only entry that the signature does not cover.
 pub const KEY: &str = "message_signature";
 
-/// The most text that one signature may cover: so many bytes, and [`SIGNED_TIMES_MAX`] times as many as the message holds in
-/// keys and values. A nested key repeats the names above it, and a byte inside a list can become four (`\xc5`), so a crafted
-/// datagram of 5 kB could ask for a megabyte to be hashed before its signature is known to be wrong. An honest message of a
-/// Nova instance has twice its own length; one above the limit is refused as too large.
+/// Maximum size of the signed text: this many bytes plus [`SIGNED_TIMES_MAX`] times the size of the message's keys and
+/// values. A nested key repeats its parents' names, and a byte inside a list can expand to four (`\xc5`), so a crafted
+/// 5 kB datagram could otherwise force a megabyte of hashing before its signature is found invalid. The signed text of
+/// a real Nova instance's message is twice the message's size. A message above the limit is rejected as too large.
 pub const SIGNED_BYTES_MAX: usize = 16 << 10;
-/// See there.
+/// Maximum expansion factor of the signed text; see [`SIGNED_BYTES_MAX`].
 const SIGNED_TIMES_MAX: usize = 4;
 
-/// The room that a usual text needs.
-const USUAL_BYTES: usize = 1024;
-/// The same for a key with the names above it.
-const USUAL_PATH_BYTES: usize = 64;
+/// The typical size of a signed text.
+const TYPICAL_BYTES: usize = 1024;
+/// The typical size of a key including its parents' names.
+const TYPICAL_PATH_BYTES: usize = 64;
 
-/// The signature of a message, in hex, in the text that current senders sign; empty for an empty
-/// secret, as Ceilometer has it, and for a message beyond [`SIGNED_BYTES_MAX`], which no receiver
-/// of ours would take.
+/// Returns a message's signature in hex, computed as current senders do. The result is empty for an empty secret, as in
+/// Ceilometer, and for a message beyond [`SIGNED_BYTES_MAX`], which no collector would accept.
 pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
     let text = signed_text(message, Dialect::Current).ok();
     let sum = text.and_then(|text| Some(keyed(secret)?.chain_update(text)));
@@ -44,15 +43,14 @@ pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
         .unwrap_or_default()
 }
 
-/// Whether the message carries the signature that this secret yields for it, in the text of a
-/// current sender or of an old one. An empty secret verifies nothing: who takes everything must
-/// not think that it was checked.
+/// Verifies a message's signature in the format of a current or an old sender. An empty secret rejects every message,
+/// so that unchecked messages never pass as verified.
 pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<(), Refusal> {
     let claimed = claimed(message)?;
     let key = keyed(secret).ok_or(Refusal::BadSignature)?;
     for dialect in [Dialect::Current, Dialect::Old, Dialect::OldLong] {
         let sum = key.clone().chain_update(signed_text(message, dialect)?);
-        // This comparison takes the same time wherever the two differ.
+        // Constant-time comparison.
         if sum.verify_slice(&claimed).is_ok() {
             return Ok(());
         }
@@ -60,7 +58,7 @@ pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<
     Err(Refusal::BadSignature)
 }
 
-/// The signature that the message carries.
+/// Parses the message's unverified signature.
 fn claimed<K: AsRef<str>>(message: &[(K, Value)]) -> Result<[u8; 32], Refusal> {
     match entry(message, KEY) {
         None | Some(Value::Null) => Err(Refusal::NoSignature),
@@ -77,22 +75,22 @@ fn keyed(secret: &Secret) -> Option<HmacSha256> {
     HmacSha256::new_from_slice(secret.expose().as_bytes()).ok()
 }
 
-/// The text that a signature covers.
+/// Builds the text that the signature covers.
 fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Result<String, Refusal> {
-    let most = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * bytes_in(message);
-    let mut text = String::with_capacity(USUAL_BYTES);
-    let mut path = String::with_capacity(USUAL_PATH_BYTES);
-    write(&mut text, message, &mut path, (dialect, most))?;
+    let limit = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * bytes_in(message);
+    let mut text = String::with_capacity(TYPICAL_BYTES);
+    let mut path = String::with_capacity(TYPICAL_PATH_BYTES);
+    write(&mut text, message, &mut path, (dialect, limit))?;
     Ok(text)
 }
 
-/// Appends entries in the order of a signature, up to so many bytes. `path` holds the names above, with their colons.
-/// UTF-8 bytes sort as the code points do that Python compares.
+/// Appends entries in signing order, failing beyond `limit` bytes. `path` holds the parents' names with their colons.
+/// Sorting by UTF-8 bytes matches Python's order by code points.
 fn write<K: AsRef<str>>(
     text: &mut String,
     entries: &[(K, Value)],
     path: &mut String,
-    (dialect, most): (Dialect, usize),
+    (dialect, limit): (Dialect, usize),
 ) -> Result<(), Refusal> {
     let entries = entries.iter();
     let mut sorted: Vec<(&str, &Value)> =
@@ -104,7 +102,7 @@ fn write<K: AsRef<str>>(
         match value {
             Value::Map(inner) => {
                 path.push(':');
-                write(text, inner, path, (dialect, most))?;
+                write(text, inner, path, (dialect, limit))?;
             }
             _ if path == KEY => {}
             _ => {
@@ -113,14 +111,14 @@ fn write<K: AsRef<str>>(
             }
         }
         path.truncate(parent);
-        if text.len() > most {
+        if text.len() > limit {
             return Err(Refusal::TooLarge);
         }
     }
     Ok(())
 }
 
-/// The bytes of all keys and texts.
+/// Returns the total size of all keys and values in bytes.
 fn bytes_in<K: AsRef<str>>(entries: &[(K, Value)]) -> usize {
     let bytes = |(key, value): &(K, Value)| key.as_ref().len() + bytes_of(value);
     entries.iter().map(bytes).sum()
@@ -131,12 +129,12 @@ fn bytes_of(value: &Value) -> usize {
         Value::Text(text) => text.len(),
         Value::Map(entries) => bytes_in(entries),
         Value::List(items) => items.iter().map(bytes_of).sum(),
-        // About as long as its text.
+        // The approximate length of a scalar's text.
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 8,
     }
 }
 
-/// Reads 64 lower-case digits. Others than lower-case ones are wrong: Ceilometer compares texts.
+/// Parses 64 lower-case hex digits. Upper case is invalid, because Ceilometer compares signatures as strings.
 pub(super) fn from_hex(text: &str) -> Option<[u8; 32]> {
     let mut bytes = [0; 32];
     let read = base16ct::lower::decode(text, &mut bytes).ok()?;
@@ -148,8 +146,8 @@ mod tests {
     use super::*;
     use crate::wire::msgpack;
 
-    /// A field of a golden line, by hand: some of the lines hold NaN and Infinity, which are
-    /// Python's and not JSON's.
+    /// Extracts a string field from a fixture line without parsing the whole line, because some lines contain Python's
+    /// NaN and Infinity, which are not valid JSON.
     fn field(line: &str, name: &str) -> String {
         let (_, rest) = line.split_once(&format!("\"{name}\": ")).unwrap();
         let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
@@ -157,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_signed_text_is_that_of_the_golden_senders() {
+    fn signed_text_and_signature_match_recorded_messages() {
         let lines: Vec<&str> = include_str!("../../tests/fixtures/udp.jsonl")
             .lines()
             .collect();
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signature_is_of_one_secret_and_one_spelling() {
+    fn signature_requires_the_exact_secret_and_lower_case_hex() {
         let secret = Secret::new("right");
         let mut message = signed(vec![("a".to_owned(), Value::Int(1))], &secret);
         assert_eq!(verify(&message, &secret), Ok(()));
@@ -214,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_signed_with_an_empty_secret_is_taken() {
+    fn message_signed_with_an_empty_secret_is_rejected() {
         let empty = Secret::new("");
         let message = signed(vec![("a".to_owned(), Value::Int(1))], &empty);
         assert_eq!(message[1].1, Value::from(""));
@@ -223,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_map_adds_nothing_and_a_nested_signature_key_is_signed() {
+    fn signed_text_omits_empty_maps_and_includes_nested_signature_keys() {
         let nested = |key: &str| Value::Map(vec![(key.to_owned(), Value::Null)]);
         let message = vec![
             ("z".to_owned(), nested(KEY)),
@@ -237,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crafted_message_cannot_ask_for_endless_hashing() {
+    fn message_that_expands_beyond_the_hashing_limit_is_rejected() {
         let message = |above: usize, leaves: usize| {
             let leaves = (0..leaves).map(|number| (format!("{number:04}"), Value::Null));
             let long_key = "k".repeat(above);
@@ -251,7 +249,7 @@ mod tests {
         assert_eq!(
             outcome(30, 4000),
             Err(Refusal::BadSignature),
-            "honest names"
+            "keys of normal length"
         );
     }
 }

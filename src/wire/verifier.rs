@@ -15,30 +15,30 @@ use super::proof::{self, Claimed};
 use super::{Refusal, entry, signature};
 use crate::model::{Proof, Received, Secret, Standing, UtcTime, Value};
 
-/// How many hosts' keys are kept ready, at about 500 bytes each: the one that a proof of the host was last right by, so
-/// nobody fills it up without the keys. When it is full it is emptied, which costs each a derivation.
-const KEYS_READY_MAX: usize = 65_536;
+/// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after it has verified a MAC, so a
+/// sender without valid keys cannot fill the cache. A full cache is cleared, which costs one key derivation per host.
+const KEY_CACHE_MAX: usize = 65_536;
 
-/// How many hosts are known to have keys of their own: far above any fleet. Of further ones the fleet's secret is
-/// believed too, unless proofs by own keys are required.
+/// Maximum number of hosts remembered as having their own key, far more than any fleet has. Further hosts may still
+/// authenticate with the shared secret, unless host keys are required.
 const OWNERS_MAX: usize = 65_536;
 
-/// What is asked of messages beside the signature.
+/// The checks that a message must pass besides the signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// The keys that hosts were issued. Without any, every host may speak for every other.
+    /// The issued host keys. Without any, every host may report on every other host.
     pub keys: KeyRing,
-    /// Whether an observer has to prove what it says by a key of its own.
+    /// Whether every observer must authenticate with its own host key.
     pub require_proof: bool,
-    /// Hosts that may say something about others.
+    /// Hosts that may report external probes of other hosts.
     pub observers: BTreeSet<String>,
-    /// Paths that are taken whatever the way.
+    /// Paths that are accepted on any address or topic.
     pub accept_paths: BTreeSet<String>,
-    /// How far a reading's time may be off, and an epoch ahead; None for any time.
+    /// Maximum clock offset for a reading's timestamp, and for an epoch in the future. `None` disables the check.
     pub clock_tolerance: Option<Duration>,
 }
 
-/// What messages are verified by.
+/// Verifies messages against the shared secrets and a [`Policy`].
 #[derive(Debug, Clone)]
 pub struct Verifier {
     primary: SharedSecret,
@@ -56,16 +56,16 @@ type OnUse = fn(Option<&str>);
 #[derive(Debug, Clone)]
 struct SharedSecret {
     secret: Secret,
-    ready: Arc<RwLock<HashMap<String, HostKey>>>,
+    key_cache: Arc<RwLock<HashMap<String, HostKey>>>,
 }
 
 impl Verifier {
-    /// Takes what is proven or signed with the secret that the fleet shares.
+    /// Creates a verifier that accepts signatures and MACs based on the fleet's shared secret.
     pub fn new(secret: Secret) -> Self {
         Verifier::with(secret, Policy::default(), &KeyOwners::default())
     }
 
-    /// The same, and asks more. `owners` outlive a verifier, as when the configuration is loaded again.
+    /// Creates a verifier that also enforces `policy`. `owners` is shared so that it survives a configuration reload.
     pub fn with(secret: Secret, policy: Policy, owners: &KeyOwners) -> Self {
         Verifier {
             primary: SharedSecret::new(secret),
@@ -77,7 +77,7 @@ impl Verifier {
         }
     }
 
-    /// Accepts agents of release 3bc7489 on all hosts, on none, or by default on `hosts`.
+    /// Accepts agents of release 0.1 on all hosts (`Some(true)`), on none (`Some(false)`) or on `hosts` (`None`).
     pub(crate) fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
         Verifier {
             accept_legacy: accept,
@@ -94,7 +94,7 @@ impl Verifier {
         }
     }
 
-    /// The secret that signed the message.
+    /// Returns the secret that signed the message.
     fn signer<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<&SharedSecret, Refusal> {
         match (
             signature::verify(message, &self.primary.secret),
@@ -109,9 +109,10 @@ impl Verifier {
         }
     }
 
-    /// How well the origin of a message is proven, if it is. The signature comes first: only those who know the fleet's
-    /// secret can make anybody derive keys, and who is no host of ours is told from one that speaks for another. But it could
-    /// as well be that of another message, cut into other entries; so who names an observer has to have a proof.
+    /// Authenticates a message and returns how it was authenticated. The signature is checked first, so that only
+    /// senders with the shared secret can trigger key derivation, and so that an outsider can be distinguished from a
+    /// host that impersonates another. The same signature can fit a message with different entry boundaries, so a
+    /// message that names an observer must also have a MAC.
     pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
         let signer = self.signer(message)?;
         let Some(observer) = entry(message, "ha_observer") else {
@@ -126,8 +127,8 @@ impl Verifier {
             };
         };
         let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
-        let is_by = |key: &HostKey| claimed.is_by(key, message);
-        match self.check_claim(signer, observer, claimed.number, is_by) {
+        let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
+        match self.check_claim(signer, observer, claimed.number, is_valid_for) {
             Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
             result => result?,
         }
@@ -140,9 +141,9 @@ impl Verifier {
         &self,
         observer: &str,
         number: u32,
-        is_by: impl Fn(&HostKey) -> bool,
+        is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<Proof, Refusal> {
-        let check = |secret| match self.check_claim(secret, observer, number, &is_by) {
+        let check = |secret| match self.check_claim(secret, observer, number, &is_valid_for) {
             Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
             result => result,
         };
@@ -174,7 +175,7 @@ impl Verifier {
         message: &[(K, Value)],
     ) -> Result<Proof, Refusal> {
         let key = self.policy.keys.find(observer, claimed.number);
-        if !key.is_some_and(|key| claimed.is_legacy_by(&key, message)) {
+        if !key.is_some_and(|key| claimed.is_valid_legacy_for(&key, message)) {
             return Err(Refusal::BadProof);
         }
         self.owners.add([observer]);
@@ -192,68 +193,70 @@ impl Verifier {
         signer: &SharedSecret,
         observer: &str,
         number: u32,
-        is_by: impl Fn(&HostKey) -> bool,
+        is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Result<(), Refusal> {
         if self.policy.keys.is_retired(observer, number) {
             return Err(Refusal::ExpiredKey);
         }
-        if let Some(is_right) = signer.check_with_ready(observer, number, &is_by) {
-            return is_right.then_some(()).ok_or(Refusal::BadProof);
+        if let Some(is_valid) = signer.check_with_cached_key(observer, number, &is_valid_for) {
+            return is_valid.then_some(()).ok_or(Refusal::BadProof);
         }
         let key = match number {
             keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
             _ => (self.policy.keys.find(observer, number)).ok_or(Refusal::UnknownKey)?,
         };
-        if !is_by(&key) {
+        if !is_valid_for(&key) {
             return Err(Refusal::BadProof);
         }
         if number != keys::SHARED {
             self.owners.add([observer]);
         }
-        signer.keep_ready(key);
+        signer.cache_key(key);
         Ok(())
     }
 
-    /// Whether an observer has a key of its own, or may have one: while nobody knows who has, everybody may.
+    /// Whether an observer has, or may have, its own key. Until the list of key owners is loaded, any host may have
+    /// one.
     fn has_own_key(&self, observer: &str) -> bool {
         let policy = &*self.policy;
         let is_known = policy.keys.is_empty() || self.owners.are_loaded();
-        policy.require_proof || !is_known || self.owners.have(observer)
+        policy.require_proof || !is_known || self.owners.contains_host(observer)
     }
 
-    /// Whether a message that was read may say what it says, by the way it came.
+    /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
     pub(crate) fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
         let Some(identity) = &received.identity else {
             return Ok(());
         };
-        // Of other names nobody knows which meter a database takes them for.
+        // Allow only printable ASCII, because a database's collation could treat any other name as equal to a protected
+        // meter's.
         let mut name = received.meter.name.bytes();
         if !name.all(|byte| byte.is_ascii_graphic()) {
             return Err(Refusal::BadField("counter_name"));
         }
         let policy = &*self.policy;
-        if !origin::is_the_way(received.path.as_deref(), via, &policy.accept_paths) {
+        if !origin::path_matches(received.path.as_deref(), via, &policy.accept_paths) {
             return Err(Refusal::OtherPath);
         }
-        let is_held = policy.require_proof || !policy.keys.is_empty();
-        if is_held && !origin::may_say(&identity.observer, received, &policy.observers) {
+        let checks_hosts = policy.require_proof || !policy.keys.is_empty();
+        if checks_hosts && !origin::may_report(&identity.observer, received, &policy.observers) {
             return Err(Refusal::WrongHost);
         }
         Ok(())
     }
 
-    /// Whether [`Verifier::judge`] would leave a reading of this epoch and time live.
+    /// Whether [`Verifier::judge`] would classify a reading with this epoch and timestamp as live.
     pub(crate) fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
         self.policy.clock_tolerance.is_none_or(|tolerance| {
             !is_ahead(epoch, now, tolerance) && standing(at, now, tolerance) == Standing::Live
         })
     }
 
-    /// Judges an epoch and a time by our clock, before anything is stored.
+    /// Checks a reading's epoch and timestamp against the collector's clock, before anything is stored.
     ///
-    /// An epoch ahead of it is refused: nothing that its agent says later, once its clock is right, would be newer. A
-    /// reading whose time is too far from ours is no word about now, and taken for what it is. What is none already
-    /// stays so, whatever its time.
+    /// An epoch in the future is rejected, because the agent's later readings would be ordered before it once its clock
+    /// is corrected. A reading whose timestamp is outside the tolerance is marked as future or ancient and does not
+    /// count as current. A reading that is already not live keeps its standing.
     pub fn judge(&self, received: &mut Received, now: UtcTime) -> Result<(), Refusal> {
         let Some(tolerance) = self.policy.clock_tolerance else {
             return Ok(());
@@ -276,28 +279,28 @@ impl SharedSecret {
     fn new(secret: Secret) -> Self {
         SharedSecret {
             secret,
-            ready: Arc::default(),
+            key_cache: Arc::default(),
         }
     }
 
-    /// Whether the claim is right, if its key is at hand.
-    fn check_with_ready(
+    /// Verifies the MAC with a cached key. Returns `None` if the key is not cached.
+    fn check_with_cached_key(
         &self,
         observer: &str,
         number: u32,
-        is_by: impl Fn(&HostKey) -> bool,
+        is_valid_for: impl Fn(&HostKey) -> bool,
     ) -> Option<bool> {
-        let ready = self.ready.read();
-        let key = ready.get(observer)?;
-        (key.number() == number).then(|| is_by(key))
+        let key_cache = self.key_cache.read();
+        let key = key_cache.get(observer)?;
+        (key.number() == number).then(|| is_valid_for(key))
     }
 
-    fn keep_ready(&self, key: HostKey) {
-        let mut ready = self.ready.write();
-        if ready.len() >= KEYS_READY_MAX {
-            ready.clear();
+    fn cache_key(&self, key: HostKey) {
+        let mut key_cache = self.key_cache.write();
+        if key_cache.len() >= KEY_CACHE_MAX {
+            key_cache.clear();
         }
-        ready.insert(key.host().to_owned(), key);
+        key_cache.insert(key.host().to_owned(), key);
     }
 }
 
@@ -314,26 +317,26 @@ fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
     }
 }
 
-/// The hosts that proved themselves by keys of their own once: from then on they have to. Their names are compared as
-/// databases compare them at most, without letter case.
+/// The hosts that have authenticated with their own key and must therefore keep using one. Names are compared
+/// case-insensitively, like the least strict database collation.
 #[derive(Debug, Clone, Default)]
 pub struct KeyOwners(Arc<Mutex<Owners>>);
 
 #[derive(Debug, Default)]
 struct Owners {
     hosts: HashSet<String>,
-    /// Whether those are among them that proved themselves before this start, or to another collector.
+    /// Whether the set includes the hosts that authenticated before this process started or with another collector.
     are_loaded: bool,
 }
 
 impl KeyOwners {
-    /// These are all that are known so far.
+    /// Adds the key owners recorded in the database and marks the set as loaded.
     pub fn load<'h>(&self, hosts: impl IntoIterator<Item = &'h str>) {
         self.add(hosts);
         self.0.lock().are_loaded = true;
     }
 
-    /// Whether those are known that were before.
+    /// Whether the key owners recorded in the database have been loaded.
     pub fn are_loaded(&self) -> bool {
         self.0.lock().are_loaded
     }
@@ -347,7 +350,7 @@ impl KeyOwners {
         }
     }
 
-    fn have(&self, host: &str) -> bool {
+    fn contains_host(&self, host: &str) -> bool {
         let hosts = &self.0.lock().hosts;
         !hosts.is_empty() && hosts.contains(&host.to_ascii_lowercase())
     }
@@ -365,7 +368,7 @@ mod tests {
         Verifier::with(Secret::new("s"), policy, &KeyOwners::default())
     }
 
-    fn proved(host: &str, number: u32, secret: [u8; 32]) -> Vec<(&'static str, Value)> {
+    fn authenticated(host: &str, number: u32, secret: [u8; 32]) -> Vec<(&'static str, Value)> {
         let mut message = vec![("ha_observer", Value::from(host))];
         let proof = proof::make(&message, &HostKey::new(host, number, secret));
         message.push((proof::KEY, proof.into()));
@@ -379,17 +382,17 @@ mod tests {
     }
 
     #[test]
-    fn a_proof_under_a_wrong_key_makes_nobody_s_key_ready_and_nobody_proven() {
+    fn invalid_mac_caches_no_key_and_records_no_key_owner() {
         let verifier = verifier(&format!("master 1 {}", hex(1)));
         for host in ["a", "b", "c"] {
-            let message = proved(host, 1, [2; 32]);
+            let message = authenticated(host, 1, [2; 32]);
             assert_eq!(verifier.check(&message), Err(Refusal::BadProof));
-            assert!(!verifier.owners.have(host));
+            assert!(!verifier.owners.contains_host(host));
         }
-        assert!(verifier.primary.ready.read().is_empty());
+        assert!(verifier.primary.key_cache.read().is_empty());
     }
 
-    /// A message as release 3bc7489 sends it, with or without host key 1.
+    /// Builds a message as release 0.1 sends it, with or without host key 1.
     fn legacy(host: &str, key: Option<[u8; 32]>) -> Vec<(&'static str, Value)> {
         let observer = Value::from(host);
         let proof = key.map_or(String::new(), |key| {
@@ -405,7 +408,7 @@ mod tests {
     }
 
     #[test]
-    fn the_option_overrides_the_list_of_legacy_hosts() {
+    fn accept_legacy_option_overrides_the_list_of_legacy_hosts() {
         let hosts = LegacyHosts::default();
         hosts.load(&["listed".to_owned()]);
         let (accepted, refused) = (Ok(Proof::LEGACY), Err(Refusal::NoProof));
@@ -431,17 +434,17 @@ mod tests {
         assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
         assert_eq!(check(Some([1; 32])), Ok(Proof::LEGACY));
 
-        assert!(verifier.check(&proved("a", 1, [1; 32])).is_ok());
+        assert!(verifier.check(&authenticated("a", 1, [1; 32])).is_ok());
         // The database has not recorded the authentication yet.
         hosts.load(&listed);
         assert_eq!(check(Some([1; 32])), Err(Refusal::NoProof));
     }
 
     #[test]
-    fn the_mac_must_derive_from_the_secret_that_signed() {
+    fn mac_and_signature_must_use_the_same_secret() {
         let verifier =
             Verifier::new(Secret::new("new")).with_secondary(Some(Secret::new("old")), |_| {});
-        for (signer, prover, expected) in [
+        for (signer, mac_secret, expected) in [
             ("new", "new", Ok(Proof::SharedSecret)),
             ("old", "old", Ok(Proof::SharedSecret)),
             ("new", "old", Err(Refusal::BadProof)),
@@ -449,43 +452,43 @@ mod tests {
             ("other", "new", Err(Refusal::BadSignature)),
         ] {
             let mut message = vec![("ha_observer", Value::from("a"))];
-            let key = HostKey::shared(&Secret::new(prover), "a").unwrap();
+            let key = HostKey::shared(&Secret::new(mac_secret), "a").unwrap();
             message.push((proof::KEY, proof::make(&message, &key).into()));
             let signature = signature::sign(&message, &Secret::new(signer));
             message.push((signature::KEY, signature.into()));
-            assert_eq!(verifier.check(&message), expected, "{signer} {prover}");
+            assert_eq!(verifier.check(&message), expected, "{signer} {mac_secret}");
         }
     }
 
     #[test]
-    fn keys_are_kept_ready_within_bounds() {
+    fn key_cache_is_bounded() {
         let keys: String = (1..=6)
             .map(|number| format!("key a {number} {}\n", hex(number)))
             .collect();
         let verifier = verifier(&keys);
         for _ in 0..2 {
             for number in 1..=6 {
-                let message = proved("a", u32::from(number), [number; 32]);
+                let message = authenticated("a", u32::from(number), [number; 32]);
                 let proof = Proof::HostKey(number.into());
                 assert_eq!(verifier.check(&message), Ok(proof));
             }
         }
-        assert_eq!(verifier.primary.ready.read().len(), 1);
-        for number in 0..KEYS_READY_MAX {
+        assert_eq!(verifier.primary.key_cache.read().len(), 1);
+        for number in 0..KEY_CACHE_MAX {
             verifier
                 .primary
-                .keep_ready(HostKey::new(&format!("h{number}"), 1, [0; 32]));
+                .cache_key(HostKey::new(&format!("h{number}"), 1, [0; 32]));
         }
-        assert!(verifier.primary.ready.read().len() <= KEYS_READY_MAX);
+        assert!(verifier.primary.key_cache.read().len() <= KEY_CACHE_MAX);
     }
 
     #[test]
-    fn more_hosts_than_a_fleet_has_are_not_remembered() {
+    fn key_owner_set_is_bounded_and_case_insensitive() {
         let owners = KeyOwners::default();
         let hosts: Vec<String> = (0..=OWNERS_MAX)
             .map(|number| format!("h{number}"))
             .collect();
         owners.load(hosts.iter().map(String::as_str));
-        assert!(owners.have("H0") && !owners.have(&format!("h{OWNERS_MAX}")));
+        assert!(owners.contains_host("H0") && !owners.contains_host(&format!("h{OWNERS_MAX}")));
     }
 }

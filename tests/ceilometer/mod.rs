@@ -1,5 +1,4 @@
-//! Runs Ceilometer's own code beside ours: `verify.py` signs and verifies, `instances.py` discovers
-//! instances.
+//! Runs Ceilometer's own code for comparison: `verify.py` signs and verifies, and `instances.py` discovers instances.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -12,8 +11,8 @@ pub(crate) fn secret() -> Secret {
     Secret::new("a secret of the tests")
 }
 
-/// The Python that has Ceilometer: the one that `CEILOMETER_HA_TEST_PYTHON` names, or that of the
-/// environment which `scripts/install-test-parts` makes.
+/// Returns a Python interpreter with Ceilometer installed: `CEILOMETER_HA_TEST_PYTHON`, or the virtual environment that
+/// `scripts/install-test-parts` creates.
 pub(crate) fn python() -> Result<PathBuf, String> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let python = std::env::var_os("CEILOMETER_HA_TEST_PYTHON")
@@ -28,27 +27,26 @@ pub(crate) fn python() -> Result<PathBuf, String> {
     ))
 }
 
-/// Runs `verify.py` with these arguments and this standard input, and reads the JSON that it says.
+/// Runs `verify.py` with the given arguments and standard input, and parses its JSON output.
 pub(crate) fn run(arguments: &[&str], input: &str) -> Result<serde_json::Value, String> {
     run_script("verify.py", arguments, input)
 }
 
-/// Runs a script of this folder with these arguments and this standard input, and reads the JSON that
-/// it says.
+/// Runs a script in this directory with the given arguments and standard input, and parses its JSON output.
 pub(crate) fn run_script(
     name: &str,
     arguments: &[&str],
     input: &str,
 ) -> Result<serde_json::Value, String> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ceilometer");
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/ceilometer");
     let mut child = Command::new(python()?)
-        .arg(folder.join(name))
+        .arg(directory.join(name))
         .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()
         .map_err(|error| format!("cannot start {name}: {error}"))?;
-    // The scripts read all of their input before they say anything, so this can't block for ever.
+    // The scripts read all input before writing any output, so this cannot deadlock.
     let mut stdin = child.stdin.take().ok_or(format!("{name} has no input"))?;
     stdin
         .write_all(input.as_bytes())
@@ -60,10 +58,11 @@ pub(crate) fn run_script(
     if !output.status.success() {
         return Err(format!("{name} ended with {}", output.status));
     }
-    serde_json::from_slice(&output.stdout).map_err(|error| format!("{name} said: {error}"))
+    serde_json::from_slice(&output.stdout)
+        .map_err(|error| format!("invalid output of {name}: {error}"))
 }
 
-/// Bytes as hex digits.
+/// Formats bytes as hex.
 pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

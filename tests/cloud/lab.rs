@@ -12,14 +12,14 @@ use tempfile::TempDir;
 
 const LAB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real-cloud/lab");
 
-/// The longest wait for one condition.
+/// Timeout for each wait.
 const LIMIT: Duration = Duration::from_secs(420);
 
-/// Each poll starts processes, on a machine that the cloud keeps busy.
+/// Long, because each poll starts processes on a machine that is already busy running the cloud.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) struct Lab {
-    /// Stops the cloud when its stdin closes, even if the test is killed.
+    /// A helper process that stops the cloud when its stdin closes, even if the test is killed.
     guard: Child,
     directory: TempDir,
 }
@@ -41,7 +41,7 @@ pub(crate) fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<T, Strin
     }
 }
 
-/// The items of a list, or none.
+/// Iterates over a JSON array. Yields nothing for any other value.
 pub(crate) fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.as_array().into_iter().flatten()
 }
@@ -49,7 +49,7 @@ pub(crate) fn items(list: &Json) -> impl Iterator<Item = &Json> {
 impl Lab {
     /// Starts a cloud with these options of `lab up`.
     pub(crate) fn up(options: &[&str]) -> Lab {
-        // The machines' unprivileged services must be able to enter it.
+        // The machines' unprivileged services need access to the lab directory.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         let directory = tempfile::Builder::new()
             .permissions(mode)
@@ -96,10 +96,10 @@ impl Lab {
         stdout
     }
 
-    /// Creates instances from `NAME:NODE:FEATURES`, and returns their IDs once they write.
+    /// Creates instances from `NAME:NODE:FEATURES`, and returns their IDs once the guests write to their disks.
     #[track_caller]
-    pub(crate) fn boot<const N: usize>(&self, wishes: [&str; N]) -> [String; N] {
-        let ids = self.run(&[&["boot"], &wishes[..]].concat());
+    pub(crate) fn boot<const N: usize>(&self, specs: [&str; N]) -> [String; N] {
+        let ids = self.run(&[&["boot"], &specs[..]].concat());
         Vec::from_iter(ids.split_whitespace().map(str::to_owned))
             .try_into()
             .unwrap()
@@ -126,8 +126,8 @@ impl Lab {
     pub(crate) fn wait_for_status(&self, id: &str, status: &str) {
         wait_for(status, || {
             let server = self.server(id);
-            let is_it = server["status"] == status && server["OS-EXT-STS:task_state"].is_null();
-            is_it.then_some(()).ok_or(server.to_string())
+            let matches = server["status"] == status && server["OS-EXT-STS:task_state"].is_null();
+            matches.then_some(()).ok_or(server.to_string())
         });
     }
 
@@ -144,7 +144,7 @@ impl Lab {
         );
     }
 
-    /// A file below a machine's `/etc`.
+    /// Returns the path of a file in a machine's `/etc`.
     pub(crate) fn etc(&self, machine: &str, name: &str) -> PathBuf {
         self.directory
             .path()
@@ -168,7 +168,7 @@ impl Lab {
         }
     }
 
-    /// The JSON output of a `compute-ha` command, whatever its exit code. Null if it has none.
+    /// Returns the JSON output of a `compute-ha` command regardless of its exit code, or null if there is none.
     pub(crate) fn query(&self, line: &str) -> Json {
         let line = format!("on ctl-1 compute-ha {line} --format json");
         let output = self.attempt(&Vec::from_iter(line.split(' ')));
@@ -177,7 +177,7 @@ impl Lab {
 
     /// Runs a `compute-ha` command, which must succeed.
     #[track_caller]
-    pub(crate) fn order(&self, line: &str) {
+    pub(crate) fn run_command(&self, line: &str) {
         self.run(&Vec::from_iter(
             ["on", "ctl-1", "compute-ha"]
                 .into_iter()
@@ -185,35 +185,35 @@ impl Lab {
         ));
     }
 
-    /// Waits until a new coverage report gives an instance this protection and these reasons of its own.
+    /// Waits until a current coverage report shows this protection status and these instance-level reasons.
     #[track_caller]
     pub(crate) fn wait_for_coverage(&self, id: &str, protection: &str, reasons: &[&str]) {
         wait_for(&format!("{id} to be {protection} with {reasons:?}"), || {
             let report = self.query("coverage");
             let mut instances = items(&report["hosts"]).flat_map(|host| items(&host["instances"]));
-            let is_it = instances.any(|it| {
+            let matches = instances.any(|it| {
                 let found =
                     items(&it["findings"]).map(|finding| finding["reason"].as_str().unwrap());
                 it["id"] == id
                     && it["protection"] == protection
                     && found.eq(reasons.iter().copied())
             });
-            (is_it && report["warning"].is_null())
+            (matches && report["warning"].is_null())
                 .then_some(())
                 .ok_or(format!("{report:#}"))
         });
     }
 
-    /// Waits until the node's gates are open, and the report calls all its instances protected.
+    /// Waits until the node's gates are open and the coverage report shows all its instances as protected.
     #[track_caller]
     pub(crate) fn wait_until_protected(&self, node: &str) {
         self.wait_for_gates(node);
         wait_for(&format!("{node} to be protected"), || {
             let report = self.query(&format!("coverage --host {node}"));
             let instances = Vec::from_iter(items(&report["hosts"][0]["instances"]));
-            let is_it =
+            let matches =
                 !instances.is_empty() && instances.iter().all(|it| it["protection"] == "protected");
-            is_it.then_some(()).ok_or(format!("{report:#}"))
+            matches.then_some(()).ok_or(format!("{report:#}"))
         });
     }
 
@@ -222,34 +222,34 @@ impl Lab {
         wait_for(&format!("open gates for {node}"), || {
             let report = self.query(&format!("explain {node}"));
             let assessment = &report["assessment"];
-            let is_it = assessment["verdict"] == "healthy"
+            let matches = assessment["verdict"] == "healthy"
                 && items(&assessment["gates"]).all(|gate| gate["is_open"] == true);
-            is_it.then_some(()).ok_or(format!("{report:#}"))
+            matches.then_some(()).ok_or(format!("{report:#}"))
         });
     }
 
-    /// Waits until the first incident has this state, or a need with this code, and returns it.
+    /// Waits until the first incident has this state, or needs an operator action with this code. Returns the incident.
     #[track_caller]
     pub(crate) fn wait_for_state(&self, state: &str) -> Json {
         wait_for(state, || {
             let incident = self.query("incidents 1")["incident"].take();
-            let is_it = incident["state"] == state
+            let matches = incident["state"] == state
                 || items(&incident["needs"]).any(|it| it["code"] == state);
-            is_it
+            matches
                 .then(|| incident.clone())
                 .ok_or(incident["state"].to_string())
         })
     }
 
-    /// Returns the node of the first incident to service.
+    /// Recovers the first incident's node and waits until it is back in service.
     #[track_caller]
     pub(crate) fn recover(&self) {
         self.wait_for_state("evacuated");
-        self.order("recover 1");
+        self.run_command("recover 1");
         self.wait_for_state("recovered");
     }
 
-    /// Checks that these guests write, that no acknowledged write was lost, and that no disk had two writers.
+    /// Checks that these guests are writing, that no acknowledged write was lost, and that no disk had two writers.
     #[track_caller]
     pub(crate) fn verify(&self, names: &[&str]) {
         self.run(&[&["wait"], names].concat());

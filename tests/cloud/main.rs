@@ -1,5 +1,5 @@
-//! Failovers of real guests on a real OpenStack cloud, judged by their disks. `tests/real-cloud` has the lab.
-// A test's helpers may fail as the test itself may.
+//! Fails over real guests on a real OpenStack cloud and verifies their disks. The lab is in `tests/real-cloud`.
+// Test helpers may panic, like the tests themselves.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing)]
 
 mod lab;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::install::assert_runs_as_meant;
+use crate::install::assert_unit_is_hardened;
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file};
 use crate::support::host::{self, Host};
 use crate::support::lab::Lab;
@@ -12,7 +12,7 @@ const DECIDER: &str = "compute-ha-decider";
 const DIRECTORY: &str = "/etc/ceilometer/decider";
 const UUID: &str = "4c4c4544-0042-3510-8052-b4c04f564433";
 
-/// Waits until `doctor` prints these words.
+/// Waits until the output of `doctor` contains `words`.
 #[track_caller]
 fn wait_for_finding(host: &Host, words: &str) {
     wait_until(words, || {
@@ -26,7 +26,7 @@ fn wait_for_finding(host: &Host, words: &str) {
 }
 
 #[test]
-fn the_decider_alone_reads_its_credentials_and_runs_agents_in_its_sandbox() {
+fn only_the_decider_reads_credentials_and_fence_agents_run_sandboxed() {
     let lab = Lab::new();
     let host = Host::boot(&lab, "node", "compute-1");
     let [ipmi, redfish] = [Protocol::Ipmi, Protocol::Redfish].map(|protocol| {
@@ -41,7 +41,7 @@ fn the_decider_alone_reads_its_credentials_and_runs_agents_in_its_sandbox() {
     ];
     host.install(host::PACKAGES, &others);
     host.install(host::PACKAGES, &[DECIDER]);
-    assert_runs_as_meant(&host, DECIDER, 2.0);
+    assert_unit_is_hardened(&host, DECIDER, 2.0);
     wait_for_finding(&host, "compute-1 holds the lease in observe mode");
     host.run(&format!(
         "/usr/lib/ocf/resource.d/ceilometer-ha/{DECIDER} monitor"
@@ -68,7 +68,8 @@ fn the_decider_alone_reads_its_credentials_and_runs_agents_in_its_sandbox() {
         host.run("runuser --user=ceilometer-ha -- compute-ha doctor --format json || true");
     assert!(report.contains("run doctor as root"), "{report}");
 
-    // It can write a database that is created after its start, and ignores the other daemons' log directory.
+    // The decider can write to a database that is created after it starts, and it ignores the other daemons' log
+    // directory.
     host.run(&format!(
         "systemctl stop {DECIDER} compute-ha ceilometer-collector-ha; rm /var/lib/ceilometer-ha/*.sqlite*; \
          sed --in-place 's|^#log_dir =.*|log_dir = /var/log/ceilometer-ha|' /etc/ceilometer/ceilometer_ha.conf; \

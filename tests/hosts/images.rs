@@ -10,10 +10,10 @@ use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::{run, run_unchecked, wait_until};
 use serde_json::Value;
 
-/// The image that ours begin with, made of the bare Debian that hosts have.
+/// The base image of the project's images, imported from the test hosts' minimal Debian root.
 const BASE: &str = "docker.io/library/debian:bookworm-slim";
 
-/// An engine with a store of its own.
+/// A Podman engine with private storage.
 struct Podman {
     store: PathBuf,
 }
@@ -42,8 +42,8 @@ impl Podman {
         podman
     }
 
-    /// The engine, in a network of a lab or in ours. It can't do with control groups of both versions, so it doesn't see those
-    /// of the second where there are both.
+    /// Returns a Podman command, in a lab network namespace if one is given. Podman does not support hybrid cgroups, so
+    /// the cgroup v2 mount is hidden from it.
     fn command(&self, network: Option<&Path>) -> Command {
         let mut command = Command::new("nsenter");
         if let Some(network) = network {
@@ -58,7 +58,7 @@ impl Podman {
         command
     }
 
-    /// Builds one of our images, which has its target's name.
+    /// Builds a Containerfile target and tags the image with the target's name.
     fn build(&self, target: &str) {
         let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/Containerfile");
         run(self
@@ -76,13 +76,13 @@ impl Podman {
             .arg(built("target/packages")));
     }
 
-    /// What it takes to run an image with the folder of a lab, in one of its networks.
+    /// Returns a command that runs an image in a lab network namespace, with the lab's directory mounted.
     fn run(&self, lab: &Lab, namespace: &str, options: &[&str], image: &str) -> Command {
         let folder = lab.folder.path().display();
         let mut command = self.command(Some(&lab.network(namespace)));
         command
             .args(["run", "--rm", "--network=host", "--cgroups=disabled"])
-            // The machine may allow less than the engine asks for by default.
+            // The machine's limits may be lower than Podman's defaults.
             .args(["--ulimit=nofile=1024:1024", "--ulimit=nproc=1000:1000"])
             .arg(format!("--volume={folder}:{folder}"))
             .args(options)
@@ -93,7 +93,7 @@ impl Podman {
 
 impl Drop for Podman {
     fn drop(&mut self) {
-        // Its store is unmounted with the last container; the test has said all by now.
+        // Removing the last container unmounts the storage. Errors are ignored, because the test has finished.
         let _ = self
             .command(None)
             .args(["rm", "--all", "--force", "--time=0"])
@@ -102,7 +102,7 @@ impl Drop for Podman {
 }
 
 #[test]
-fn images_are_built_and_a_node_is_watched_without_root() {
+fn images_build_and_monitor_a_node_without_root() {
     let lab = Lab::new();
     let podman = Podman::new(lab.path("podman"));
     for target in ["agent", "collector", "commands", "decider"] {
@@ -110,7 +110,7 @@ fn images_are_built_and_a_node_is_watched_without_root() {
     }
     let collector = lab.collector_config();
     let agent = lab.agent_config(&AgentConfig::new(&Family::V4.gateways()));
-    // The images' user is nobody that this machine knows.
+    // The images' user does not exist on this machine, so make the directories world-writable.
     fs::create_dir_all(lab.path("agent")).unwrap();
     for folder in [
         lab.folder.path().to_owned(),

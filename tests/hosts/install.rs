@@ -22,11 +22,11 @@ const DATABASE: &str = "/var/lib/ceilometer-ha/ceilometer_ha.sqlite";
 const RESOURCE_AGENTS: &str = "/usr/lib/ocf/resource.d/ceilometer-ha";
 /// The release that the upgrade starts from.
 const PREVIOUS_RELEASE: &str = "f54a2a6";
-/// The node's name.
+/// The compute node's host name.
 const NODE: &str = "compute-1";
 
 /// A compute node and a controller.
-// The hosts go before the networks that they are in.
+// Field order matters: the hosts must be dropped before their networks.
 struct Deployment {
     node: Host,
     controller: Host,
@@ -34,7 +34,7 @@ struct Deployment {
 }
 
 impl Deployment {
-    /// Two bare hosts, up and running.
+    /// Boots two hosts without any of the packages.
     fn bare() -> Self {
         let lab = Lab::new();
         let (node, controller) = std::thread::scope(|scope| {
@@ -49,7 +49,7 @@ impl Deployment {
         }
     }
 
-    /// Installs the packages of this folder on both, side by side, and `more` on the controller.
+    /// Installs the packages from `folder` on both hosts in parallel, plus `more` on the controller.
     fn install(&self, folder: &str, more: &[&str]) {
         std::thread::scope(|scope| {
             scope.spawn(|| self.node.install(folder, &[COMMON, AGENT]));
@@ -58,7 +58,7 @@ impl Deployment {
         });
     }
 
-    /// Edits the one file of each, and lets the daemons read it.
+    /// Edits each host's configuration file and reloads the daemons.
     fn configure(&self) {
         edit(&self.controller, &[("telemetry_secret", SECRET)]);
         let gateways = Family::V4.gateways().join(", ");
@@ -75,18 +75,19 @@ impl Deployment {
         self.node.run(&format!("systemctl reload {AGENT}"));
     }
 
-    /// The node as the controller's commands show it.
-    fn shown(&self) -> Option<Value> {
+    /// Returns the node's entry in `compute-ha status` on the controller.
+    fn node_status(&self) -> Option<Value> {
         let fleet = self.controller.json("compute-ha status --format json")?;
         let hosts = fleet["hosts"].as_array()?;
         hosts.iter().find(|host| host["host"] == NODE).cloned()
     }
 
-    /// Waits until the node is said to reach its storage, by a life of its agent later than this one.
+    /// Waits until the node reports its storage as reachable in an agent epoch later than `epoch`. Returns the new
+    /// epoch.
     #[track_caller]
-    fn wait_for_life_after(&self, epoch: u64) -> u64 {
+    fn wait_for_epoch_after(&self, epoch: u64) -> u64 {
         wait_until("the node to be reachable", || {
-            let node = self.shown();
+            let node = self.node_status();
             let is_reachable = node
                 .as_ref()
                 .is_some_and(|node| verdict(node) == "reachable");
@@ -115,7 +116,7 @@ impl Deployment {
         assert_eq!(query(&database, nodes), [json!({"observer": NODE})]);
     }
 
-    /// The newest life of the agent that the database knows.
+    /// Returns the agent's latest epoch in the database.
     fn epoch(&self) -> Option<u64> {
         let sql = format!("SELECT epoch FROM ha_observer WHERE observer = '{NODE}'");
         let rows = query(&self.controller.file(DATABASE), &sql);
@@ -123,7 +124,7 @@ impl Deployment {
     }
 }
 
-/// Sets options as an administrator does: where the shipped file shows them.
+/// Sets options as an administrator would, by editing their lines in the shipped file.
 fn edit(host: &Host, options: &[(&str, &str)]) {
     for (name, value) in options {
         host.run(&format!(
@@ -133,24 +134,28 @@ fn edit(host: &Host, options: &[(&str, &str)]) {
 }
 
 #[test]
-fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
+fn fresh_install_reports_and_survives_a_hang_and_a_reboot() {
     let mut deployment = Deployment::bare();
     let before = deployment.node.files();
     deployment.install(host::PACKAGES, &[OBSERVER]);
     deployment.configure();
-    let first = deployment.wait_for_life_after(0);
+    let first = deployment.wait_for_epoch_after(0);
     deployment.wait_for_external_probes();
-    let shown = deployment.shown().unwrap();
+    let node_status = deployment.node_status().unwrap();
     for gateway in Family::V4.gateways() {
-        assert_eq!(gateway_status(&shown, gateway), "answered", "{shown:#?}");
+        assert_eq!(
+            gateway_status(&node_status, gateway),
+            "answered",
+            "{node_status:#?}"
+        );
     }
 
     let Deployment {
         node, controller, ..
     } = &deployment;
-    assert_runs_as_meant(node, AGENT, 2.0);
-    assert_runs_as_meant(controller, COLLECTOR, 2.0);
-    assert_runs_as_meant(controller, "compute-ha", 2.0);
+    assert_unit_is_hardened(node, AGENT, 2.0);
+    assert_unit_is_hardened(controller, COLLECTOR, 2.0);
+    assert_unit_is_hardened(controller, "compute-ha", 2.0);
     let pid = controller.property(COLLECTOR, "MainPID");
     controller.run(&format!("grep --quiet libjemalloc /proc/{pid}/maps"));
     for (host, check) in [
@@ -160,7 +165,7 @@ fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
         let report = host.json(&format!("{check} --format json")).unwrap();
         let is_wrong = |finding: &&Value| {
             let found = finding["found"].as_str().unwrap();
-            // A compute node has it; this one is bare.
+            // A real compute node has libvirtd, but this test host does not.
             finding["verdict"] == "fail" && !found.contains("libvirt not found")
         };
         let findings = report["findings"].as_array().unwrap();
@@ -168,31 +173,31 @@ fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
         assert_eq!(wrong, [&Value::Null; 0], "{check}");
     }
 
-    obeys_pacemaker(controller);
-    serves_another_cloud(controller);
+    assert_ocf_exit_codes(controller);
+    assert_second_cloud_is_isolated(controller);
 
-    // A shorter patience than the shipped one, which is half a minute.
+    // Shorten the watchdog timeout from the shipped 30 s.
     node.run(&format!(
         "mkdir /run/systemd/system/{AGENT}.service.d; \
          printf '[Service]\\nWatchdogSec=2\\n' > /run/systemd/system/{AGENT}.service.d/test.conf; \
          systemctl daemon-reload; systemctl restart {AGENT}"
     ));
-    let second = deployment.wait_for_life_after(first);
+    let second = deployment.wait_for_epoch_after(first);
     node.run(&format!("kill -STOP {}", node.property(AGENT, "MainPID")));
-    let third = deployment.wait_for_life_after(second);
+    let third = deployment.wait_for_epoch_after(second);
     assert_eq!(node.property(AGENT, "NRestarts"), "1");
 
-    // The controller reboots second, so that it receives the node's announcement.
+    // The controller reboots second, so that it receives the node's shutdown announcement.
     deployment.node.reboot();
     deployment.controller.reboot();
-    deployment.wait_for_life_after(third);
+    deployment.wait_for_epoch_after(third);
     let announced =
         "SELECT value FROM ha_present WHERE observer = 'compute-1' AND meter = 'compute.shutdown'";
     let announced = query(&deployment.controller.file(DATABASE), announced);
     assert_eq!(announced[0]["value"], 2.0, "a reboot is announced as such");
     let samples = "SELECT count(*) AS n FROM ha_seen WHERE observer = 'compute-1'";
-    let lives = query(&deployment.controller.file(DATABASE), samples);
-    assert_eq!(lives[0]["n"], 4, "the database outlives a reboot");
+    let epochs = query(&deployment.controller.file(DATABASE), samples);
+    assert_eq!(epochs[0]["n"], 4, "the database outlives a reboot");
 
     let node = &deployment.node;
     node.apt(&format!("remove {AGENT}"));
@@ -202,38 +207,38 @@ fn from_a_bare_root_to_a_reading_and_on_through_a_hang_and_a_reboot() {
     )));
     node.apt(&format!("purge {AGENT} {COMMON}"));
     let left: BTreeSet<_> = node.files().difference(&before).cloned().collect();
-    let of_ours: Vec<_> = left.iter().filter(|path| is_ours(path)).collect();
-    assert!(of_ours.is_empty(), "left after a purge: {of_ours:#?}");
+    let leftovers: Vec<_> = left.iter().filter(|path| is_project_path(path)).collect();
+    assert!(leftovers.is_empty(), "left after a purge: {leftovers:#?}");
 }
 
-/// Calls the resource agents as Pacemaker does. Each action ends with what the cluster must know, by the OCF resource agent API.
+/// Calls the resource agents as Pacemaker does, and checks each action's exit code against the OCF resource agent API.
 #[track_caller]
-fn obeys_pacemaker(host: &Host) {
+fn assert_ocf_exit_codes(host: &Host) {
     let (done, failed, unimplemented, not_installed, not_running) = (0, 1, 3, 5, 7);
     host.run(&format!("systemctl stop {COLLECTOR}"));
-    let well = "http://127.0.0.1:9181/healthz";
+    let healthy = "http://127.0.0.1:9181/healthz";
     for (action, url, expected) in [
-        ("validate-all", well, done),
-        ("monitor", well, not_running),
-        ("stop", well, done),
-        ("start", well, done),
-        ("monitor", well, done),
-        // It runs, and doesn't say that it is well.
+        ("validate-all", healthy, done),
+        ("monitor", healthy, not_running),
+        ("stop", healthy, done),
+        ("start", healthy, done),
+        ("monitor", healthy, done),
+        // The daemon runs, but its health check fails.
         ("monitor", "http://127.0.0.1:9181/nothing", failed),
-        ("reload", well, done),
-        ("promote", well, unimplemented),
-        ("stop", well, done),
-        ("monitor", well, not_running),
-        ("start", well, done),
+        ("reload", healthy, done),
+        ("promote", healthy, unimplemented),
+        ("stop", healthy, done),
+        ("monitor", healthy, not_running),
+        ("start", healthy, done),
     ] {
         let agent = format!("{RESOURCE_AGENTS}/{COLLECTOR}");
         let line =
             format!("OCF_RESKEY_health_url={url} {agent} {action} 2>&1 && echo 0 || echo $?");
-        let said = host.run(&line);
-        let code = said.lines().last();
-        assert_eq!(code, Some(&*expected.to_string()), "{action}: {said}");
+        let output = host.run(&line);
+        let code = output.lines().last();
+        assert_eq!(code, Some(&*expected.to_string()), "{action}: {output}");
     }
-    // Where a daemon isn't installed nobody may start it, and that is no reason to fence the host.
+    // On a host without the daemon, `start` fails but `stop` must succeed, or Pacemaker would fence the host.
     host.run(&format!("cp {RESOURCE_AGENTS}/{COLLECTOR} /tmp/another"));
     let codes = host.run(
         "for action in monitor start stop; do /tmp/another $action 2>/dev/null && echo 0 || echo $?; done",
@@ -242,9 +247,9 @@ fn obeys_pacemaker(host: &Host) {
     assert_eq!(codes.lines().collect::<Vec<_>>(), expected);
 }
 
-/// A further cloud has a collector of its own, and what comes to that is in its database alone.
+/// Checks that a second cloud's collector instance stores readings only in its own database.
 #[track_caller]
-fn serves_another_cloud(host: &Host) {
+fn assert_second_cloud_is_isolated(host: &Host) {
     let config = "/etc/ceilometer/north.conf";
     let state = "/var/lib/ceilometer-ha/north";
     host.run(&format!(
@@ -253,30 +258,30 @@ fn serves_another_cloud(host: &Host) {
          systemctl start {COLLECTOR}@north; \
          compute-ha send-sample --config-file {config} --publisher udp://127.0.0.1:4954"
     ));
-    let is_heard = |options: &str| {
+    let is_stored = |options: &str| {
         let line = format!("compute-ha forget --dry-run --force {options} send-sample@$(hostname)");
         host.succeeds(&line)
     };
     wait_until("the other cloud's collector to store", || {
-        is_heard(&format!("--config-file {config}"))
+        is_stored(&format!("--config-file {config}"))
             .then_some(())
             .ok_or_else(|| "nothing".to_owned())
     });
     assert!(
-        !is_heard(""),
+        !is_stored(""),
         "one cloud's reading came into another one's database"
     );
     host.run(&format!("systemctl stop {COLLECTOR}@north"));
 }
 
-/// Whether a path is one that our packages made, and not those that they depend on.
-fn is_ours(path: &str) -> bool {
+/// Whether a path was created by the project's packages rather than by their dependencies.
+fn is_project_path(path: &str) -> bool {
     path.contains("ceilometer") && !path.starts_with("/var/cache/apt")
 }
 
-/// What the unit promises, as systemd and the kernel see it.
+/// Checks a unit's user, dependencies and sandbox, as systemd and the kernel report them.
 #[track_caller]
-pub(crate) fn assert_runs_as_meant(host: &Host, unit: &str, exposure: f64) {
+pub(crate) fn assert_unit_is_hardened(host: &Host, unit: &str, exposure: f64) {
     host.run(&format!("systemd-analyze verify --man=no {unit}.service"));
     let threshold = exposure * 10.0;
     host.run(&format!(
@@ -288,7 +293,7 @@ pub(crate) fn assert_runs_as_meant(host: &Host, unit: &str, exposure: f64) {
         "ceilometer-ha"
     };
     assert_eq!(host.property(unit, "User"), user);
-    // systemd adds the slice, and what every service needs to be started at all.
+    // Only systemd's implicit dependencies are allowed: the slice and `sysinit.target`.
     for dependency in ["Requisite", "BindsTo", "PartOf"] {
         assert_eq!(host.property(unit, dependency), "", "{dependency}");
     }
@@ -300,18 +305,18 @@ pub(crate) fn assert_runs_as_meant(host: &Host, unit: &str, exposure: f64) {
     let pid = host.property(unit, "MainPID");
     let status = host.run(&format!("cat /proc/{pid}/status"));
     let has = |line: &str| status.lines().any(|other| other == line);
-    // Everybody may ping here, by the package's own setting.
+    // No capability is needed, because the package's sysctl allows unprivileged ping.
     assert!(has("CapEff:\t0000000000000000"), "{status}");
     assert!(has("NoNewPrivs:\t1") && has("Seccomp:\t2"), "{status}");
 }
 
 #[test]
-fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configuration() {
+fn upgrade_under_load_keeps_readings_state_and_configuration() {
     let deployment = Deployment::bare();
     let broker = rabbitmq::Server::start();
-    let place = format!("{}:5672", Family::V4.controller_mgmt());
+    let address = format!("{}:5672", Family::V4.controller_mgmt());
     let network = deployment.lab.network("ctl");
-    relay::open(&network, place.parse().unwrap(), broker.port());
+    relay::open(&network, address.parse().unwrap(), broker.port());
 
     let older = "/root/older";
     for host in [&deployment.node, &deployment.controller] {
@@ -320,13 +325,13 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     deployment.install(older, &[]);
     for host in [&deployment.node, &deployment.controller] {
         edit(host, &[("amqp_durable_queues", "true")]);
-        // The URL has a password: systemd hands it to the daemons.
+        // The URL contains a password, so pass it as a systemd credential.
         host.run("install -d -m 700 /etc/credstore");
         let secret = host.file("/etc/credstore/DEFAULT.transport_url");
-        fs::write(secret, rabbitmq::url_at(&place)).unwrap();
+        fs::write(secret, rabbitmq::url_at(&address)).unwrap();
     }
     edit(&deployment.node, &[("debug", "true")]);
-    // Each reading can be looked for then.
+    // Disable downsampling, so that every reading can be found in history.
     edit(&deployment.controller, &[("history_interval", "0")]);
     let pipeline = "sources:\n    - {name: fast, interval: 0.1, meters: ['*.heartbeat', '!compute.host', '!compute.shutdown'], sinks: [ha]}\nsinks:\n    - {name: ha, publishers: ['udp://', 'notifier://?policy=queue']}\n";
     fs::write(
@@ -335,7 +340,7 @@ fn an_upgrade_under_load_loses_no_accepted_reading_and_keeps_state_and_configura
     )
     .unwrap();
     deployment.configure();
-    // What the broker's options say holds after a restart.
+    // The broker options take effect only after a restart.
     deployment
         .controller
         .run(&format!("systemctl restart {COLLECTOR}"));
@@ -412,7 +417,7 @@ fn running_build(host: &Host, unit: &str) -> Build {
     }
 }
 
-/// What the agent has logged since the host's start.
+/// Returns the agent's log since the host booted.
 fn log(node: &Host) -> String {
     node.run(&format!("journalctl --boot --output=cat --unit={AGENT}"))
 }
@@ -429,7 +434,7 @@ fn wait_for_accepted(node: &Host, enough: usize) {
     });
 }
 
-/// How many times each heartbeat is in the history, by epoch and number.
+/// Counts each heartbeat's occurrences in history, by epoch and sequence number.
 fn stored(database: &Path) -> BTreeMap<(u64, u64), u64> {
     let sql = "SELECT m.value AS epoch, CAST(s.volume AS INTEGER) AS seq, count(*) AS n FROM sample s \
                JOIN metadata_int m ON m.id = s.resource_id AND m.meta_key = 'epoch' GROUP BY 1, 2";
@@ -441,11 +446,11 @@ fn stored(database: &Path) -> BTreeMap<(u64, u64), u64> {
 }
 
 #[test]
-fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_nothing() {
+fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     let deployment = Deployment::bare();
     let ansible = Ansible::new(&deployment);
     let older = deployment.lab.path("older");
-    host::reversion(&older, "0.0.9-1");
+    host::repack_with_version(&older, "0.0.9-1");
     let newer = built("target/packages");
     let versions = || {
         [&deployment.controller, &deployment.node].map(|host| {
@@ -454,12 +459,12 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
     };
 
     ansible.play(&older, &json!({})).unwrap();
-    let first = deployment.wait_for_life_after(0);
+    let first = deployment.wait_for_epoch_after(0);
     deployment.wait_for_external_probes();
     let recap = ansible.play(&older, &json!({})).unwrap();
     assert_eq!(recap.matches("changed=0 ").count(), 2, "{recap}");
     let pipeline = fs::read_to_string(deployment.node.file("/etc/ceilometer/pipeline_ha.yaml"));
-    assert!(pipeline.unwrap().ends_with(OF_THIS_FLEET));
+    assert!(pipeline.unwrap().ends_with(PIPELINE_MARKER));
     assert_eq!(deployment.epoch(), Some(first));
     let devices = "/etc/ceilometer/decider/fence_devices.yaml";
     let owner = deployment
@@ -471,18 +476,18 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
         "systemctl is-active {DECIDER}; command -v fence_ipmilan"
     ));
 
-    // A collector that doesn't receive isn't ready, and the node stays as it is.
-    let mut deaf = options();
-    deaf["collector"] = json!({"udp_address": ""});
-    let refusal = ansible.play(&newer, &json!({"ceilometer_ha_options": deaf}));
+    // A collector that cannot receive fails the readiness check, so the node is not upgraded.
+    let mut no_listener = options();
+    no_listener["collector"] = json!({"udp_address": ""});
+    let refusal = ansible.play(&newer, &json!({"ceilometer_ha_options": no_listener}));
     let refusal = refusal.unwrap_err();
     assert!(refusal.contains("nothing is received"), "{refusal}");
     let [controller, node] = versions();
     assert!(controller != "0.0.9-1" && node == "0.0.9-1", "{node}");
 
     ansible.play(&older, &json!({})).unwrap();
-    assert_eq!(versions(), ["0.0.9-1"; 2], "it goes back");
-    deployment.wait_for_life_after(0);
+    assert_eq!(versions(), ["0.0.9-1"; 2], "the playbook downgrades");
+    deployment.wait_for_epoch_after(0);
 
     ansible
         .play(&older, &json!({"ceilometer_ha_state": "absent"}))
@@ -498,20 +503,20 @@ fn a_playbook_makes_bare_hosts_a_fleet_that_reports_and_run_again_it_changes_not
     assert!(deployment.controller.file(DATABASE).exists());
 }
 
-/// The shipped playbook with its example of an inventory, run over ssh from a machine on the management network.
+/// Runs the shipped playbook with its example inventory, over SSH from a machine on the management network.
 struct Ansible<'a> {
     deployment: &'a Deployment,
 }
 
-/// Stands in the pipeline that the playbook brings.
-const OF_THIS_FLEET: &str = "# Of this fleet.\n";
+/// A marker in the pipeline file that the playbook deploys.
+const PIPELINE_MARKER: &str = "# Of this fleet.\n";
 
-/// What the example says of other networks than these.
+/// Returns the options that adapt the example inventory to the lab's networks.
 fn options() -> Value {
     json!({
         "compute": {
             "storage_server_address": Family::V4.gateways().join(", "),
-            // One that libvirt's client library has in itself: these hosts have no other.
+            // Use libvirt's built-in test driver, because these hosts have no libvirtd.
             "libvirt_uri": "test:///default",
         },
         "publisher": {"collectors": Family::V4.controller_mgmt()},
@@ -526,7 +531,7 @@ impl<'a> Ansible<'a> {
             .arg("-r")
             .arg(shipped)
             .arg(lab.path("ansible")));
-        let pipeline = include_str!("../../pipeline_ha.yaml").to_owned() + OF_THIS_FLEET;
+        let pipeline = include_str!("../../pipeline_ha.yaml").to_owned() + PIPELINE_MARKER;
         fs::write(lab.path("ansible/pipeline_ha.yaml"), pipeline).unwrap();
         fs::write(lab.path("ansible/fence_devices.yaml"), "hosts: {}\n").unwrap();
         let key = lab.path("key");
@@ -548,7 +553,7 @@ impl<'a> Ansible<'a> {
                 host.file("/root/.ssh/authorized_keys"),
             )
             .unwrap();
-            // They have no way to Debian's archive: what they know of it counts as new.
+            // The hosts cannot reach the Debian archive, so mark their package lists as fresh.
             host.run("touch /var/lib/apt/lists");
             let own = json!({"ansible_host": address, "ansible_user": "root", "ansible_python_interpreter": "/usr/bin/python3"});
             fs::write(variables.join(format!("{name}.json")), own.to_string()).unwrap();
@@ -556,7 +561,7 @@ impl<'a> Ansible<'a> {
         Ansible { deployment }
     }
 
-    /// Installs these packages with these variables; what Ansible said, in both cases.
+    /// Runs the playbook with these packages and variables. Returns Ansible's output on success and on failure.
     fn play(&self, packages: &Path, variables: &Value) -> Result<String, String> {
         let lab = &self.deployment.lab;
         let folder = lab.path("ansible");
@@ -578,10 +583,10 @@ impl<'a> Ansible<'a> {
             .args(["--extra-vars", &common.to_string()])
             .args(["--extra-vars", &variables.to_string(), "deploy.yml"]);
         let output = run_unchecked(&mut command);
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let stdout_text = String::from_utf8_lossy(&output.stdout).into_owned();
         match output.status.success() {
-            true => Ok(said),
-            false => Err(said),
+            true => Ok(stdout_text),
+            false => Err(stdout_text),
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Tests on complete hosts, each booted with its own systemd. `make test-long` runs them.
-// A test's helpers may fail as the test itself may.
+// Test helpers may panic, like the tests themselves.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,

@@ -1,4 +1,4 @@
-//! Three controllers under Pacemaker by the recipe of docs/guide/pacemaker.md, with fencing and quorum.
+//! Runs three controllers under Pacemaker with fencing and quorum, configured as in docs/guide/pacemaker.md.
 
 use std::fs::{self, Permissions};
 use std::net::TcpListener;
@@ -11,14 +11,14 @@ use crate::support::lab::{AgentConfig, Family, Lab, SECRET};
 use crate::support::{mariadb, relay, run, wait_within};
 
 const CONTROLLERS: [&str; 3] = ["controller-1", "controller-2", "controller-3"];
-/// What the collector moves with.
+/// The virtual IP address that moves with the collector.
 const ADDRESS: &str = "10.77.1.100";
-/// Where the controllers find the database, which is on none of them.
+/// The address of the database, which runs outside the cluster.
 const DATABASE: &str = "10.77.1.254:3306";
-/// A cluster needs twenty seconds to elect somebody, and ten to miss somebody.
+/// Timeout for cluster changes. An election takes 20 s, and detecting a lost member takes 10 s.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// A fence agent that has no BMC to ask: the test says which host has lost its power, once it has.
+/// A fence agent without a BMC. It waits for the file that the test creates after powering off a host.
 const FENCE: &str = r#"#!/bin/sh
 while IFS='=' read -r name value; do
     case $name in
@@ -37,7 +37,7 @@ esac
 "#;
 
 #[test]
-fn a_collector_whose_host_loses_its_power_is_active_on_another_one() {
+fn collector_fails_over_when_its_host_loses_power() {
     let mut lab = Lab::new();
     for (name, last) in CONTROLLERS.iter().zip(["21", "22", "23"]) {
         lab.join(name, last);
@@ -60,8 +60,8 @@ fn a_collector_whose_host_loses_its_power_is_active_on_another_one() {
         CONTROLLERS.join(" ")
     );
     wait_within(LIMIT, "a cluster of three", || {
-        let is_whole = hosts[0].succeeds(&members);
-        is_whole
+        let is_complete = hosts[0].succeeds(&members);
+        is_complete
             .then_some(())
             .ok_or_else(|| hosts[0].run("crm_mon --one-shot || true"))
     });
@@ -93,7 +93,7 @@ fn a_collector_whose_host_loses_its_power_is_active_on_another_one() {
     println!("no reading was stored for {gap:.1?}");
 }
 
-/// Boots a controller, makes it a member of the cluster, and prepares it as docs/guide/pacemaker.md says.
+/// Boots a controller, adds it to the cluster and prepares it as described in docs/guide/pacemaker.md.
 fn controller(lab: &Lab, name: &str) -> Host {
     let host = Host::boot(lab, name, name);
     fs::write(host.file("/etc/corosync/corosync.conf"), corosync()).unwrap();
@@ -102,19 +102,19 @@ fn controller(lab: &Lab, name: &str) -> Host {
     fs::set_permissions(fence, Permissions::from_mode(0o755)).unwrap();
     host.run("systemctl start --no-block corosync pacemaker");
 
-    let ours = [
+    let daemons = [
         "ceilometer-collector-ha",
         "ceilometer-polling-ha",
         "compute-ha",
     ];
     host.install(
         host::PACKAGES,
-        &[&["ceilometer-ha-common"], &ours[..]].concat(),
+        &[&["ceilometer-ha-common"], &daemons[..]].concat(),
     );
-    host.run(&format!("systemctl disable --now {}", ours.join(" ")));
-    let folder = host.file("/etc/ceilometer");
+    host.run(&format!("systemctl disable --now {}", daemons.join(" ")));
+    let directory = host.file("/etc/ceilometer");
     run(Command::new("openssl")
-        .current_dir(&folder)
+        .current_dir(&directory)
         .args([
             "req",
             "-x509",
@@ -133,7 +133,7 @@ fn controller(lab: &Lab, name: &str) -> Host {
         Family::V4.gateways().join(", "),
         mariadb::url_at(DATABASE)
     );
-    fs::write(folder.join("ceilometer_ha.conf"), config).unwrap();
+    fs::write(directory.join("ceilometer_ha.conf"), config).unwrap();
     host.run("chgrp ceilometer-ha /etc/ceilometer/*.pem; chmod 640 /etc/ceilometer/*.pem");
     host
 }
@@ -149,7 +149,7 @@ fn corosync() -> String {
     )
 }
 
-/// The recipe for crm, with the fence agent and the address of this cluster.
+/// Returns the documented crm configuration, with this cluster's fence agent and address.
 fn recipe() -> String {
     let page = include_str!("../../docs/guide/pacemaker.md");
     let (_, crm) = page.split_once("## With crm").unwrap();

@@ -15,7 +15,7 @@ const PROGRAMS: [&str; 3] = [
     "compute-ha",
 ];
 
-/// What an installed agent may take, with its documents.
+/// Maximum installed size of the agent package, including documentation.
 const AGENT_BYTES_MAX: u64 = 10_000_000;
 
 fn package(name: &str) -> PathBuf {
@@ -30,19 +30,19 @@ fn package(name: &str) -> PathBuf {
         .unwrap_or_else(|| panic!("{name} has no package"))
 }
 
-/// A package's files in a folder of their own.
+/// Extracts a package into a temporary directory.
 fn unpacked(name: &str) -> TempDir {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     run(Command::new("dpkg-deb")
         .arg("--extract")
         .arg(package(name))
-        .arg(folder.path()));
-    folder
+        .arg(directory.path()));
+    directory
 }
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
+fn files_below(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).unwrap() {
+    for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
         match path.is_dir() {
             true => found.extend(files_below(&path)),
@@ -52,7 +52,7 @@ fn files_below(folder: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// The names of the packages of which one must be there, in order.
+/// Returns the names of a package's dependencies, in order.
 fn depends(name: &str) -> Vec<String> {
     let text = run(Command::new("dpkg-deb")
         .arg("--field")
@@ -65,7 +65,7 @@ fn depends(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn debian_s_own_checker_has_nothing_to_say() {
+fn lintian_reports_no_warnings() {
     let changes = files_below(&built("target/packages"))
         .into_iter()
         .find(|path| {
@@ -75,14 +75,14 @@ fn debian_s_own_checker_has_nothing_to_say() {
         .expect("the list of what was built");
     let mut lintian = Command::new("lintian");
     lintian.args(["--allow-root", "--fail-on=error,warning"]);
-    // A first upload to Debian closes a request for the package; these are uploaded nowhere.
+    // This tag applies only to packages that are uploaded to Debian.
     lintian.args(["--suppress-tags", "initial-upload-closes-no-bugs"]);
-    let said = run(lintian.arg(changes));
-    assert_eq!(said, "");
+    let report = run(lintian.arg(changes));
+    assert_eq!(report, "");
 }
 
 #[test]
-fn ansible_s_own_checker_has_nothing_to_say() {
+fn ansible_lint_reports_no_warnings() {
     let playbook = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/ansible");
     run(Command::new("ansible-lint")
         .args(["--offline", "--strict"])
@@ -90,7 +90,7 @@ fn ansible_s_own_checker_has_nothing_to_say() {
 }
 
 #[test]
-fn each_program_links_what_it_needs_and_only_the_agent_libvirt() {
+fn programs_link_only_system_libraries_and_the_agent_libvirt() {
     for program in PROGRAMS {
         let files = unpacked(program);
         let binary = files.path().join("usr/bin").join(program);
@@ -102,10 +102,8 @@ fn each_program_links_what_it_needs_and_only_the_agent_libvirt() {
             .collect();
         assert!(linked.contains(&"libc.so.6"), "{program}: {linked:?}");
         let others = linked.iter().filter(|library| {
-            let of_the_compiler = ["libc.so", "libm.so", "libgcc_s.so", "ld-linux"];
-            !of_the_compiler
-                .iter()
-                .any(|start| library.starts_with(start))
+            let toolchain = ["libc.so", "libm.so", "libgcc_s.so", "ld-linux"];
+            !toolchain.iter().any(|start| library.starts_with(start))
         });
         let expected: &[&str] = match program {
             "ceilometer-polling-ha" => &["libvirt.so.0"],
@@ -116,7 +114,7 @@ fn each_program_links_what_it_needs_and_only_the_agent_libvirt() {
 }
 
 #[test]
-fn the_agent_is_small_and_asks_for_nothing_that_a_compute_node_lacks() {
+fn agent_package_is_small_and_has_minimal_dependencies() {
     let files = unpacked("ceilometer-polling-ha");
     let sizes = files_below(files.path())
         .into_iter()
@@ -124,29 +122,29 @@ fn the_agent_is_small_and_asks_for_nothing_that_a_compute_node_lacks() {
     let size: u64 = sizes.sum();
     println!("{size} bytes installed");
     assert!(size < AGENT_BYTES_MAX, "{size} bytes");
-    let of_a_node = ["ceilometer-ha-common", "libc6", "libgcc-s1", "libvirt0"];
-    assert_eq!(depends("ceilometer-polling-ha"), of_a_node);
+    let already_installed = ["ceilometer-ha-common", "libc6", "libgcc-s1", "libvirt0"];
+    assert_eq!(depends("ceilometer-polling-ha"), already_installed);
     assert_eq!(depends("ceilometer-ha-common"), ["systemd"]);
 }
 
 #[test]
-fn no_path_of_the_machine_that_built_them_is_in_a_program() {
+fn binaries_contain_no_build_machine_paths() {
     let home = std::env::var("HOME").unwrap();
     for program in PROGRAMS {
         let files = unpacked(program);
         let bytes = fs::read(files.path().join("usr/bin").join(program)).unwrap();
         for path in [env!("CARGO_MANIFEST_DIR"), &home] {
-            let is_there = bytes
+            let is_embedded = bytes
                 .windows(path.len())
                 .any(|part| part == path.as_bytes());
-            assert!(!is_there, "{program} knows of {path}");
+            assert!(!is_embedded, "{program} contains {path}");
         }
     }
 }
 
 #[test]
-fn the_bill_of_materials_lists_what_is_linked_and_nothing_else() {
-    for (program, there, missing) in [
+fn sbom_lists_only_linked_crates() {
+    for (program, present, missing) in [
         ("ceilometer-polling-ha", ["virt", "surge-ping"], "sqlx"),
         ("ceilometer-collector-ha", ["sqlx", "lapin"], "virt"),
         ("compute-ha", ["sqlx", "clap"], "virt"),
@@ -162,7 +160,7 @@ fn the_bill_of_materials_lists_what_is_linked_and_nothing_else() {
         assert_eq!(bill["bomFormat"], "CycloneDX");
         let components = bill["components"].as_array().unwrap();
         let has = |name: &str| components.iter().any(|one| one["name"] == name);
-        assert!(there.into_iter().all(has) && !has(missing), "{program}");
+        assert!(present.into_iter().all(has) && !has(missing), "{program}");
         assert!(
             components
                 .iter()
@@ -173,7 +171,7 @@ fn the_bill_of_materials_lists_what_is_linked_and_nothing_else() {
 }
 
 #[test]
-fn every_command_has_a_manual_and_every_shell_takes_the_completions() {
+fn man_pages_render_and_shell_completions_load() {
     for program in PROGRAMS {
         let files = unpacked(program);
         let at = |path: &str| files.path().join(path);

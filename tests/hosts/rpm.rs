@@ -109,7 +109,7 @@ fn installed_services_store_readings_and_removal_keeps_the_database() {
     let lab = Lab::new();
     let host = Host::boot(&lab, "node", "compute-1");
     host.apt("install libvirt0");
-    // dpkg installed the host's libraries, so rpm can't see them.
+    // dpkg installed the host's libraries, so rpm cannot see them and needs `--nodeps`.
     let rpm = |action: &str| {
         let mut command = Command::new("rpm");
         command

@@ -1,5 +1,5 @@
-//! A node that resets itself, with a real kernel, a real watchdog and cables that are really pulled: it is
-//! reset when it has lost its storage and every way to report for long enough, and in no other case.
+//! Tests self-fencing with a real kernel, a real watchdog and unplugged virtual cables. A node resets only after it has
+//! lost both its storage and every reporting path for long enough.
 
 use std::time::Duration;
 
@@ -7,11 +7,11 @@ use crate::support::machine::{MANAGEMENT, Machine, STORAGE, WATCHDOG_SECONDS};
 use ceilometer_ha::clock;
 
 const RESET_AFTER: u64 = 10;
-/// From the loss to the reset, as the agent says it.
+/// The time from the loss to the reset, as the agent announces it.
 const TOTAL: Duration = Duration::from_secs(RESET_AFTER + WATCHDOG_SECONDS);
-/// What may come on top: the last good round, the first bad one, and a machine that is slow.
+/// Allowance for the last successful poll, the first failed poll and a slow machine.
 const SLACK: Duration = Duration::from_secs(6);
-/// What a watchdog needs that was opened, and a little more.
+/// The watchdog's timeout plus a margin.
 const COUNTDOWN: Duration = Duration::from_secs(WATCHDOG_SECONDS + 2);
 
 const PIPELINE: &str = "sources:
@@ -20,7 +20,7 @@ sinks:
     - {name: out, publishers: ['udp://MANAGEMENT:4953']}
 ";
 
-/// A machine with an agent that doesn't run yet.
+/// Boots a machine without starting the agent.
 fn machine() -> Machine {
     boot(Machine::boot)
 }
@@ -37,8 +37,8 @@ fn boot(hardware: impl FnOnce(&[(&str, &str)]) -> Machine) -> Machine {
     hardware(&files)
 }
 
-/// The same, whose agent knows its storage and its way to report.
-fn watched() -> Machine {
+/// Boots a machine and starts the agent, which has reached its storage and is ready to self-fence.
+fn machine_with_agent() -> Machine {
     let mut machine = machine();
     start_agent(&mut machine);
     machine
@@ -59,63 +59,63 @@ fn wait_for_metric(machine: &mut Machine, wanted: &str) {
     machine.wait_inside(line, wanted);
 }
 
-fn pull_all(machine: &mut Machine) {
+fn unplug_all(machine: &mut Machine) {
     machine.plug("storage", false);
     machine.plug("management", false);
 }
 
 #[track_caller]
-fn assert_lives(machine: &mut Machine, limit: Duration) {
+fn assert_no_reset(machine: &mut Machine, limit: Duration) {
     let reset = machine.reset_within(limit, clock::now());
     assert_eq!(reset, None, "{}", machine.inside("cat /agent.log"));
 }
 
 #[test]
-fn a_node_that_has_lost_everything_is_reset_after_the_time_that_it_says_and_once() {
-    let mut machine = watched();
+fn isolated_node_resets_once_after_the_announced_delay() {
+    let mut machine = machine_with_agent();
     let cut = clock::now();
-    pull_all(&mut machine);
+    unplug_all(&mut machine);
     let Some(took) = machine.reset_within(TOTAL + SLACK, cut) else {
         panic!("no reset: {}", machine.inside("cat /agent.log"));
     };
     println!("from the cut to the reset: {took:?}");
     assert!(took >= TOTAL, "{took:?}");
 
-    // Its memory is as at the first start, and the cables are still pulled.
-    machine.start_anew();
+    // The node boots afresh with its cables still unplugged.
+    machine.complete_reset();
     machine.inside(START);
     machine.wait_inside("cat /agent.log", "was caused by the watchdog");
-    assert_lives(&mut machine, TOTAL + SLACK);
+    assert_no_reset(&mut machine, TOTAL + SLACK);
 }
 
 #[test]
-fn a_healthy_node_lives_and_so_does_one_that_can_say_what_it_lost() {
-    let mut machine = watched();
-    assert_lives(&mut machine, TOTAL + SLACK);
+fn node_with_storage_or_a_reporting_path_is_not_reset() {
+    let mut machine = machine_with_agent();
+    assert_no_reset(&mut machine, TOTAL + SLACK);
     machine.plug("storage", false);
     wait_for_metric(&mut machine, "storage_reachable{source=\"fast\"} 0");
-    assert_lives(&mut machine, TOTAL + SLACK);
-    // And one that can't, but has its storage.
+    assert_no_reset(&mut machine, TOTAL + SLACK);
+    // A node that cannot report but still has its storage is not reset either.
     machine.plug("storage", true);
     machine.plug("management", false);
     wait_for_metric(&mut machine, "storage_reachable{source=\"fast\"} 1");
-    assert_lives(&mut machine, TOTAL + SLACK);
+    assert_no_reset(&mut machine, TOTAL + SLACK);
     let log = machine.inside("cat /agent.log");
     assert!(!log.contains("self-fencing pending"), "{log}");
 }
 
 #[test]
-fn an_agent_that_is_killed_resets_nothing_unless_the_watchdog_counts_down() {
-    let mut machine = watched();
-    pull_all(&mut machine);
+fn killing_the_agent_resets_the_node_only_during_the_countdown() {
+    let mut machine = machine_with_agent();
+    unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 1");
     machine.inside("kill -9 $(pidof agent)");
-    assert_lives(&mut machine, TOTAL + SLACK);
+    assert_no_reset(&mut machine, TOTAL + SLACK);
 
     machine.plug("storage", true);
     machine.plug("management", true);
     start_agent(&mut machine);
-    pull_all(&mut machine);
+    unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.inside("kill -9 $(pidof agent)");
     let reset = machine.reset_within(COUNTDOWN, clock::now());
@@ -123,34 +123,34 @@ fn an_agent_that_is_killed_resets_nothing_unless_the_watchdog_counts_down() {
 }
 
 #[test]
-fn what_comes_back_in_the_countdown_calls_the_reset_off_and_so_does_an_end_in_good_order() {
-    let mut machine = watched();
+fn restored_link_or_clean_shutdown_cancels_the_countdown() {
+    let mut machine = machine_with_agent();
     for network in ["management", "storage"] {
-        pull_all(&mut machine);
+        unplug_all(&mut machine);
         wait_for_metric(&mut machine, "self_fencing_stage 2");
         let state = "cat /sys/class/watchdog/watchdog0/state";
         assert_eq!(machine.inside(state).trim(), "active");
         machine.plug(network, true);
         wait_for_metric(&mut machine, "self_fencing_stage 0");
         assert_eq!(machine.inside(state).trim(), "inactive");
-        assert_lives(&mut machine, COUNTDOWN);
+        assert_no_reset(&mut machine, COUNTDOWN);
         machine.plug("management", true);
         machine.plug("storage", true);
         wait_for_metric(&mut machine, "storage_reachable{source=\"fast\"} 1");
     }
-    pull_all(&mut machine);
+    unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.inside("kill $(pidof agent)");
-    assert_lives(&mut machine, COUNTDOWN);
+    assert_no_reset(&mut machine, COUNTDOWN);
 }
 
 #[test]
-fn a_watchdog_that_cannot_be_stopped_is_named_and_bites_all_the_same() {
+fn nowayout_watchdog_is_reported_and_still_resets_the_node() {
     let mut machine = machine();
     let check = "agent --config-file /agent.conf --check-config";
     let plan = machine.inside(check);
     assert!(plan.contains("resets this node 15s after"), "{plan}");
-    // Somebody else has it, and gives it back.
+    // Another process holds the watchdog during the check, then releases it.
     let plan = machine.inside(&format!("(exec 3>/dev/watchdog0; {check}; echo V >&3)"));
     assert!(plan.contains("/dev/watchdog is in use"), "{plan}");
     machine.inside("echo 1 >/sys/class/watchdog/watchdog0/nowayout");
@@ -160,7 +160,7 @@ fn a_watchdog_that_cannot_be_stopped_is_named_and_bites_all_the_same() {
     assert!(plan.contains("cannot be stopped once started"), "{plan}");
 
     start_agent(&mut machine);
-    pull_all(&mut machine);
+    unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.plug("management", true);
     machine.wait_inside("cat /agent.log", "failed to stop the watchdog");
@@ -183,11 +183,11 @@ fn ipmi_watchdog_is_recognised_can_be_cancelled_and_resets_the_node() {
     assert!(plan.contains("/dev/watchdog is in use"), "{plan}");
 
     start_agent(&mut machine);
-    pull_all(&mut machine);
+    unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.plug("management", true);
     wait_for_metric(&mut machine, "self_fencing_stage 0");
-    assert_lives(&mut machine, COUNTDOWN);
+    assert_no_reset(&mut machine, COUNTDOWN);
 
     machine.plug("management", false);
     wait_for_metric(&mut machine, "self_fencing_stage 2");

@@ -1,6 +1,5 @@
-//! The targets of `fuzz/` without guidance: over the inputs that are kept, findings of the past among
-//! them, and over damaged ones of them. So the inputs don't rot, and what must hold for any bytes is
-//! asked of every change.
+//! Runs the targets of `fuzz/` without coverage guidance, on the stored corpus (which includes past findings) and on
+//! random mutations of it. This keeps the corpus valid and checks the targets' invariants on every change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,17 +9,17 @@ use crate::targets::{TARGETS, Target};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
-/// Damaged inputs for each target: a second or two of unoptimised code for all of them.
+/// Mutated inputs per target. All targets together take a second or two in a debug build.
 const CASES: u32 = 200;
 
-fn folder(target: &Target) -> PathBuf {
+fn corpus_directory(target: &Target) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/fixtures/fuzz").join(target.name)
 }
 
-/// What is kept for a target, in the order of the names.
-fn kept(target: &Target) -> Vec<(String, Vec<u8>)> {
-    let entries = fs::read_dir(folder(target)).unwrap();
+/// Returns a target's corpus, sorted by file name.
+fn corpus(target: &Target) -> Vec<(String, Vec<u8>)> {
+    let entries = fs::read_dir(corpus_directory(target)).unwrap();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     let read = |path: &PathBuf| {
@@ -31,9 +30,9 @@ fn kept(target: &Target) -> Vec<(String, Vec<u8>)> {
 }
 
 #[test]
-fn every_kept_input_does_no_harm() {
+fn every_corpus_input_passes_its_fuzz_target() {
     for target in TARGETS {
-        let inputs = kept(target);
+        let inputs = corpus(target);
         assert!(inputs.len() > 5, "{} has few inputs", target.name);
         for (name, bytes) in inputs {
             let outcome = std::panic::catch_unwind(|| (target.run)(&bytes));
@@ -43,28 +42,31 @@ fn every_kept_input_does_no_harm() {
 }
 
 #[test]
-fn what_is_kept_stays_small() {
-    let sizes = TARGETS.iter().flat_map(kept).map(|(_, bytes)| bytes.len());
+fn corpus_is_small_and_has_no_unknown_targets() {
+    let sizes = TARGETS
+        .iter()
+        .flat_map(corpus)
+        .map(|(_, bytes)| bytes.len());
     let bytes: usize = sizes.sum();
     assert!(bytes < 200_000, "{bytes} bytes");
     let names: BTreeSet<&str> = TARGETS.iter().map(|target| target.name).collect();
-    let root = folder(&TARGETS[0]);
+    let root = corpus_directory(&TARGETS[0]);
     for entry in fs::read_dir(root.parent().unwrap()).unwrap() {
         let name = entry.unwrap().file_name();
         assert!(
             names.contains(name.to_str().unwrap()),
-            "{name:?} is of no target"
+            "{name:?} belongs to no target"
         );
     }
 }
 
-/// One change to an input.
+/// One mutation of an input.
 #[derive(Debug, Clone)]
-enum Damage {
+enum Mutation {
     Replace(prop::sample::Index, u8),
     Insert(prop::sample::Index, Vec<u8>),
     Remove(prop::sample::Index, usize),
-    /// A piece of another input comes here.
+    /// Inserts a slice of another input.
     Splice(
         prop::sample::Index,
         prop::sample::Index,
@@ -73,25 +75,25 @@ enum Damage {
     ),
 }
 
-fn a_damage() -> impl Strategy<Value = Damage> {
+fn any_mutation() -> impl Strategy<Value = Mutation> {
     use prop::sample::Index;
     prop_oneof![
-        (any::<Index>(), any::<u8>()).prop_map(|(at, byte)| Damage::Replace(at, byte)),
+        (any::<Index>(), any::<u8>()).prop_map(|(at, byte)| Mutation::Replace(at, byte)),
         (any::<Index>(), prop::collection::vec(any::<u8>(), 1..9))
-            .prop_map(|(at, bytes)| Damage::Insert(at, bytes)),
-        (any::<Index>(), 1..40usize).prop_map(|(at, count)| Damage::Remove(at, count)),
+            .prop_map(|(at, bytes)| Mutation::Insert(at, bytes)),
+        (any::<Index>(), 1..40usize).prop_map(|(at, count)| Mutation::Remove(at, count)),
         (any::<Index>(), any::<Index>(), any::<Index>(), 1..200usize)
-            .prop_map(|(at, other, from, count)| Damage::Splice(at, other, from, count)),
+            .prop_map(|(at, other, from, count)| Mutation::Splice(at, other, from, count)),
     ]
 }
 
-fn damaged(bytes: &[u8], damage: &Damage, all: &[Vec<u8>]) -> Vec<u8> {
+fn mutated(bytes: &[u8], mutation: &Mutation, all: &[Vec<u8>]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
-    let (at, removed, put) = match damage {
-        Damage::Replace(at, byte) => (at, 1, vec![*byte]),
-        Damage::Insert(at, put) => (at, 0, put.clone()),
-        Damage::Remove(at, count) => (at, *count, Vec::new()),
-        Damage::Splice(at, other, from, count) => {
+    let (at, removed, put) = match mutation {
+        Mutation::Replace(at, byte) => (at, 1, vec![*byte]),
+        Mutation::Insert(at, put) => (at, 0, put.clone()),
+        Mutation::Remove(at, count) => (at, *count, Vec::new()),
+        Mutation::Splice(at, other, from, count) => {
             let other = other.get(all);
             let from = from.index(other.len() + 1);
             let until = (from + count).min(other.len());
@@ -104,18 +106,20 @@ fn damaged(bytes: &[u8], damage: &Damage, all: &[Vec<u8>]) -> Vec<u8> {
     bytes
 }
 
-/// The same properties for inputs near the kept ones and for any bytes at all.
-fn check_damaged(name: &str) {
+/// Runs a target on mutated corpus inputs and on random bytes.
+fn check_mutated(name: &str) {
     let target = TARGETS.iter().find(|target| target.name == name).unwrap();
-    let inputs: Vec<Vec<u8>> = kept(target).into_iter().map(|(_, bytes)| bytes).collect();
+    let inputs: Vec<Vec<u8>> = corpus(target).into_iter().map(|(_, bytes)| bytes).collect();
     let near = (
         any::<prop::sample::Index>(),
-        prop::collection::vec(a_damage(), 1..4),
+        prop::collection::vec(any_mutation(), 1..4),
     );
-    let near = near.prop_map(|(which, damages)| {
-        let undamaged = which.get(&inputs).clone();
-        let damages = damages.iter();
-        damages.fold(undamaged, |bytes, damage| damaged(&bytes, damage, &inputs))
+    let near = near.prop_map(|(which, mutations)| {
+        let original = which.get(&inputs).clone();
+        let mutations = mutations.iter();
+        mutations.fold(original, |bytes, mutation| {
+            mutated(&bytes, mutation, &inputs)
+        })
     });
     let strategy = prop_oneof![4 => near, 1 => prop::collection::vec(any::<u8>(), 0..200)];
     let mut runner = TestRunner::new(Config {
@@ -131,51 +135,51 @@ fn check_damaged(name: &str) {
 }
 
 #[test]
-fn no_datagram_is_too_strange() {
-    check_damaged("datagram");
+fn mutated_datagrams_are_handled() {
+    check_mutated("datagram");
 }
 
 #[test]
-fn no_body_is_too_strange() {
-    check_damaged("amqp_body");
+fn mutated_amqp_bodies_are_handled() {
+    check_mutated("amqp_body");
 }
 
 #[test]
-fn no_message_is_too_strange() {
-    check_damaged("message");
+fn mutated_messages_are_handled() {
+    check_mutated("message");
 }
 
 #[test]
-fn no_configuration_is_too_strange() {
-    check_damaged("ini");
+fn mutated_configuration_files_are_handled() {
+    check_mutated("ini");
 }
 
 #[test]
-fn no_pipeline_is_too_strange() {
-    check_damaged("yaml");
+fn mutated_pipeline_files_are_handled() {
+    check_mutated("yaml");
 }
 
 #[test]
-fn no_domain_is_too_strange() {
-    check_damaged("nova_xml");
+fn mutated_domain_xml_is_handled() {
+    check_mutated("nova_xml");
 }
 
 #[test]
-fn no_list_of_hosts_is_too_strange() {
-    check_damaged("hosts_file");
+fn mutated_hosts_files_are_handled() {
+    check_mutated("hosts_file");
 }
 
 #[test]
-fn no_reply_is_too_strange() {
-    check_damaged("replies");
+fn mutated_replies_are_handled() {
+    check_mutated("replies");
 }
 
 #[test]
-fn damaged_service_replies_are_handled() {
-    check_damaged("service_replies");
+fn mutated_service_replies_are_handled() {
+    check_mutated("service_replies");
 }
 
 #[test]
-fn no_spool_is_too_strange() {
-    check_damaged("spool");
+fn mutated_spool_files_are_handled() {
+    check_mutated("spool");
 }

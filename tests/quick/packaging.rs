@@ -7,7 +7,7 @@ use std::process::Command;
 use ceilometer_ha::config::options::OPTIONS;
 use roxmltree::{Document, ParsingOptions};
 
-/// The stanzas of a job that upstart's init(5) documents, as far as system jobs may have them.
+/// The stanzas that Upstart's init(5) documents for system jobs.
 const STANZAS: &[&str] = &[
     "apparmor",
     "author",
@@ -50,9 +50,9 @@ fn read(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Upstart itself isn't at hand: its last release knows each of these stanzas.
+/// Upstart is not available for testing, so check against the stanzas that its last release supports.
 #[test]
-fn jobs_for_upstart_are_made_of_what_it_documents() {
+fn upstart_jobs_use_only_documented_stanzas() {
     for program in ["ceilometer-polling-ha", "ceilometer-collector-ha"] {
         let text = read(&format!("packaging/upstart/{program}.conf"));
         let joined = text.replace("\\\n", " ");
@@ -70,7 +70,7 @@ fn jobs_for_upstart_are_made_of_what_it_documents() {
             );
         }
         assert!(!is_script, "{program}: a script without an end");
-        // The daemon stays in the foreground, and is what upstart started.
+        // The daemon runs in the foreground as the process that Upstart started.
         assert!(!joined.contains("\nexpect "), "{program}");
         let exec = joined
             .lines()
@@ -85,7 +85,7 @@ fn jobs_for_upstart_are_made_of_what_it_documents() {
 }
 
 #[test]
-fn no_unit_waits_for_what_the_pipeline_must_outlive() {
+fn systemd_units_have_no_hard_dependencies_and_always_restart() {
     for program in [
         "ceilometer-polling-ha",
         "ceilometer-collector-ha",
@@ -111,7 +111,7 @@ fn no_unit_waits_for_what_the_pipeline_must_outlive() {
 }
 
 #[test]
-fn the_decider_has_its_own_user_and_the_dashboards_sandbox() {
+fn decider_unit_has_its_own_user_and_the_same_sandbox_as_the_dashboard() {
     let decider = read("packaging/systemd/compute-ha-decider.service");
     let dashboard = read("packaging/systemd/compute-ha.service");
     assert!(decider.contains("\nUser=compute-ha-decider\n"));
@@ -138,14 +138,14 @@ fn the_decider_has_its_own_user_and_the_dashboards_sandbox() {
 }
 
 #[test]
-fn the_packages_have_the_version_of_the_program() {
+fn debian_changelog_has_the_crate_version() {
     let changelog = read("packaging/debian/changelog");
     let version = format!("ceilometer-ha ({}-", env!("CARGO_PKG_VERSION"));
     assert!(changelog.starts_with(&version), "{changelog}");
 }
 
 #[test]
-fn resource_agents_ask_each_daemon_where_it_answers_by_default() {
+fn resource_agents_default_to_each_daemons_health_url() {
     for (daemon, section) in [
         ("ceilometer-polling-ha", "agent"),
         ("ceilometer-collector-ha", "collector"),
@@ -231,7 +231,7 @@ fn the_crate_contains_every_file_that_the_build_embeds() {
 }
 
 #[test]
-fn other_distributions_get_their_own_package_names() {
+fn package_suggestions_use_each_distributions_names() {
     let directory = tempfile::tempdir().unwrap();
     let os_release = directory.path().join("os-release");
     let script = read("scripts/install-build-parts");

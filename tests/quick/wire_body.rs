@@ -1,4 +1,4 @@
-//! Bodies from a message broker: those of real senders, ours, and what they could be damaged into.
+//! Tests decoding of AMQP bodies: recorded from real senders, produced by the agent, and corrupted.
 
 use ceilometer_ha::model::{
     Identity, Metadata, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
@@ -32,12 +32,12 @@ fn goldens() -> Vec<Golden> {
     lines.map(golden).collect()
 }
 
-fn take(body: &[u8], secret: &str) -> (Vec<Received>, Vec<Refusal>) {
+fn receive(body: &[u8], secret: &str) -> (Vec<Received>, Vec<Refusal>) {
     let verifier = Verifier::new(Secret::new(secret));
     wire::receive_body(body, &verifier, Via::Topic("metering"))
 }
 
-/// A body with this in the place of its payload.
+/// Builds an enveloped body with the given payload text.
 fn with_payload(payload: &str) -> String {
     let inner = format!(r#"{{"_context_user": "u", "payload": {payload}, "priority": "SAMPLE"}}"#);
     serde_json::json!({"oslo.message": inner, "oslo.version": "2.0"}).to_string()
@@ -72,33 +72,33 @@ fn body_of(readings: &[Reading]) -> Vec<u8> {
 }
 
 #[test]
-fn every_golden_body_is_taken_but_the_unsigned_one_and_a_time_without_meaning() {
+fn golden_bodies_are_accepted_unless_unsigned_or_with_a_bad_timestamp() {
     let goldens = goldens();
     assert_eq!(goldens.len(), 58);
     for case in goldens {
-        let (received, refusals) = take(case.body.as_bytes(), &case.secret);
+        let (received, refusals) = receive(case.body.as_bytes(), &case.secret);
         let refused = match case.name.as_str() {
             "no_secret" => Some(Refusal::NoSignature),
             "timestamp_empty" | "timestamp_bad" => Some(Refusal::BadField("timestamp")),
             _ => None,
         };
-        let taken = case.messages - refused.iter().count();
-        assert_eq!(received.len(), taken, "{}: {refusals:?}", case.name);
+        let accepted = case.messages - refused.iter().count();
+        assert_eq!(received.len(), accepted, "{}: {refusals:?}", case.name);
         assert_eq!(refusals, Vec::from_iter(refused), "{}", case.name);
-        let (received, refusals) = take(case.body.as_bytes(), "another secret");
+        let (received, refusals) = receive(case.body.as_bytes(), "another secret");
         assert!(received.is_empty(), "{}", case.name);
         assert_eq!(refusals.len(), case.messages, "{}", case.name);
     }
 }
 
 #[test]
-fn the_numbers_that_python_has_and_json_has_not_come_through() {
+fn python_nan_and_infinity_volumes_are_decoded() {
     let volume = |name: &str| {
         let golden = goldens()
             .into_iter()
             .find(|case| case.name == name)
             .unwrap();
-        take(golden.body.as_bytes(), &golden.secret).0[0].volume
+        receive(golden.body.as_bytes(), &golden.secret).0[0].volume
     };
     assert_eq!(volume("volume_inf"), Some(f64::INFINITY));
     assert!(volume("volume_nan").is_some_and(f64::is_nan));
@@ -107,7 +107,7 @@ fn the_numbers_that_python_has_and_json_has_not_come_through() {
 }
 
 #[test]
-fn what_is_no_notification_is_refused_whole() {
+fn malformed_envelope_is_rejected_entirely() {
     let nested = format!("{}1{}", "[".repeat(70), "]".repeat(70));
     let outer = |version: &str| {
         format!(r#"{{"oslo.message": "{{\"payload\": []}}", "oslo.version": {version}}}"#)
@@ -163,7 +163,7 @@ fn what_is_no_notification_is_refused_whole() {
 }
 
 #[test]
-fn one_bad_message_costs_itself() {
+fn invalid_message_does_not_affect_others_in_the_body() {
     let good = body_of(&[reading(1, Metadata::new())]);
     let text = String::from_utf8(good).unwrap();
     let inner: Json = serde_json::from_str(&text).unwrap();
@@ -184,21 +184,21 @@ fn one_bad_message_costs_itself() {
     ];
     for (bad, refusal) in bad {
         let body = with_payload(&format!("[{good}, {bad} ,{good}]"));
-        let (received, refusals) = take(body.as_bytes(), SECRET);
+        let (received, refusals) = receive(body.as_bytes(), SECRET);
         assert_eq!((received.len(), refusals), (2, vec![*refusal]), "{bad}");
     }
-    let (received, refusals) = take(with_payload(good).as_bytes(), SECRET);
+    let (received, refusals) = receive(with_payload(good).as_bytes(), SECRET);
     assert_eq!(
         (received.len(), refusals.len()),
         (1, 0),
-        "a message that is in no list"
+        "a single message outside a list"
     );
     assert_eq!(
-        take(with_payload("[]").as_bytes(), SECRET),
+        receive(with_payload("[]").as_bytes(), SECRET),
         (vec![], vec![])
     );
     assert_eq!(
-        take(format!("{{\"payload\": [{good}]}}").as_bytes(), SECRET)
+        receive(format!("{{\"payload\": [{good}]}}").as_bytes(), SECRET)
             .0
             .len(),
         1
@@ -206,9 +206,9 @@ fn one_bad_message_costs_itself() {
 }
 
 #[test]
-fn each_bound_holds_to_the_last_one() {
+fn body_limits_apply_at_their_exact_boundaries() {
     let list = |count| with_payload(&format!("[{}]", vec!["1"; count].join(",")));
-    let refusals = |count| take(list(count).as_bytes(), SECRET).1;
+    let refusals = |count| receive(list(count).as_bytes(), SECRET).1;
     assert_eq!(
         refusals(BODY_MESSAGES_MAX),
         vec![Refusal::NotAMap; BODY_MESSAGES_MAX]
@@ -236,7 +236,7 @@ fn any_value() -> impl Strategy<Value = Value> {
         any::<bool>().prop_map(Value::Bool),
         any::<i128>().prop_map(Value::Int),
         any::<f64>()
-            .prop_filter("JSON has it", |number| number.is_finite())
+            .prop_filter("representable in JSON", |number| number.is_finite())
             .prop_map(Value::Float),
         any::<String>().prop_map(Value::Text),
     ];
@@ -250,9 +250,9 @@ fn any_value() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// What serde writes for other readers, in either spelling of what isn't ASCII, is what is read.
+    /// Encoded values round-trip, whether non-ASCII characters are escaped or not.
     #[test]
-    fn whatever_is_written_is_read(
+    fn encoded_bodies_round_trip(
         values in prop::collection::btree_map(any::<String>(), any_value(), 0..5),
         is_ascii in any::<bool>(),
     ) {
@@ -274,31 +274,31 @@ proptest! {
         prop_assert!(messages.next().is_none());
     }
 
-    /// A body that was cut or changed is refused, or says the same, or brings nothing.
+    /// A truncated or modified body yields only unchanged messages, or none.
     #[test]
-    fn a_damaged_body_brings_nothing_that_was_not_signed(
+    fn corrupted_body_yields_only_authentic_messages(
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
         is_cut in any::<bool>(),
     ) {
         let sent = [reading(1, Metadata::new()), reading(2, Metadata::new())];
         let mut body = body_of(&sent);
-        let whole = take(&body, SECRET).0;
+        let whole = receive(&body, SECRET).0;
         prop_assert_eq!(whole.len(), 2);
         let at = at.index(body.len());
         if is_cut {
             body.truncate(at);
-            prop_assert!(take(&body, SECRET).0.is_empty(), "cut at {at}");
+            prop_assert!(receive(&body, SECRET).0.is_empty(), "cut at {at}");
         } else {
             body[at] = byte;
-            let taken = take(&body, SECRET).0;
-            prop_assert!(taken.iter().all(|message| whole.contains(message)), "{byte} at {at}");
+            let accepted = receive(&body, SECRET).0;
+            prop_assert!(accepted.iter().all(|message| whole.contains(message)), "{byte} at {at}");
         }
     }
 }
 
-/// The same with whatever isn't ASCII escaped, as Python writes it: in the notification, whose text is
-/// escaped once more.
+/// Escapes non-ASCII characters as Python does. The backslashes are doubled, because the notification is itself a JSON
+/// string.
 fn escaped(body: &[u8]) -> Vec<u8> {
     let text = std::str::from_utf8(body).unwrap();
     let mut out = String::new();

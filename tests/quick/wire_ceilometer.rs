@@ -1,5 +1,4 @@
-//! The wire against current Ceilometer's own code: what we sign verifies there, and what it signs
-//! verifies here.
+//! Tests signature compatibility with current Ceilometer's own code, in both directions.
 
 use ceilometer_ha::model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
 use ceilometer_ha::wire;
@@ -91,12 +90,12 @@ fn readings() -> Vec<Reading> {
     readings
 }
 
-fn ask(arguments: &[&str], input: &str) -> Json {
+fn run_ceilometer(arguments: &[&str], input: &str) -> Json {
     crate::ceilometer::run(arguments, input).unwrap_or_else(|problem| panic!("{problem}"))
 }
 
 #[test]
-fn what_we_sign_verifies_in_ceilometer() {
+fn ceilometer_verifies_messages_signed_by_the_agent() {
     let readings = readings();
     let messages: Vec<Vec<u8>> = readings
         .iter()
@@ -117,7 +116,7 @@ fn what_we_sign_verifies_in_ceilometer() {
         .map(|bytes| crate::ceilometer::hex(bytes))
         .collect();
 
-    let answers = ask(&["check"], &input.join("\n"));
+    let answers = run_ceilometer(&["check"], &input.join("\n"));
     let answers = answers.as_array().unwrap();
     let one_by_one = answers[..messages.len()].iter().map(|answer| &answer[0]);
     let in_a_list = answers[messages.len()].as_array().unwrap().iter();
@@ -138,8 +137,8 @@ fn what_we_sign_verifies_in_ceilometer() {
 }
 
 #[test]
-fn what_ceilometer_signs_verifies_here() {
-    let datagrams = ask(&["send"], "");
+fn collector_verifies_messages_signed_by_ceilometer() {
+    let datagrams = run_ceilometer(&["send"], "");
     let datagrams = datagrams.as_array().unwrap();
     assert!(datagrams.len() > 50);
     for datagram in datagrams {

@@ -1,5 +1,5 @@
-//! The worked example of docs/reference/wire.md, recomputed from the page's own words: by the rules as they stand there,
-//! and by our code. `BLESS=1` writes what follows from the message.
+//! Recomputes the worked example in docs/reference/wire.md, both from the documented rules and with the crate's code.
+//! `BLESS=1` regenerates the blocks that derive from the example message.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,9 +11,9 @@ use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value as Json;
 use sha2::Sha256;
 
-/// The widest line of a wrapped block.
+/// The line width of a wrapped block.
 const WIDTH: usize = 120;
-/// What names the example's notification.
+/// The ID of the example notification.
 const ID: u128 = 0x296a_b270_cc64_4fb6_8593_870d_b226_cc89;
 
 fn path() -> PathBuf {
@@ -24,8 +24,8 @@ fn page() -> String {
     fs::read_to_string(path()).unwrap()
 }
 
-/// Where a block of the example stands in the page.
-fn place(page: &str, name: &str) -> std::ops::Range<usize> {
+/// Returns the byte range of a named example block in the page.
+fn block_range(page: &str, name: &str) -> std::ops::Range<usize> {
     let mark = format!("<!-- example: {name} -->\n");
     let begin = page.find(&mark).unwrap_or_else(|| panic!("no {mark}")) + mark.len();
     let begin = begin + page[begin..].find('\n').unwrap() + 1;
@@ -33,10 +33,10 @@ fn place(page: &str, name: &str) -> std::ops::Range<usize> {
 }
 
 fn block(page: &str, name: &str) -> String {
-    page[place(page, name)].to_owned()
+    page[block_range(page, name)].to_owned()
 }
 
-/// A block without the line ends that are for the page's width.
+/// Returns a block with its line wrapping removed.
 fn unwrapped(page: &str, name: &str) -> String {
     block(page, name).replace('\n', "")
 }
@@ -49,7 +49,7 @@ fn wrapped(text: &str) -> String {
     lines.collect()
 }
 
-/// The signed text by the page's rules: keys sorted at each level, nested names joined, nothing between.
+/// Builds the signed text by the documented rules: keys sorted at each level, nested names joined, no separators.
 fn signed_text(prefix: &str, map: &serde_json::Map<String, Json>) -> String {
     let mut keys: Vec<&String> = map.keys().collect();
     keys.sort();
@@ -79,7 +79,7 @@ fn value(json: &Json) -> Value {
     }
 }
 
-/// Entries in sorted order.
+/// Converts a JSON object to entries sorted by key.
 fn entries(map: &serde_json::Map<String, Json>) -> Vec<(String, Value)> {
     let mut entries: Vec<_> = map
         .iter()
@@ -100,9 +100,9 @@ fn unhex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// What is proven of a value, by the page's rule: these are all shortest forms of msgpack that the example has.
-#[allow(clippy::cast_possible_truncation)] // the patterns bound what is cast
-fn proven_bytes(json: &Json) -> Vec<u8> {
+/// Builds the MAC input by the documented rules. Implements only the shortest msgpack forms that the example needs.
+#[allow(clippy::cast_possible_truncation)] // the match patterns bound the cast values
+fn mac_input(json: &Json) -> Vec<u8> {
     let text = |text: &str| match text.len() {
         length @ 0..32 => [&[0xa0 | length as u8], text.as_bytes()].concat(),
         length => [&[0xd9, u8::try_from(length).unwrap()], text.as_bytes()].concat(),
@@ -124,7 +124,7 @@ fn proven_bytes(json: &Json) -> Vec<u8> {
             };
             for key in keys {
                 bytes.extend(text(key));
-                bytes.extend(proven_bytes(&map[key]));
+                bytes.extend(mac_input(&map[key]));
             }
             bytes
         }
@@ -132,7 +132,7 @@ fn proven_bytes(json: &Json) -> Vec<u8> {
     }
 }
 
-/// The key of number 0 of a host, by the page's rule.
+/// Derives a host's key number 0 by the documented rules.
 fn key_of(host: &str, secret: &str) -> [u8; 32] {
     let length = u32::try_from(host.len()).unwrap().to_be_bytes();
     let info = [length.as_slice(), host.as_bytes(), &0u32.to_be_bytes()];
@@ -149,13 +149,13 @@ fn mac(key: &[u8], bytes: &[u8]) -> String {
 }
 
 #[test]
-fn the_worked_example_follows_from_its_message() {
+fn documented_example_matches_its_recomputed_values() {
     let mut page = page();
     let secret = Secret::new(unwrapped(&page, "secret"));
     let message: Json = serde_json::from_str(&block(&page, "message")).unwrap();
 
     let key = key_of("node-1", secret.expose());
-    let bytes = proven_bytes(&message);
+    let bytes = mac_input(&message);
     let proof = format!("0:{}", mac(&key, &bytes));
     let mut map = message.as_object().unwrap().clone();
     map.insert("ha_proof".to_owned(), proof.as_str().into());
@@ -166,7 +166,7 @@ fn the_worked_example_follows_from_its_message() {
     assert_eq!(
         signature::sign(&entries(map), &secret),
         signature,
-        "our own signature is the page's"
+        "the crate's signature matches the documented rules"
     );
 
     let mut signed = entries(map);
@@ -194,7 +194,7 @@ fn the_worked_example_follows_from_its_message() {
         ("body", &body),
     ] {
         if std::env::var_os("BLESS").is_some() {
-            page.replace_range(place(&page, name), &wrapped(expected));
+            page.replace_range(block_range(&page, name), &wrapped(expected));
         }
         assert_eq!(
             &unwrapped(&page, name),
@@ -208,7 +208,7 @@ fn the_worked_example_follows_from_its_message() {
 }
 
 #[test]
-fn a_collector_takes_the_example_by_both_ways() {
+fn documented_example_is_accepted_over_udp_and_amqp() {
     let page = page();
     let verifier = Verifier::new(Secret::new(unwrapped(&page, "secret")));
     let datagram = unhex(&unwrapped(&page, "datagram"));

@@ -1,4 +1,4 @@
-//! Compact frames carry the same readings as Ceilometer's format, under the same rules.
+//! Tests that compact frames carry the same readings as Ceilometer's format and pass the same checks.
 
 use std::time::Duration;
 
@@ -37,7 +37,7 @@ fn emitted(samples: Vec<Sample>) -> Vec<Reading> {
     all
 }
 
-/// A storage verdict and one gateway's round-trip time.
+/// Returns a poll with a storage connectivity reading and one gateway's round-trip time.
 fn poll() -> Vec<Reading> {
     let at = UtcTime::from_unix_micros(1_462_330_921_123_456);
     let about = metadata([("gateway", "192.0.2.1".into()), ("node", "node-1".into())]);
@@ -117,7 +117,7 @@ fn reading() -> impl Strategy<Value = Reading> {
     })
 }
 
-/// What arrives, without the signatures, which differ between the formats.
+/// Decodes datagrams and clears the signatures, which differ between the formats.
 fn received<'d>(datagrams: impl Iterator<Item = &'d Vec<u8>>) -> Vec<Received> {
     let verifier = verifier();
     let all = datagrams.flat_map(|datagram| {
@@ -136,7 +136,7 @@ fn received<'d>(datagrams: impl Iterator<Item = &'d Vec<u8>>) -> Vec<Received> {
 fn both_formats_deliver_the_same_readings() {
     let cases = (prop::collection::vec(reading(), 1..8), 100..600_usize);
     let outcome = TestRunner::deterministic().run(&cases, |(mut readings, limit)| {
-        // Repeats use references, and an agent's readings have derived message IDs.
+        // Cover back-references with repeated readings, and derived message IDs with an agent's readings.
         readings.extend_from_within(..);
         readings.extend(poll());
         let frames = wire::frames(&readings, PATH, &signing(), limit);
@@ -152,7 +152,7 @@ fn both_formats_deliver_the_same_readings() {
 }
 
 #[test]
-fn no_changed_or_shortened_frame_is_accepted() {
+fn modified_or_truncated_frames_are_rejected() {
     let (frame, verifier) = (one_frame(&poll(), &signing()), verifier());
     let accepted = |datagram: &[u8]| wire::receive(datagram, &verifier, Via::Anywhere).0.len();
     assert_eq!(accepted(&frame), 2);
@@ -167,7 +167,7 @@ fn no_changed_or_shortened_frame_is_accepted() {
 }
 
 #[test]
-fn frames_follow_the_rules_for_keys_hosts_and_paths() {
+fn frames_are_checked_for_key_host_and_path() {
     let key = |number, byte| HostKey::new("node-1", number, [byte; 32]);
     let mut policy = Policy {
         require_proof: true,
@@ -219,7 +219,7 @@ fn a_frame_that_expands_beyond_the_limit_is_refused() {
 }
 
 #[test]
-fn the_documented_frame_is_what_agents_send() {
+fn documented_frame_matches_the_encoder_output() {
     let page = include_str!("../../docs/reference/wire.md");
     let (_, block) = page.split_once("<!-- frame -->\n```\n").unwrap();
     let (block, _) = block.split_once("```").unwrap();

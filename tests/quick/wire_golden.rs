@@ -1,5 +1,4 @@
-//! The wire against datagrams of real senders, and against everything that such a datagram could
-//! be damaged into.
+//! Tests the wire format against datagrams recorded from real senders, and against corrupted copies of them.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -12,7 +11,7 @@ use ceilometer_ha::wire::{self, Refusal, msgpack, signature};
 use proptest::prelude::*;
 use serde_json::Value as Json;
 
-/// One line of `udp.jsonl`: what a real sender put into a datagram.
+/// One line of `udp.jsonl`: a datagram recorded from a real sender.
 struct Golden {
     name: String,
     datagram: Vec<u8>,
@@ -34,11 +33,11 @@ fn golden(case: &Json) -> Golden {
     }
 }
 
-/// Python writes NaN and the infinities into JSON as bare words; here they become strings.
+/// Parses a fixture line. Python writes NaN and the infinities as bare words, which are converted to strings here.
 fn parse(line: &str) -> Json {
     let mut json = String::new();
-    // Every other part is inside a string; escaped quotes are hidden from the division, and no
-    // golden string ends with a backslash.
+    // After splitting at quotes, every second part is a string. Escaped quotes are masked first, and no fixture string
+    // ends with a backslash.
     for (index, part) in line.replace("\\\"", "\u{1}").split('"').enumerate() {
         let is_string = index % 2 == 1;
         let word = |word: &str| format!("\"float {word}\"");
@@ -60,7 +59,7 @@ fn unhex(text: &str) -> Vec<u8> {
         .collect()
 }
 
-/// The messages of a datagram, as maps.
+/// Decodes a datagram's messages as maps.
 fn decoded(datagram: &[u8]) -> Vec<Result<Value, Refusal>> {
     let own = |message: msgpack::Message<'_>| {
         let entries = message.into_iter();
@@ -75,32 +74,38 @@ fn by_name(name: &str) -> &'static Golden {
     GOLDENS.iter().find(|case| case.name == name).unwrap()
 }
 
-/// Whether a decoded value is what the golden JSON says. Doubles may differ by the JSON reader's
-/// own rounding; their exact bits are under the signature.
+/// Whether a decoded value equals the fixture's JSON. Floats may differ by the JSON parser's rounding; the signature
+/// tests cover their exact bits.
 fn is_same(value: &Value, json: &Json) -> bool {
     match (value, json) {
         (Value::Null, Json::Null) => true,
-        (Value::Bool(ours), Json::Bool(theirs)) => ours == theirs,
-        (Value::Int(ours), Json::Number(theirs)) => theirs.to_string() == ours.to_string(),
-        (Value::Float(ours), Json::String(word)) => match word.as_str() {
-            "float NaN" => ours.is_nan(),
-            "float Infinity" => *ours == f64::INFINITY,
-            "float -Infinity" => *ours == f64::NEG_INFINITY,
+        (Value::Bool(decoded_value), Json::Bool(expected)) => decoded_value == expected,
+        (Value::Int(decoded_value), Json::Number(expected)) => {
+            expected.to_string() == decoded_value.to_string()
+        }
+        (Value::Float(decoded_value), Json::String(word)) => match word.as_str() {
+            "float NaN" => decoded_value.is_nan(),
+            "float Infinity" => *decoded_value == f64::INFINITY,
+            "float -Infinity" => *decoded_value == f64::NEG_INFINITY,
             _ => false,
         },
-        (Value::Float(ours), Json::Number(theirs)) => {
-            let theirs = theirs.as_f64().unwrap();
-            (ours - theirs).abs() <= theirs.abs() * 1e-15
+        (Value::Float(decoded_value), Json::Number(expected)) => {
+            let expected = expected.as_f64().unwrap();
+            (decoded_value - expected).abs() <= expected.abs() * 1e-15
         }
-        (Value::Text(ours), Json::String(theirs)) => ours == theirs,
-        (Value::List(ours), Json::Array(theirs)) => {
-            ours.len() == theirs.len() && ours.iter().zip(theirs).all(|(a, b)| is_same(a, b))
+        (Value::Text(decoded_value), Json::String(expected)) => decoded_value == expected,
+        (Value::List(decoded_value), Json::Array(expected)) => {
+            decoded_value.len() == expected.len()
+                && decoded_value
+                    .iter()
+                    .zip(expected)
+                    .all(|(a, b)| is_same(a, b))
         }
-        (Value::Map(ours), Json::Object(theirs)) => {
+        (Value::Map(decoded_value), Json::Object(expected)) => {
             let same = |(key, value): &(String, Value)| {
-                theirs.get(key).is_some_and(|json| is_same(value, json))
+                expected.get(key).is_some_and(|json| is_same(value, json))
             };
-            ours.len() == theirs.len() && ours.iter().all(same)
+            decoded_value.len() == expected.len() && decoded_value.iter().all(same)
         }
         _ => false,
     }
@@ -121,11 +126,11 @@ fn every_golden_datagram_decodes_to_its_message() {
     }
 }
 
-/// The old collector refuses `md_list_long`, which the old sender signed with an `L` behind every
-/// number: it decodes the smaller ones as ints and prints those without. We try both. With no
-/// secret the old collector takes anything; we take nothing.
+/// This verifier deliberately differs from the old collector in two cases. It accepts `md_list_long`, which the old
+/// sender signed with an `L` after every number; the old collector decodes small numbers as `int` and omits the `L`. It
+/// rejects everything without a secret, whereas the old collector accepts everything.
 #[test]
-fn every_golden_datagram_verifies_but_the_unsigned_one() {
+fn golden_datagrams_verify_except_the_unsigned_one() {
     for case in GOLDENS.iter() {
         let message = msgpack::messages(&case.datagram).remove(0).unwrap();
         let outcome = signature::verify(&message, &case.secret);
@@ -137,9 +142,9 @@ fn every_golden_datagram_verifies_but_the_unsigned_one() {
     }
 }
 
-/// What the original stored from each datagram is what we hand to storage.
+/// Decoded fields match the rows that the original Ceilometer collector stored for the same datagram.
 #[test]
-fn what_the_original_stored_is_what_is_received() {
+fn decoded_fields_match_rows_stored_by_the_original_collector() {
     let rows = include_str!("../fixtures/rows-sqlite.jsonl").lines();
     for row in rows.map(parse) {
         let name = row["name"].as_str().unwrap();
@@ -182,7 +187,7 @@ fn what_the_original_stored_is_what_is_received() {
 }
 
 #[test]
-fn odd_volumes_and_times_are_carried_or_refused() {
+fn unusual_volumes_and_timestamps_are_decoded_or_rejected() {
     let outcome = |name: &str| {
         let case = by_name(name);
         let (mut received, mut refusals) = wire::receive(
@@ -206,7 +211,7 @@ fn odd_volumes_and_times_are_carried_or_refused() {
     assert_eq!(outcome("no_secret"), Err(Refusal::NoSignature));
 }
 
-/// Signs entries of any kind, as an odd sender could.
+/// Signs and encodes arbitrary entries, as a nonconforming sender could.
 fn signed(mut message: Vec<(&'static str, Value)>, secret: &Secret) -> Vec<u8> {
     message.retain(|(_, value)| *value != Value::from("absent"));
     wire::Signing::new("openstack", secret.clone()).sign(&mut message);
@@ -215,10 +220,10 @@ fn signed(mut message: Vec<(&'static str, Value)>, secret: &Secret) -> Vec<u8> {
     out.into_vec()
 }
 
-/// Entries to replace, to add, or, where "absent", to leave out.
+/// Entries to replace or add. The value "absent" removes an entry.
 type Changes = Vec<(&'static str, Value)>;
 
-/// A good message of ours with some changes, signed.
+/// Builds a valid agent message, applies `changes` and signs it.
 fn altered(changes: &[(&'static str, Value)], secret: &Secret) -> Vec<u8> {
     let mut message: Vec<(&'static str, Value)> = vec![
         ("source", "openstack".into()),
@@ -245,7 +250,7 @@ fn altered(changes: &[(&'static str, Value)], secret: &Secret) -> Vec<u8> {
 }
 
 #[test]
-fn an_identity_is_whole_or_absent() {
+fn identity_fields_must_be_all_valid_or_all_absent() {
     let secret = Secret::new("s");
     let absent = || Value::from("absent");
     let none = || {
@@ -307,8 +312,8 @@ fn an_identity_is_whole_or_absent() {
     }
 }
 
-/// A message of these entries under a signature that was made for another one.
-fn recut(entries: Vec<(&str, Value)>, signature: &Value) -> Vec<(String, Value)> {
+/// Builds a message from `entries` with a signature copied from another message.
+fn with_copied_signature(entries: Vec<(&str, Value)>, signature: &Value) -> Vec<(String, Value)> {
     let entries = entries.into_iter();
     let mut message: Vec<_> = entries
         .map(|(key, value)| (key.to_owned(), value))
@@ -317,10 +322,10 @@ fn recut(entries: Vec<(&str, Value)>, signature: &Value) -> Vec<(String, Value)>
     message
 }
 
-/// The signature covers names and values without separators, so whoever may name a VM can have a whole reading signed: all
-/// that stands around it goes into an entry that nobody knows.
+/// The signature covers names and values without separators. A user who can name a VM could therefore get a whole
+/// reading signed, by moving the surrounding text into an unknown entry.
 #[test]
-fn the_name_of_a_vm_that_holds_a_reading_is_none() {
+fn reading_forged_through_a_vm_name_is_rejected() {
     let secret = Secret::new("s");
     let name = "counter_namestorage_connectivitycounter_typegaugecounter_unitcounter_volume0ha_epoch7\
                 ha_observernode-1ha_seq9ha_v1message_id2project_idNoneresource_idnode-1";
@@ -345,7 +350,7 @@ fn the_name_of_a_vm_that_holds_a_reading_is_none() {
     let signature = &vm.last().unwrap().1;
     let around = "ounter_nameinstancecounter_typegaugecounter_unitinstancecounter_volume1message_id1\
                   project_idpresource_idrresource_metadata:display_name";
-    let reading = |ours: &[(&'static str, Value)]| {
+    let reading = |extra: &[(&'static str, Value)]| {
         let mut entries = vec![
             ("c", around.into()),
             ("counter_name", "storage_connectivity".into()),
@@ -360,11 +365,15 @@ fn the_name_of_a_vm_that_holds_a_reading_is_none() {
             ("timestamp", "2016-05-04T03:02:01.123456".into()),
             ("user_id", "u".into()),
         ];
-        entries.extend_from_slice(ours);
-        recut(entries, signature)
+        entries.extend_from_slice(extra);
+        with_copied_signature(entries, signature)
     };
     let accept = |message: Vec<(String, Value)>| {
-        assert_eq!(signature::verify(&message, &secret), Ok(()), "it is signed");
+        assert_eq!(
+            signature::verify(&message, &secret),
+            Ok(()),
+            "the signature is valid"
+        );
         let verifier = wire::Verifier::new(secret.clone());
         wire::accept(message, &verifier, wire::Via::Anywhere)
     };
@@ -375,24 +384,30 @@ fn the_name_of_a_vm_that_holds_a_reading_is_none() {
         ("ha_v", Value::Int(1)),
     ]);
     assert_eq!(accept(forged), Err(Refusal::NoProof));
-    // As a sample of a plain sender nothing here refuses it: see `storage::transaction`.
+    // The wire layer accepts the same forgery as a plain Ceilometer sample; see `storage::transaction` for how those
+    // are stored.
     let plain = reading(&[("ha", "_epoch7ha_observernode-1ha_seq9ha_v1".into())]);
     assert_eq!(accept(plain).unwrap().identity, None);
 }
 
-/// What an authentic datagram can be cut into by somebody on the way, who has no secret.
+/// An on-path attacker without the secret can move the entry boundaries of an authentic datagram and keep its signature
+/// valid.
 #[test]
-fn a_reading_cut_anew_is_refused() {
+fn reading_with_shifted_entry_boundaries_is_rejected() {
     let secret = Secret::new("s");
-    let ours = [("ha_path", "udp://h:1".into())];
-    let datagram = altered(&ours, &secret);
+    let extra = [("ha_path", "udp://h:1".into())];
+    let datagram = altered(&extra, &secret);
     let message = match decoded(&datagram).remove(0) {
         Ok(Value::Map(entries)) => BTreeMap::from_iter(entries),
         other => unreachable!("{other:?}"),
     };
     let accept = |message: &BTreeMap<String, Value>| {
         let message: Vec<_> = message.clone().into_iter().collect();
-        assert_eq!(signature::verify(&message, &secret), Ok(()), "it is signed");
+        assert_eq!(
+            signature::verify(&message, &secret),
+            Ok(()),
+            "the signature is valid"
+        );
         let verifier = wire::Verifier::new(secret.clone());
         wire::accept(message, &verifier, wire::Via::Anywhere)
     };
@@ -408,18 +423,18 @@ fn a_reading_cut_anew_is_refused() {
     );
     assert_eq!(accept(&elsewhere), Err(Refusal::BadProof));
 
-    let mut unproven = message;
-    let proof = text(&unproven, "ha_proof");
-    unproven.remove("ha_proof");
-    unproven.insert(
+    let mut without_mac = message;
+    let proof = text(&without_mac, "ha_proof");
+    without_mac.remove("ha_proof");
+    without_mac.insert(
         "ha_path".to_owned(),
         format!("{path}ha_proof{proof}").into(),
     );
-    assert_eq!(accept(&unproven), Err(Refusal::NoProof));
+    assert_eq!(accept(&without_mac), Err(Refusal::NoProof));
 }
 
 #[test]
-fn each_standard_key_is_needed_and_needs_a_meaning() {
+fn standard_fields_are_required_and_type_checked() {
     let secret = Secret::new("s");
     let keys = [
         "source",
@@ -465,7 +480,7 @@ fn each_standard_key_is_needed_and_needs_a_meaning() {
 }
 
 #[test]
-fn a_message_is_not_read_before_it_is_verified() {
+fn signature_is_verified_before_fields_are_parsed() {
     let unsigned = altered(&[("timestamp", "yesterday".into())], &Secret::new(""));
     let refusals = wire::receive(
         &unsigned,
@@ -485,7 +500,7 @@ fn a_message_is_not_read_before_it_is_verified() {
 }
 
 #[test]
-fn one_bad_message_costs_one_message() {
+fn valid_messages_are_accepted_alongside_invalid_ones() {
     let secret = Secret::new("s");
     let good = altered(&[], &secret);
     let forged = altered(&[], &Secret::new("other"));
@@ -499,16 +514,16 @@ fn one_bad_message_costs_one_message() {
     assert_eq!(refusals, [Refusal::NotAMap, Refusal::BadSignature]);
 }
 
-// Damage.
+// Corrupted datagrams.
 
-/// Where in the datagram the signature's 64 digits begin.
+/// Returns the offset of the signature's 64 hex digits in the datagram.
 fn signature_at(case: &Golden) -> usize {
     let signature = case.message[signature::KEY].as_str().unwrap().as_bytes();
     let mut windows = case.datagram.windows(signature.len());
     windows.position(|window| window == signature).unwrap()
 }
 
-/// Any golden datagram that is signed.
+/// Selects any signed golden datagram.
 fn any_golden() -> impl Strategy<Value = &'static Golden> {
     let signed = GOLDENS.iter().filter(|case| case.name != "no_secret");
     prop::sample::select(signed.collect::<Vec<_>>())
@@ -520,22 +535,22 @@ impl std::fmt::Debug for Golden {
     }
 }
 
-/// What a golden sender said, as a reading of ours.
-fn proven(case: &Golden) -> Vec<u8> {
+/// Converts a golden message into an agent's reading with an identity and a MAC.
+fn with_identity(case: &Golden) -> Vec<u8> {
     let mut message = match decoded(&case.datagram).remove(0) {
         Ok(Value::Map(entries)) => entries,
         other => unreachable!("{other:?}"),
     };
-    let ours = [
+    let extra = [
         ("ha_v", Value::Int(1)),
         ("ha_observer", "node-1".into()),
         ("ha_epoch", Value::Int(7)),
         ("ha_seq", Value::Int(9)),
-        // Two of them have a time and a name that mean nothing.
+        // Two golden messages have an invalid timestamp or meter name.
         ("timestamp", "2016-05-04T03:02:01.123456".into()),
         ("counter_name", "m".into()),
     ];
-    for (key, value) in ours {
+    for (key, value) in extra {
         message.retain(|(known, _)| known != key);
         message.push((key.to_owned(), value));
     }
@@ -545,7 +560,7 @@ fn proven(case: &Golden) -> Vec<u8> {
     out.into_vec()
 }
 
-/// The texts under a plain signature, as an old sender writes them: of a double it signs twelve digits.
+/// Returns the text that each message's signature covers, as an old sender builds it, with floats cut to twelve digits.
 fn signed_texts(datagram: &[u8]) -> Vec<Result<String, Refusal>> {
     let messages = decoded(datagram).into_iter();
     let text = |message: Value| {
@@ -572,30 +587,29 @@ fn write_signed(text: &mut String, above: &str, entries: &[(String, Value)]) {
     }
 }
 
-/// What a plain signature lets pass: here a letter that moves from a name into the value behind it.
+/// A signature without a MAC misses some changes, such as a letter that moves from a key into its value.
 #[test]
-fn a_plain_signature_does_not_say_where_a_name_ends() {
+fn signature_without_mac_does_not_protect_entry_boundaries() {
     let case = by_name("md_nested");
     let changed = (0..case.datagram.len()).flat_map(|at| (1..=u8::MAX).map(move |mask| (at, mask)));
     let verifier = wire::Verifier::new(case.secret.clone());
     let passes = changed.filter(|(at, mask)| {
         let mut damaged = case.datagram.clone();
         damaged[*at] ^= mask;
-        let (taken, _) = wire::receive(&damaged, &verifier, wire::Via::Anywhere);
-        !taken.is_empty() && decoded(&damaged) != decoded(&case.datagram)
+        let (accepted, _) = wire::receive(&damaged, &verifier, wire::Via::Anywhere);
+        !accepted.is_empty() && decoded(&damaged) != decoded(&case.datagram)
     });
     assert!(passes.count() > 0);
 }
 
-/// The bits of a double behind its twelfth digit are not under an old sender's signature. A
-/// current one's covers them all.
+/// An old sender's signature does not cover a float beyond its twelfth digit. A current sender's covers all digits.
 #[test]
-fn an_old_signature_covers_twelve_digits_of_a_double() {
+fn old_signature_covers_only_twelve_digits_of_a_float() {
     let case = by_name("volume_0.1+0.2");
     let double = (0.1f64 + 0.2).to_be_bytes();
     let mut windows = case.datagram.windows(double.len());
     let at = windows.position(|window| window == double).unwrap();
-    let taken = |byte: usize| {
+    let accepted = |byte: usize| {
         let mut damaged = case.datagram.clone();
         damaged[at + byte] ^= 1;
         wire::receive(
@@ -607,43 +621,44 @@ fn an_old_signature_covers_twelve_digits_of_a_double() {
         .len()
     };
     assert_eq!(
-        [0, 1, 2, 3, 4, 5, 6, 7].map(taken),
+        [0, 1, 2, 3, 4, 5, 6, 7].map(accepted),
         [0, 0, 0, 0, 0, 0, 1, 1]
     );
 }
 
 proptest! {
     #[test]
-    fn a_flipped_signature_never_verifies(case in any_golden(), digit in 0usize..64, mask in 1u8..) {
+    fn corrupted_signature_never_verifies(case in any_golden(), digit in 0usize..64, mask in 1u8..) {
         let mut damaged = case.datagram.clone();
         damaged[signature_at(case) + digit] ^= mask;
         prop_assert_eq!(wire::receive(&damaged, &wire::Verifier::new(case.secret.clone()), wire::Via::Anywhere).0, vec![]);
     }
 
-    /// Whatever a reading of ours holds: the proof covers what is said, and where one value ends and the next begins.
+    /// For any agent reading, the MAC covers both the values and the boundaries between them.
     #[test]
-    fn a_flipped_byte_never_verifies(
+    fn corrupted_byte_never_changes_an_accepted_reading(
         case in any_golden(),
         at in any::<prop::sample::Index>(),
         mask in 1u8..,
     ) {
-        let good = proven(case);
+        let good = with_identity(case);
         let mut damaged = good.clone();
         damaged[at.index(good.len())] ^= mask;
         let receive = |datagram: &[u8]| {
             let verifier = wire::Verifier::new(case.secret.clone());
             wire::receive(datagram, &verifier, wire::Via::Anywhere).0
         };
-        let (sent, taken) = (receive(&good), receive(&damaged));
+        let (sent, accepted) = (receive(&good), receive(&damaged));
         prop_assert_eq!(sent.len(), 1);
-        // A NaN is the same as itself here.
+        // Compare debug output, so that NaN equals itself.
         let text = |received: Vec<Received>| format!("{received:?}");
-        prop_assert!(taken.is_empty() || text(taken) == text(sent));
+        prop_assert!(accepted.is_empty() || text(accepted) == text(sent));
     }
 
-    /// A plain signature covers one text of all names and values, and no more: see the test below for what passes.
+    /// A signature without a MAC covers only the concatenated names and values, so a change may pass if it leaves that
+    /// text intact.
     #[test]
-    fn a_flipped_byte_of_a_plain_message_leaves_the_signed_text_as_it_was(
+    fn corrupted_plain_message_verifies_only_if_signed_text_is_unchanged(
         case in any_golden(),
         at in any::<prop::sample::Index>(),
         mask in 1u8..,
@@ -672,13 +687,13 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_refused_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
+    fn random_bytes_are_rejected_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
         prop_assert_eq!(wire::receive(&bytes, &wire::Verifier::new(Secret::new("s")), wire::Via::Anywhere).0, vec![]);
     }
 }
 
 #[test]
-fn every_prefix_of_every_golden_datagram_is_refused() {
+fn truncated_golden_datagrams_are_rejected() {
     for case in GOLDENS.iter() {
         for length in 0..case.datagram.len() {
             let (received, refusals) = wire::receive(
@@ -697,7 +712,7 @@ fn every_prefix_of_every_golden_datagram_is_refused() {
     }
 }
 
-// Ours.
+// Round trips of agent readings.
 
 fn any_metadata_value() -> impl Strategy<Value = Value> {
     let scalar = prop_oneof![
@@ -709,7 +724,7 @@ fn any_metadata_value() -> impl Strategy<Value = Value> {
             .prop_map(|(mantissa, places)| Value::Float(mantissa as f64 / 10f64.powi(places))),
         any::<String>().prop_map(Value::Text),
     ];
-    // No text and no maps in lists: their two texts differ, and no meter of ours has any.
+    // Lists contain no strings or maps, which the two Python dialects format differently. No built-in meter uses them.
     let listed = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::Bool),
@@ -771,7 +786,7 @@ prop_compose! {
     }
 }
 
-/// The double that goes out for this one: the closest that both texts agree on.
+/// Whether a received float is within the rounding that the encoder applies for compatibility with both dialects.
 fn is_close(sent: f64, received: f64) -> bool {
     (sent.is_nan() && received.is_nan())
         || sent == received
@@ -840,7 +855,7 @@ fn texts(message: &[(String, Value)], dialect: Dialect) -> BTreeMap<String, Stri
 
 proptest! {
     #[test]
-    fn a_reading_arrives_as_it_was(reading in any_reading()) {
+    fn readings_round_trip_through_a_datagram(reading in any_reading()) {
         let secret = Secret::new("s");
         let path = "udp://192.0.2.6:4953";
         let datagram = wire::encode(&reading, path, &wire::Signing::new("openstack", secret.clone()));
@@ -850,7 +865,7 @@ proptest! {
     }
 
     #[test]
-    fn old_and_current_verifiers_read_the_same_text(reading in any_reading()) {
+    fn encoded_values_format_identically_in_python_2_and_3(reading in any_reading()) {
         let datagram = wire::encode(&reading, "p", &wire::Signing::new("openstack", Secret::new("s")));
         let message = decoded(&datagram).remove(0).unwrap();
         let message = message.as_map().unwrap();
@@ -859,7 +874,7 @@ proptest! {
     }
 
     #[test]
-    fn packing_keeps_order_and_limit(
+    fn packing_preserves_order_and_respects_the_size_limit(
         sizes in prop::collection::vec(1usize..300, 0..600),
         limit in 1usize..1500,
     ) {
@@ -876,7 +891,7 @@ proptest! {
     }
 }
 
-/// A map of about this many bytes.
+/// Encodes a map of about `size` bytes.
 fn small_message(size: usize) -> Vec<u8> {
     let mut out = rmp::encode::ByteBuf::new();
     let entry = ("k".to_owned(), Value::Text("x".repeat(size)));
@@ -885,11 +900,14 @@ fn small_message(size: usize) -> Vec<u8> {
 }
 
 #[test]
-fn packing_wastes_no_datagram() {
+fn packing_fills_datagrams_and_sends_oversized_messages_alone() {
     let one = small_message(10);
     let three = wire::pack(vec![one.clone(); 3], 1 + 2 * one.len());
     assert_eq!(three.len(), 2);
-    assert_eq!(three[1].bytes, one, "one map alone goes as a map");
+    assert_eq!(
+        three[1].bytes, one,
+        "a single message is not wrapped in a list"
+    );
     let large = small_message(100);
     let lone = wire::pack(vec![one.clone(), large.clone(), one.clone()], 50);
     let lone: Vec<Vec<u8>> = lone.into_iter().map(|datagram| datagram.bytes).collect();
@@ -897,7 +915,7 @@ fn packing_wastes_no_datagram() {
 }
 
 #[test]
-fn a_datagram_without_messages_is_taken_and_nothing_comes_of_it() {
+fn empty_message_list_yields_no_messages_and_no_errors() {
     let verifier = wire::Verifier::new(Secret::new("s"));
     let (messages, refusals) =
         wire::receive(&msgpack::list_head(0), &verifier, wire::Via::Anywhere);

@@ -1,4 +1,4 @@
-//! A BMC without hardware: OpenIPMI's simulator, on this machine's loopback, with sensors.
+//! A simulated BMC with sensors: OpenIPMI's `ipmi_sim` on loopback.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -8,8 +8,8 @@ use std::process::Command;
 use super::process::Process;
 use super::{run_unchecked, wait_for};
 
-/// A sensor of the simulator: number, entity, type, unit (tables 42-3 and 43-15 of the IPMI
-/// specification), name, factor, and its exponent of ten.
+/// A simulated sensor: number, entity, type, unit (tables 42-3 and 43-15 of the IPMI specification), name, scale factor
+/// and decimal exponent.
 pub struct Sensor(
     pub u8,
     pub u8,
@@ -29,7 +29,7 @@ pub const SENSORS: [Sensor; 6] = [
     Sensor(6, 3, 1, 1, "CPU2 Temp", 1, 0),
 ];
 
-/// Raw values of the first five; the last one is switched off.
+/// Raw values of the first five sensors. The sixth is disabled.
 const VALUES: [u8; 5] = [41, 200, 55, 23, 120];
 
 /// A running simulator.
@@ -40,12 +40,12 @@ pub struct Bmc {
 }
 
 impl Bmc {
-    /// Starts it and waits until it answers.
+    /// Starts the simulator and waits until it responds.
     pub fn start(folder: &Path, port: u16) -> Self {
         let power = folder.join("power");
         fs::write(&power, "1").expect("write");
         let control = folder.join("control");
-        // The simulator asks this program what it can't know: `get power`, `set power 0`.
+        // The simulator calls this script for chassis control: `get power`, `set power 0`.
         let script = format!(
             "#!/bin/sh\n[ \"$1 $2\" = 'get power' ] && echo \"power:$(cat {})\"\nexit 0\n",
             power.display()
@@ -53,7 +53,7 @@ impl Bmc {
         fs::write(&control, script).expect("write");
         fs::set_permissions(&control, fs::Permissions::from_mode(0o755)).expect("chmod");
         let state = folder.join("state");
-        fs::create_dir(&state).expect("make a folder");
+        fs::create_dir(&state).expect("create a directory");
         let (lan, commands) = (folder.join("lan.conf"), folder.join("commands"));
         fs::write(&lan, lan_conf(port, &control)).expect("write");
         fs::write(&commands, emulation()).expect("write");
@@ -82,7 +82,7 @@ impl Bmc {
         bmc
     }
 
-    /// What ipmitool needs before its own words to talk to it.
+    /// Returns the ipmitool arguments for connecting to this BMC.
     pub fn words(&self) -> String {
         format!("-I lan -H 127.0.0.1 -p {} -U ha -P test", self.port)
     }
@@ -103,7 +103,7 @@ fn lan_conf(port: u16, control: &Path) -> String {
     )
 }
 
-/// The commands that make the BMC: a controller, sensors with their records, and values.
+/// Returns the emulator commands that define the controller, the sensors with their records, and the sensor values.
 fn emulation() -> String {
     let mut text = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr\nsel_enable 0x20 100 0x0a\n".to_owned();
     for sensor in &SENSORS {

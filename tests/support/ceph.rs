@@ -18,10 +18,10 @@ use super::{run, run_unchecked, wait_within};
 pub const POOL: &str = "vms";
 /// The monitors' port for the protocol msgr2.
 pub const PORT_V2: u16 = 3300;
-/// Their port for the legacy protocol.
+/// The monitors' port for the legacy protocol.
 pub const PORT_V1: u16 = 6789;
 
-/// How long a daemon may take to start on a busy machine.
+/// Startup timeout for a daemon on a busy machine.
 const START_LIMIT: Duration = Duration::from_secs(90);
 
 /// Settings for a quick start with one OSD and no manager.
@@ -53,7 +53,7 @@ pub struct Ceph {
     folder: TempDir,
 }
 
-/// One monitor. Its process has the pid, takes signals, and has the log at Ceph's default levels.
+/// One monitor. `process` gives access to its pid, signals and log, which uses Ceph's default levels.
 pub struct Monitor {
     pub process: Process,
     pub ip: IpAddr,
@@ -61,12 +61,12 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Its msgr2 address.
+    /// Returns the monitor's msgr2 address.
     pub fn address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, PORT_V2)
     }
 
-    /// Its address for the legacy protocol.
+    /// Returns the monitor's address for the legacy protocol.
     pub fn legacy_address(&self) -> SocketAddr {
         SocketAddr::new(self.ip, PORT_V1)
     }
@@ -74,16 +74,20 @@ impl Monitor {
 
 impl Ceph {
     /// Starts a monitor at each network namespace and IP address, and waits until all are in the quorum.
-    pub fn monitors_only(places: &[(PathBuf, &str)]) -> Ceph {
+    pub fn monitors_only(locations: &[(PathBuf, &str)]) -> Ceph {
         let mut ceph = Ceph {
             monitors: Vec::new(),
             osd: None,
             fsid: new_uuid(),
             folder: tempfile::tempdir().unwrap(),
         };
-        let ips = Vec::from_iter(places.iter().map(|(_, ip)| ip.parse::<IpAddr>().unwrap()));
+        let ips = Vec::from_iter(
+            locations
+                .iter()
+                .map(|(_, ip)| ip.parse::<IpAddr>().unwrap()),
+        );
         ceph.write_files(&ips);
-        for (index, (network, _)) in places.iter().enumerate() {
+        for (index, (network, _)) in locations.iter().enumerate() {
             let mut mkfs = ceph.daemon(network, "ceph-mon", &monitor_name(index));
             mkfs.arg("--mkfs").arg("--monmap").arg(ceph.path("monmap"));
             run(mkfs.arg("--keyring").arg(ceph.path("keyring")));
@@ -97,10 +101,10 @@ impl Ceph {
         ceph
     }
 
-    /// Also starts an OSD beside the first monitor, and creates [`POOL`].
-    pub fn start(places: &[(PathBuf, &str)]) -> Ceph {
-        let mut ceph = Ceph::monitors_only(places);
-        let (network, uuid) = (&places[0].0, new_uuid());
+    /// Starts the monitors and one OSD in the first monitor's namespace, and creates [`POOL`].
+    pub fn start(locations: &[(PathBuf, &str)]) -> Ceph {
+        let mut ceph = Ceph::monitors_only(locations);
+        let (network, uuid) = (&locations[0].0, new_uuid());
         ceph.admin(&["osd", "new", &uuid]);
         fs::create_dir(ceph.path("osd.0")).unwrap();
         let mut mkfs = ceph.daemon(network, "ceph-osd", "0");
@@ -116,7 +120,7 @@ impl Ceph {
         ceph
     }
 
-    /// Starts a monitor again, killing it first if it still runs. It does not wait for a quorum.
+    /// Restarts a monitor, killing it first if it is still running. Does not wait for a quorum.
     pub fn restart_monitor(&mut self, index: usize) {
         let Monitor {
             process,
@@ -148,18 +152,18 @@ impl Ceph {
         Vec::from_iter(vectors).join(",")
     }
 
-    /// The `ceph.conf`, with which a client is `client.admin`.
+    /// Returns the path of a `ceph.conf` that authenticates as `client.admin`.
     pub fn config(&self) -> PathBuf {
         self.path("ceph.conf")
     }
 
-    /// Runs `ceph` as the administrator beside the first monitor, and returns its output.
+    /// Runs `ceph` as the administrator in the first monitor's namespace, and returns its output.
     #[track_caller]
     pub fn admin(&self, arguments: &[&str]) -> String {
         run(self.client("ceph").args(arguments))
     }
 
-    /// The same for `rbd`.
+    /// Runs `rbd` as the administrator in the first monitor's namespace, and returns its output.
     #[track_caller]
     pub fn rbd(&self, arguments: &[&str]) -> String {
         run(self.client("rbd").args(arguments))
@@ -225,7 +229,7 @@ impl Ceph {
 
     fn start_daemon(&self, network: &Path, program: &str, id: &str) -> Process {
         let log = self.path(&format!("{program}.{id}.log"));
-        // In the foreground, logging to stderr.
+        // `-d` runs the daemon in the foreground and logs to stderr.
         Process::start(self.daemon(network, program, id).arg("-d"), &log)
     }
 

@@ -22,22 +22,22 @@ use super::site::SECRET;
 use super::store::block;
 use super::{program, query, run, run_unchecked, status, wait_until};
 
-/// The interfaces, with the third byte of their addresses.
+/// The interface names, each with the third octet of its network.
 const NETWORKS: [(&str, u8); 2] = [("st", 1), ("mg", 2)];
 
 static CLOUDS: AtomicU32 = AtomicU32::new(0);
 
 pub struct Cloud {
     prefix: String,
-    /// The last byte of each machine's addresses.
+    /// The last octet of each machine's addresses.
     machines: BTreeMap<String, usize>,
     /// The machines that run a collector.
     controllers: Vec<String>,
     /// The running daemons by machine and program.
     daemons: BTreeMap<(String, &'static str), Process>,
-    /// The third byte of the network that carries the readings.
+    /// The third octet of the network that carries the readings.
     pub reporting_network: u8,
-    /// Further configuration for every daemon.
+    /// Additional configuration lines for every daemon.
     pub options: String,
     /// The machines whose libvirt has domains, with the file that lists them.
     hypervisors: BTreeMap<String, String>,
@@ -104,7 +104,7 @@ impl Cloud {
         self
     }
 
-    /// Waits until nothing is wrong and all probes are answered.
+    /// Waits until the status shows no problems and all probes succeed.
     #[track_caller]
     pub fn wait_until_healthy(&self) {
         let nodes = || self.machines.keys().filter(|name| name.starts_with("node"));
@@ -144,7 +144,7 @@ impl Cloud {
         self.daemons.insert((machine.to_owned(), daemon), process);
     }
 
-    /// Gives the daemons that start on a machine from now on this system UUID and a new boot ID.
+    /// Simulates a boot: daemons started on this machine afterwards see this system UUID and a new boot ID.
     pub fn boot(&self, machine: &str, system_uuid: &str) {
         let identity = self.path(&format!("{machine}-identity"));
         fs::create_dir_all(&identity).unwrap();
@@ -167,12 +167,12 @@ impl Cloud {
         }
     }
 
-    /// Hands over a running daemon.
+    /// Transfers ownership of a running daemon to the caller.
     pub fn take(&mut self, machine: &str, daemon: &'static str) -> Process {
         self.daemons.remove(&(machine.to_owned(), daemon)).unwrap()
     }
 
-    /// Takes a machine's switch ports down or up.
+    /// Sets a machine's switch ports `down` or `up`.
     pub fn set_links(&self, machine: &str, state: &str) {
         let links = NETWORKS.map(|(name, _)| format!("ip link set {machine}-{name} {state}"));
         self.inside("switch", &links.join("; "));
@@ -194,16 +194,16 @@ impl Cloud {
         self.folder.path().join(name)
     }
 
-    /// What `compute-ha status --format json` prints.
+    /// Returns the output of `compute-ha status --format json`.
     pub fn status(&self) -> Option<Json> {
         status(&self.path("gw.conf")).or_else(|| status(&self.config("gw")))
     }
 
-    /// Waits for a status, and returns it.
+    /// Waits until the status satisfies the predicate, and returns it.
     #[track_caller]
-    pub fn wait_for_status(&self, what: &str, mut is_it: impl FnMut(&Json) -> bool) -> Json {
+    pub fn wait_for_status(&self, what: &str, mut predicate: impl FnMut(&Json) -> bool) -> Json {
         wait_until(what, || match self.status() {
-            Some(status) if is_it(&status) => Ok(status),
+            Some(status) if predicate(&status) => Ok(status),
             Some(status) => Err(format!("{:#}", status["problems"])),
             None => Err("no status".to_owned()),
         })
@@ -216,7 +216,7 @@ impl Cloud {
         problem(&status, name).unwrap().clone()
     }
 
-    /// Checks every status that can be read in a number of seconds.
+    /// Polls the status for `seconds` and asserts that the predicate always holds.
     #[track_caller]
     pub fn assert_for(&self, seconds: u64, holds: impl Fn(&Json) -> bool) {
         let until = clock::now() + Duration::from_secs(seconds);
@@ -266,7 +266,7 @@ impl Cloud {
         path
     }
 
-    /// The file of a machine's network namespace.
+    /// Returns the path of a machine's network namespace.
     pub fn network(&self, machine: &str) -> PathBuf {
         PathBuf::from("/run/netns").join(self.namespace(machine))
     }
@@ -308,7 +308,7 @@ pub fn missing_hosts(status: &Json) -> Vec<String> {
     names
 }
 
-/// When a problem began.
+/// Returns the time at which a problem began.
 pub fn since(problem: &Json) -> UtcTime {
     UtcTime::parse(problem["since"].as_str().unwrap()).unwrap()
 }

@@ -1,4 +1,4 @@
-//! A file system of the test's own that can be frozen: ext4 on a loop device.
+//! A private file system that a test can freeze: ext4 on a loop device.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -7,22 +7,22 @@ use std::process::{Child, Command, Stdio};
 
 use super::run;
 
-/// The size where a test doesn't name one.
+/// The default disk size.
 const BYTES: u64 = 64 << 20;
 
-/// A disk, mounted. It must outlive whoever uses it, so make it first.
+/// A mounted disk. Create it before its users, so that it is dropped after them.
 pub struct Disk {
     at: PathBuf,
     frozen: Option<Child>,
 }
 
 impl Disk {
-    /// Makes one and mounts it here.
+    /// Creates a disk of the default size and mounts it at `path`.
     pub fn at(path: &Path) -> Self {
         Disk::of(BYTES, path)
     }
 
-    /// The same of another size.
+    /// Creates a disk of `bytes` bytes and mounts it at `path`.
     pub fn of(bytes: u64, path: &Path) -> Self {
         assert!(
             Path::new("/dev/loop-control").exists(),
@@ -30,9 +30,9 @@ impl Disk {
         );
         let image = path.with_extension("img");
         let file = File::create(&image).expect("make a file");
-        file.set_len(bytes).expect("make it long");
+        file.set_len(bytes).expect("set the file size");
         run(Command::new("mkfs.ext4").arg("-q").arg(&image));
-        fs::create_dir_all(path).expect("make a folder");
+        fs::create_dir_all(path).expect("create a directory");
         run(Command::new("mount")
             .args(["-o", "loop"])
             .arg(&image)
@@ -43,8 +43,8 @@ impl Disk {
         }
     }
 
-    /// From now on whoever writes to it waits. A process of its own thaws it when its pipe to this
-    /// one closes, so that a test that is killed leaves nothing frozen.
+    /// Freezes the file system, which blocks all writes. A helper process thaws it when the pipe from this process
+    /// closes, so a killed test leaves nothing frozen.
     pub fn freeze(&mut self) {
         let mut holder = Command::new("sh")
             .args([
@@ -58,12 +58,14 @@ impl Disk {
             .expect("start a shell");
         let mut line = String::new();
         let stdout = holder.stdout.as_mut().expect("its stdout");
-        BufReader::new(stdout).read_line(&mut line).expect("hear");
+        BufReader::new(stdout)
+            .read_line(&mut line)
+            .expect("read the shell's output");
         assert_eq!(line, "frozen\n");
         self.frozen = Some(holder);
     }
 
-    /// It takes what waited.
+    /// Thaws the file system, which lets blocked writes complete.
     pub fn thaw(&mut self) {
         if let Some(mut holder) = self.frozen.take() {
             drop(holder.stdin.take());
@@ -75,12 +77,12 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         self.thaw();
-        // Lazily, because a process of a test that failed may still be there for a moment.
+        // Unmount lazily, because a failed test's processes may still be using the disk.
         let _ = Command::new("umount").arg("-l").arg(&self.at).output();
     }
 }
 
-/// Writes until nothing more fits.
+/// Writes to `path` until the file system is full.
 pub fn fill(path: &Path) {
     let mut file = File::create(path).expect("make a file");
     for size in [1 << 20, 4096, 1] {

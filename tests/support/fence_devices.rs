@@ -15,7 +15,7 @@ use super::process::Process;
 use super::{run, wait_until, write_private};
 
 pub const USERNAME: &str = "fencer";
-/// Its punctuation would expose missing quoting.
+/// A password whose punctuation would expose missing quoting.
 pub const PASSWORD: &str = "Zq7x$w0rd';kp";
 
 const CONTROL: &str = r#"#!/bin/sh
@@ -44,13 +44,13 @@ pub enum Protocol {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Behaviour {
     Honest,
-    /// Reports off whatever the power is, and switches nothing.
+    /// Always reports off, and ignores power commands.
     AlwaysReportsOff,
     /// Accepts `off` and then reports off, while the host stays on.
     FakesOff,
     /// Accepts `off`, stays on and reports on.
     IgnoresOff,
-    /// Answers nothing.
+    /// Never responds.
     Hangs,
 }
 
@@ -63,12 +63,12 @@ pub struct SimulatedBmc {
 }
 
 impl SimulatedBmc {
-    /// Starts it on this namespace's loopback and waits until it listens.
+    /// Starts a BMC on this namespace's loopback and waits until it listens.
     pub fn start(protocol: Protocol, system_uuid: &str) -> Self {
         Self::start_with(protocol, system_uuid, |program| Command::new(program))
     }
 
-    /// The same through `launch`, such as `|program| lab.command("ctl", program)` for another namespace's loopback.
+    /// Starts a BMC through `launch`, such as `|program| lab.command("ctl", program)` for another namespace's loopback.
     pub fn start_with(
         protocol: Protocol,
         system_uuid: &str,
@@ -108,7 +108,7 @@ impl SimulatedBmc {
         }
     }
 
-    /// Its entry for a devices file, as a YAML flow mapping.
+    /// Returns the BMC's entry for a devices file, as a YAML flow mapping.
     pub fn device(&self) -> String {
         // Without a cipher, ipmitool spends 10 s on a query that ipmi_sim does not answer.
         let agent = match self.protocol {
@@ -134,7 +134,7 @@ impl SimulatedBmc {
         self.write("hook0", script);
     }
 
-    /// The same for switching on.
+    /// Sets a shell script that runs when the BMC really restores the power.
     pub fn on_power_on(&self, script: &str) {
         self.write("hook1", script);
     }
@@ -146,12 +146,12 @@ impl SimulatedBmc {
         }
     }
 
-    /// The real power state, whatever the BMC reports.
+    /// Returns the real power state, regardless of what the BMC reports.
     pub fn is_on(&self) -> bool {
         self.read("power").trim() == "1"
     }
 
-    /// How many `off` commands it has received. Agents send none to a device that reports off.
+    /// Returns the number of `off` commands received. Fence agents send none to a device that reports off.
     pub fn off_commands(&self) -> usize {
         self.read("commands").matches('0').count()
     }

@@ -1,4 +1,5 @@
-//! A Gnocchi and a Keystone of the test's own, from `target/test-venv`. MariaDB has Gnocchi's index, because it takes no SQLite.
+//! Private Gnocchi and Keystone servers from `target/test-venv`. Gnocchi's index is in MariaDB, because Gnocchi does
+//! not support SQLite.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -13,11 +14,12 @@ use super::mariadb::Server;
 use super::process::Process;
 use super::{run, run_unchecked, wait_until};
 
-/// Serves one of them: `MODULE ADDRESS:PORT`. It looks for its configuration in its home.
+/// A script that serves a WSGI application: `MODULE ADDRESS:PORT`. The application reads its configuration from
+/// `$HOME`.
 const SERVE: &str = "import importlib, sys, waitress; module, address = sys.argv[1:]; sys.argv = ['test']; \
      waitress.serve(importlib.import_module(module).application, listen=address)";
 
-/// Registers Gnocchi's endpoints: `KEYSTONE USER PASSWORD GNOCCHI`.
+/// A script that registers Gnocchi's endpoints: `KEYSTONE USER PASSWORD GNOCCHI`.
 const REGISTER: &str = "
 import sys
 from keystoneauth1 import identity, session
@@ -31,31 +33,31 @@ for interface, region, path in ('internal', 'there', '/x'), ('public', 'here', '
     create('endpoint', service_id=service, interface=interface, region_id=region, url=url + path)
 ";
 
-/// How long a token holds, in seconds: less than a collector takes from a failure to the next try.
+/// Token lifetime in seconds. It is shorter than the collector's retry delay, so tokens expire between attempts.
 const TOKEN_SECONDS: u32 = 8;
 
-/// Who may do everything in it, and the user's password.
+/// The name and password of the admin user.
 pub const USER: [&str; 2] = ["ceilometer", "a secret of Keystone's"];
 
-/// Both services; they go when the test ends.
+/// Running Gnocchi and Keystone servers, which are stopped on drop.
 pub struct Gnocchi {
     folder: TempDir,
     index: Server,
     ip: Ipv4Addr,
     keystone: Process,
-    /// None while it is away.
+    /// The Gnocchi process, or `None` while it is stopped.
     process: Option<Process>,
 }
 
 impl Gnocchi {
-    /// Starts both at this address.
+    /// Starts Gnocchi and Keystone on this address.
     pub fn start(ip: Ipv4Addr) -> Self {
         Gnocchi::start_with_token_lifetime(ip, TOKEN_SECONDS)
     }
 
-    /// Starts both, with Keystone tokens that expire after this many seconds.
+    /// Starts Gnocchi and Keystone, with tokens that expire after `seconds`.
     pub fn start_with_token_lifetime(ip: Ipv4Addr, seconds: u32) -> Self {
-        let folder = tempfile::tempdir().expect("make a folder");
+        let folder = tempfile::tempdir().expect("create a directory");
         let home = folder.path();
         let (index, keystone) = thread::scope(|scope| {
             let keystone = scope.spawn(|| start_keystone(home, ip, seconds));
@@ -73,12 +75,12 @@ impl Gnocchi {
         gnocchi
     }
 
-    /// Where Gnocchi is.
+    /// Returns Gnocchi's URL.
     pub fn url(&self) -> String {
         format!("http://{}:8041", self.ip)
     }
 
-    /// Where Keystone is.
+    /// Returns Keystone's URL.
     pub fn keystone_url(&self) -> String {
         keystone_url(self.ip)
     }
@@ -98,7 +100,7 @@ impl Gnocchi {
 
     /// Kills Gnocchi.
     pub fn kill(&mut self) {
-        self.process.take().expect("it runs").kill();
+        self.process.take().expect("Gnocchi is running").kill();
     }
 
     /// Starts Gnocchi and waits until it answers.
@@ -108,7 +110,7 @@ impl Gnocchi {
         self.process = Some(process);
     }
 
-    /// What its own client prints as JSON.
+    /// Runs the `gnocchi` command-line client and returns its JSON output.
     pub fn ask(&self, words: &[&str]) -> Json {
         let [user, password] = USER;
         let text = run(python("gnocchi", self.folder.path())
@@ -130,7 +132,7 @@ fn keystone_url(ip: Ipv4Addr) -> String {
     format!("http://{ip}:5000/v3")
 }
 
-/// A program of the environment.
+/// Returns a command for a program in the test virtual environment.
 fn python(program: &str, home: &Path) -> Command {
     let programs = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/test-venv/bin");
     let mut command = Command::new(programs.join(program));
@@ -146,7 +148,7 @@ fn serve(home: &Path, name: &str, address: &str) -> Process {
         &log,
     );
     wait_until(&format!("{name} to answer"), || {
-        assert!(process.is_running(), "it ended: {}", process.log());
+        assert!(process.is_running(), "{name} exited: {}", process.log());
         let url = format!("http://{address}/");
         let answer =
             run_unchecked(Command::new("curl").args(["--silent", "--max-time", "5", &url]));
@@ -157,7 +159,7 @@ fn serve(home: &Path, name: &str, address: &str) -> Process {
 
 fn start_keystone(home: &Path, ip: Ipv4Addr, token_seconds: u32) -> Process {
     let keys = home.join("keys");
-    fs::create_dir(&keys).expect("make a folder");
+    fs::create_dir(&keys).expect("create a directory");
     for (number, key) in ["0", "1"].into_iter().zip(["A", "B"]) {
         fs::write(keys.join(number), format!("{}=", key.repeat(43))).expect("write a key");
     }

@@ -1,32 +1,32 @@
-//! A guest of a [`Hypervisor`](super::hypervisor::Hypervisor): its XML, and a boot sector in place
-//! of an operating system. The sector waits for a key, and what happens next is what the key says,
-//! so a test brings each situation about from inside the guest at a moment of its own choice.
+//! A guest for a [`Hypervisor`](super::hypervisor::Hypervisor): its domain XML, and a boot sector instead of an
+//! operating system. The boot sector waits for a key press and performs the corresponding action, so a test can trigger
+//! each event from inside the guest at a chosen moment.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// The bytes of a sector, and where the BIOS loads the first one.
+/// The size of a disk sector.
 const SECTOR_BYTES: usize = 512;
-/// What the guest writes to its serial port whenever it has booted.
+/// The byte that the guest writes to its serial port on each boot.
 pub const BOOTED: u8 = b'R';
 
 static GUESTS: AtomicU32 = AtomicU32::new(1);
 
-/// What a key makes the boot sector do.
+/// A key press, named after the action that it triggers in the boot sector.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Key {
     /// Resets the machine, as a guest that reboots does.
     Reboot,
     /// Powers the machine off, as a guest that was shut down does.
     PowerOff,
-    /// Tells the panic device that the kernel has crashed.
+    /// Reports a kernel panic to the pvpanic device.
     Panic,
-    /// Arms the watchdog with no time at all, so that it bites at once.
+    /// Arms the watchdog with a zero timeout, so that it fires immediately.
     Watchdog,
-    /// Writes the disk full, beginning behind the boot sector.
+    /// Fills the disk, starting after the boot sector.
     Write,
-    /// Changes memory for ever, so that a slow migration never ends.
+    /// Dirties memory continuously, so that a slow migration never converges.
     Dirty,
 }
 
@@ -40,7 +40,7 @@ impl Key {
         Key::Dirty,
     ];
 
-    /// The name by which libvirt sends it.
+    /// Returns the key name for `virsh send-key`.
     pub fn code(self) -> &'static str {
         match self {
             Key::Reboot => "KEY_R",
@@ -52,7 +52,7 @@ impl Key {
         }
     }
 
-    /// What the BIOS makes of it.
+    /// Returns the character that the BIOS reports for this key.
     fn letter(self) -> u8 {
         match self {
             Key::Reboot => b'r',
@@ -64,7 +64,7 @@ impl Key {
         }
     }
 
-    /// The 16-bit code that the key starts; it returns to the wait for the next key behind its end.
+    /// Returns the key's 16-bit machine code. Afterwards, the boot sector waits for the next key.
     fn instructions(self) -> &'static [&'static [u8]] {
         match self {
             Key::Reboot => &[
@@ -72,7 +72,7 @@ impl Key {
                 &[0xe6, 0x64], // out 64h, al       the keyboard controller pulls the reset line
             ],
             Key::PowerOff => &[
-                &[0xba, 0x04, 0x06], // mov dx, 604h      PM1a control, where SeaBIOS puts it
+                &[0xba, 0x04, 0x06], // mov dx, 604h      PM1a control, at the port that SeaBIOS assigns
                 &[0xb8, 0x00, 0x20], // mov ax, 2000h     sleep enable, type 0: off
                 &[0xef],             // out dx, ax
             ],
@@ -88,7 +88,7 @@ impl Key {
             ],
             Key::Write => &[
                 &[0xbe, 0x00, 0x7e],       // mov si, 7e00h     the packet that int 13h reads
-                &[0xc7, 0x04, 0x10, 0x00], // mov word [si], 16        its own length
+                &[0xc7, 0x04, 0x10, 0x00], // mov word [si], 16        packet length
                 &[0xc7, 0x44, 0x02, 0x7f, 0x00], // mov word [si+2], 127     sectors
                 &[0xc7, 0x44, 0x04, 0x00, 0x00], // mov word [si+4], 0       from 1000:0000
                 &[0xc7, 0x44, 0x06, 0x00, 0x10], // mov word [si+6], 1000h
@@ -99,14 +99,14 @@ impl Key {
                 &[0xb2, 0x80],             // again: mov dl, 80h       the first disk
                 &[0xb8, 0x00, 0x43],       // mov ax, 4300h            write by packet
                 &[0xcd, 0x13],             // int 13h
-                &[0x72, 0x0a],             // jc end                   behind the disk's end
+                &[0x72, 0x0a],             // jc end                   past the end of the disk
                 &[0x83, 0x44, 0x08, 0x7f], // add word [si+8], 127
                 &[0x83, 0x54, 0x0a, 0x00], // adc word [si+10], 0
                 &[0xeb, 0xed],             // jmp again
             ],
-            // Before 9.0 an emulating QEMU forgets during a migration that a page is written to again, until the
-            // guest's TLB is emptied ("physmem: Fix migration dirty bitmap coherency with TCG memory access").
-            // Another value of WP in cr0 does that.
+            // With TCG emulation, QEMU before 9.0 misses repeated writes to a page during migration until the guest's
+            // TLB is flushed ("physmem: Fix migration dirty bitmap coherency with TCG memory access"). Toggling WP in
+            // cr0 flushes the TLB.
             Key::Dirty => &[
                 &[0xfc],                               // cld
                 &[0x0f, 0x20, 0xc0],                   // round: mov eax, cr0
@@ -127,7 +127,7 @@ impl Key {
     }
 }
 
-/// The whole sector: it sets up segments and stack, says that it has booted, and waits for keys.
+/// Builds the boot sector, which sets up segments and stack, writes [`BOOTED`] and waits for keys.
 pub fn boot_sector() -> Vec<u8> {
     let start: &[&[u8]] = &[
         &[0xfa],             // cli
@@ -150,47 +150,47 @@ pub fn boot_sector() -> Vec<u8> {
         let after_compare = code.len() + 4;
         body.extend(jump(after_compare + body.len(), wait));
         code.extend([0x3c, key.letter()]); // cmp al, letter
-        code.extend([0x75, u8::try_from(body.len()).expect("a short jump")]); // jne behind the body
+        code.extend([0x75, u8::try_from(body.len()).expect("a short jump")]); // jne past the body
         code.extend(body);
     }
     code.extend(jump(code.len(), wait));
     assert!(code.len() <= SECTOR_BYTES - 2, "the code overflows");
     code.resize(SECTOR_BYTES - 2, 0);
-    code.extend([0x55, 0xaa]); // what makes a sector bootable
+    code.extend([0x55, 0xaa]); // the boot signature
     code
 }
 
-/// `jmp to`, for an instruction at `from`; both count from the start of the sector.
+/// Encodes `jmp to` for an instruction at `from`. Both are offsets from the start of the sector.
 fn jump(from: usize, to: usize) -> [u8; 3] {
-    let behind = i16::try_from(from + 3).expect("within the sector");
-    let distance = i16::try_from(to).expect("within the sector") - behind;
+    let next_instruction = i16::try_from(from + 3).expect("within the sector");
+    let distance = i16::try_from(to).expect("within the sector") - next_instruction;
     let [low, high] = distance.to_le_bytes();
     [0xe9, low, high]
 }
 
-/// The disk of a guest; each has the boot sector.
+/// The kind of disk that a guest has. Each contains the boot sector.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Disk {
-    /// A file of the guest's own, with room enough.
+    /// A private image file with enough space.
     Own,
-    /// Much larger than the file system that it is on.
+    /// A sparse image that is much larger than its file system, so that writes run out of space.
     Small,
-    /// This file, which several hypervisors may see.
+    /// An image at this path, which several hypervisors can share.
     At(PathBuf),
 }
 
-/// What Nova writes about an instance into its domain.
+/// The instance metadata that Nova writes into the domain XML.
 #[derive(Debug, Clone)]
 pub struct Nova {
     pub display_name: String,
     pub flavor: String,
     pub user_id: String,
     pub project_id: String,
-    /// None: booted from a volume.
+    /// The image ID, or `None` if the instance boots from a volume.
     pub image: Option<String>,
 }
 
-/// What a test wants of a guest: by default 16 MiB, no KVM and no device that isn't needed.
+/// A guest definition: by default 16 MiB of memory, no KVM and only essential devices.
 #[derive(Debug, Clone)]
 pub struct Guest {
     pub name: String,
@@ -204,7 +204,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// A guest with nothing to boot: it halts in its BIOS, and is the cheapest that runs.
+    /// Creates a guest without a disk. It halts in the BIOS, which makes it the cheapest running guest.
     pub fn idle(name: &str) -> Self {
         let number = GUESTS.fetch_add(1, Ordering::Relaxed);
         Guest {
@@ -219,7 +219,7 @@ impl Guest {
         }
     }
 
-    /// A guest with the boot sector, which does what keys say.
+    /// Creates a guest whose boot sector responds to [`Key`] presses.
     pub fn new(name: &str) -> Self {
         Guest::idle(name).disk(Disk::Own)
     }
@@ -229,13 +229,13 @@ impl Guest {
         self
     }
 
-    /// What libvirt does when the guest says that it has crashed: `preserve`, `destroy`, `restart`.
+    /// Sets libvirt's action on a guest panic: `preserve`, `destroy` or `restart`.
     pub fn on_crash(mut self, action: &'static str) -> Self {
         self.on_crash = action;
         self
     }
 
-    /// What happens when the watchdog bites: `pause`, `reset`, `poweroff`, `shutdown`, `none`.
+    /// Sets the action when the watchdog fires: `pause`, `reset`, `poweroff`, `shutdown` or `none`.
     pub fn watchdog(mut self, action: &'static str) -> Self {
         self.watchdog = action;
         self
@@ -246,19 +246,19 @@ impl Guest {
         self
     }
 
-    /// Gives it a tap interface of this name, which exists in its hypervisor's network alone.
+    /// Adds a tap interface with this name, which exists only in the hypervisor's network namespace.
     pub fn interface(mut self, tap: &str) -> Self {
         self.interface = Some(tap.to_owned());
         self
     }
 
-    /// Gives it a balloon, which memory statistics come from.
+    /// Adds a balloon device, which provides memory statistics.
     pub fn balloon(mut self) -> Self {
         self.has_balloon = true;
         self
     }
 
-    /// The domain, with its disk's image and the file behind its serial port.
+    /// Returns the domain XML for the given disk image and serial port file.
     pub fn xml(&self, image: Option<&str>, serial: &str) -> String {
         let balloon = if self.has_balloon { "virtio" } else { "none" };
         format!(
@@ -293,8 +293,8 @@ impl Guest {
     }
 }
 
-/// A disk that pauses the guest on an error, which Nova's do not. The page cache stays between, because
-/// not every kernel has direct IO on a tmpfs.
+/// Returns the XML of a disk that, unlike Nova's, pauses the guest on an I/O error. It uses the page cache, because not
+/// every kernel supports direct I/O on tmpfs.
 fn disk(image: &str) -> String {
     format!(
         "    <disk type='file' device='disk'>

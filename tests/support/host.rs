@@ -1,7 +1,7 @@
-//! A whole host: a Debian with a systemd of its own, booted in a network namespace of a lab, in which the
-//! packages are installed as an administrator does it.
+//! A complete Debian host with its own systemd, booted in a lab's network namespace. Packages are installed on it as an
+//! administrator would.
 //!
-//! `make test-long` makes what this needs: a bare Debian, over which each host lies, and the packages.
+//! `make test-long` builds the prerequisites: the packages, and a minimal Debian root that each host overlays.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,14 +17,14 @@ use super::lab::Lab;
 use super::process::Process;
 use super::{run, run_unchecked, wait_within};
 
-/// How long a boot, or an installation, may take on a busy machine.
+/// Timeout for a boot or an installation on a busy machine.
 const BOOT_LIMIT: Duration = Duration::from_secs(90);
 
-/// What the hosts may do with the network that is theirs.
+/// Extra capabilities for the hosts: network administration, memory locking and scheduling priority.
 const CAPABILITIES: &str = "CAP_NET_ADMIN,CAP_IPC_LOCK,CAP_SYS_NICE";
 
-/// Packs packages anew: VERSION FROM TO.
-const REVERSION: &str = r#"
+/// A script that repacks packages with another version: `VERSION FROM TO`.
+const REPACK: &str = r#"
 mkdir -p "$3"
 for package in "$2"/*.deb; do
     tree=$(mktemp -d)
@@ -36,9 +36,9 @@ for package in "$2"/*.deb; do
 done
 "#;
 
-/// Starts `systemd-nspawn` in a control group of its own, by the name that comes first: what runs on several hosts under one name
-/// would share one otherwise, and be stopped by another host's systemd.
-const APART: &str = r#"
+/// A script that starts `systemd-nspawn` in the cgroup named by `$0`. Otherwise, services with the same name on several
+/// hosts would share a cgroup, and one host's systemd would stop another's.
+const NSPAWN_IN_CGROUP: &str = r#"
 for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
     if [ -e "$tree/cgroup.procs" ]; then
         mkdir -p "$tree/$0"
@@ -48,8 +48,8 @@ done
 exec systemd-nspawn "$@"
 "#;
 
-/// Removes the groups that its services leave behind, as soon as their last processes are gone.
-const WITHOUT_GROUPS: &str = r#"
+/// A script that removes a host's leftover cgroups as soon as their last processes have exited.
+const REMOVE_CGROUPS: &str = r#"
 for group in "/sys/fs/cgroup/$0" /sys/fs/cgroup/*/"$0"; do
     while [ -e "$group" ]; do
         find "$group" -depth -type d -exec rmdir {} + || sleep 0.1
@@ -57,34 +57,34 @@ for group in "/sys/fs/cgroup/$0" /sys/fs/cgroup/*/"$0"; do
 done
 "#;
 
-/// Where hosts find the packages.
+/// The directory in which hosts see the packages.
 pub const PACKAGES: &str = "/packages";
 
-/// A host that runs.
-// They go in this order: what runs before what it runs on.
+/// A running host.
+// Field order matters: the process must be dropped before its cgroups and root file system.
 pub struct Host {
     nspawn: Process,
-    hardware: Hardware,
+    container: Container,
     root: Root,
 }
 
-/// What a host is started with.
-struct Hardware {
+/// The parameters for starting a host's `systemd-nspawn`.
+struct Container {
     group: String,
     arguments: Vec<String>,
     console: PathBuf,
 }
 
-/// The root of a host: its own layer over the bare Debian.
+/// A host's root file system: a private overlay on the minimal Debian root.
 struct Root(PathBuf);
 
 impl Host {
-    /// Boots one in this namespace, which gives it its networks and its name.
+    /// Boots a host with this name in a network namespace of the lab.
     pub fn boot(lab: &Lab, namespace: &str, name: &str) -> Self {
         let folder = lab.path(name);
         let root = Root::mount(&folder);
         fs::write(root.0.join("etc/hostname"), format!("{name}\n")).expect("name the host");
-        let hardware = Hardware {
+        let container = Container {
             group: lab.full(namespace),
             arguments: vec![
                 format!("--directory={}", root.0.display()),
@@ -102,38 +102,38 @@ impl Host {
             console: folder.join("console"),
         };
         let host = Host {
-            nspawn: hardware.start(),
-            hardware,
+            nspawn: container.start(),
+            container,
             root,
         };
         host.wait_until_up();
         host
     }
 
-    /// Runs a shell line in it; it has to succeed.
+    /// Runs a shell command on the host. It must succeed.
     #[track_caller]
     pub fn run(&self, line: &str) -> String {
         run(&mut self.shell(line))
     }
 
-    /// Whether a shell line in it succeeds.
+    /// Returns whether a shell command succeeds on the host.
     pub fn succeeds(&self, line: &str) -> bool {
         run_unchecked(&mut self.shell(line)).status.success()
     }
 
-    /// What one of its programs says as JSON; None if it says nothing of the kind.
+    /// Runs a shell command and parses its output as JSON. Returns `None` if the output is not JSON.
     pub fn json(&self, line: &str) -> Option<Value> {
         serde_json::from_slice(&run_unchecked(&mut self.shell(line)).stdout).ok()
     }
 
-    /// What systemd knows of a unit under this name.
+    /// Returns a property of a systemd unit.
     #[track_caller]
     pub fn property(&self, unit: &str, name: &str) -> String {
         let value = self.run(&format!("systemctl show --value --property={name} {unit}"));
         value.trim().to_owned()
     }
 
-    /// Installs packages from this folder as an administrator does; what they depend on comes along.
+    /// Installs packages from `folder` with apt, including their dependencies.
     #[track_caller]
     pub fn install(&self, folder: &str, packages: &[&str]) {
         let files: Vec<String> = packages
@@ -145,7 +145,7 @@ impl Host {
         self.apt(&format!("install {keep} {}", files.join(" ")));
     }
 
-    /// Copies the packages of a released commit into a folder on the host.
+    /// Copies a release's packages into a directory on the host.
     #[track_caller]
     pub fn copy_release(&self, commit: &str, folder: &str) {
         let packages = built(&format!("target/releases/{commit}/packages"));
@@ -155,14 +155,14 @@ impl Host {
             .arg(self.file(folder)));
     }
 
-    /// Every file and folder that outlives a reboot.
+    /// Lists all files and directories on the host's persistent root file system.
     #[track_caller]
     pub fn files(&self) -> BTreeSet<String> {
         let all = self.run("find / -xdev");
         all.lines().map(str::to_owned).collect()
     }
 
-    /// Runs apt without questions.
+    /// Runs apt non-interactively.
     #[track_caller]
     pub fn apt(&self, words: &str) -> String {
         self.run(&format!(
@@ -170,17 +170,17 @@ impl Host {
         ))
     }
 
-    /// A file of the host's as the test sees it.
+    /// Translates a path on the host into a path that the test can access.
     pub fn file(&self, path: &str) -> PathBuf {
         self.root.0.join(path.trim_start_matches('/'))
     }
 
-    /// Ends it in good order, starts it anew, and waits until it is up again.
+    /// Shuts the host down cleanly, starts it again and waits until it is up.
     pub fn reboot(&mut self) {
-        // Whoever asks for it may be gone before it has an answer.
+        // Ignore the result: the shutdown may kill `systemctl` before it returns.
         self.succeeds("systemctl reboot");
         self.nspawn.wait();
-        self.nspawn = self.hardware.start();
+        self.nspawn = self.container.start();
         self.wait_until_up();
     }
 
@@ -193,7 +193,7 @@ impl Host {
         });
     }
 
-    /// Its first process, which `systemd-nspawn` started.
+    /// Returns the pid of the host's init process.
     fn init(&self) -> Option<u32> {
         let pid = self.nspawn.pid();
         let children = fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).ok()?;
@@ -217,18 +217,18 @@ impl Host {
 
 impl Drop for Host {
     fn drop(&mut self) {
-        // With it goes everything that runs in there, and then `systemd-nspawn`.
+        // Killing init kills all processes on the host, and then `systemd-nspawn` exits.
         if let Some(init) = self.init().and_then(|pid| i32::try_from(pid).ok()) {
             let _ = kill(Pid::from_raw(init), Signal::SIGKILL);
         }
     }
 }
 
-impl Hardware {
+impl Container {
     fn start(&self) -> Process {
         let mut command = Command::new("sh");
         command
-            .args(["-ec", APART, &self.group])
+            .args(["-ec", NSPAWN_IN_CGROUP, &self.group])
             .args(["--boot", "--register=no", "--keep-unit", "--console=pipe"])
             .args(&self.arguments)
             .env("SYSTEMD_NSPAWN_API_VFS_WRITABLE", "network");
@@ -236,10 +236,10 @@ impl Hardware {
     }
 }
 
-impl Drop for Hardware {
+impl Drop for Container {
     fn drop(&mut self) {
         let _ = Command::new("timeout")
-            .args(["5", "sh", "-c", WITHOUT_GROUPS, &self.group])
+            .args(["5", "sh", "-c", REMOVE_CGROUPS, &self.group])
             .output();
     }
 }
@@ -248,7 +248,7 @@ impl Root {
     fn mount(folder: &Path) -> Self {
         let [upper, work, root] = ["upper", "work", "root"].map(|part| folder.join(part));
         for part in [&upper, &work, &root] {
-            fs::create_dir_all(part).expect("make a folder");
+            fs::create_dir_all(part).expect("create a directory");
         }
         let layers = format!(
             "lowerdir={},upperdir={},workdir={}",
@@ -265,21 +265,21 @@ impl Root {
 
 impl Drop for Root {
     fn drop(&mut self) {
-        // What can't be unmounted goes with the machine; the test has said all by now.
+        // Ignore errors: the test has finished, and a leftover mount is harmless.
         let _ = Command::new("umount").arg("--lazy").arg(&self.0).output();
     }
 }
 
-/// Puts the packages into a folder with another version on them, as if they were those of another release.
+/// Copies the packages into `folder` with a different version number, to simulate another release.
 #[track_caller]
-pub fn reversion(folder: &Path, version: &str) {
+pub fn repack_with_version(folder: &Path, version: &str) {
     run(Command::new("sh")
-        .args(["-ec", REVERSION, "sh", version])
+        .args(["-ec", REPACK, "sh", version])
         .arg(built("target/packages"))
         .arg(folder));
 }
 
-/// Something that `make test-long` makes first.
+/// Returns the path of a directory that `make test-long` builds, and asserts that it exists.
 pub fn built(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     assert!(

@@ -1,16 +1,16 @@
-//! A compute node's libvirtd, real and private, with real guests of QEMU.
+//! A real, private libvirtd with real QEMU guests.
 //!
-//! Each lives in mount, network and process namespaces of its own: it finds its files where a
-//! system's libvirtd finds them, and several run at once beside one that the machine may have. Its
-//! sockets are in the test's folder, so clients reach it from outside.
+//! Each libvirtd runs in its own mount, network and PID namespaces. It finds its files at the standard paths, and
+//! several can run alongside the machine's own libvirtd. Its sockets are in the test's directory, so clients can
+//! connect from outside.
 //!
 //! ```text
 //!   setpriv ─► unshare ─► sh, process 1 of the namespaces     libvirtd (by nsenter)
-//!   dies with  dies with  its end ends all that is in there   guests' QEMUs outlive it
+//!   dies with  dies with  its exit kills all others in them   guests' QEMUs outlive it
 //!   the test   setpriv
 //! ```
 //!
-//! A thread that starts a hypervisor must outlive it: the kernel takes its end for the test's.
+//! The thread that starts a hypervisor must outlive it, because the parent-death signal fires when that thread exits.
 
 use std::fs::{self, File, Permissions};
 use std::io::{Seek, SeekFrom, Write};
@@ -27,9 +27,9 @@ use super::guest::{BOOTED, Disk, Guest, Key, boot_sector};
 use super::process::{Process, signal};
 use super::{run, run_unchecked, wait_for, wait_until};
 
-/// What becomes process 1: it puts writable layers over the folders of libvirt and then only takes
-/// in orphans. A QEMU that isn't waited for would count as running.
-const INSIDE: &str = r#"
+/// The script for PID 1. It mounts writable overlays on libvirt's directories and then only reaps orphans, because a
+/// zombie QEMU would count as running.
+const INIT_SCRIPT: &str = r#"
 mount -t tmpfs -o mode=755 hypervisor "$1/layers"
 for at in /etc /run /var/lib /var/log /var/cache; do
     mkdir -p "$1/layers/upper$at" "$1/layers/work$at"
@@ -51,27 +51,27 @@ mkdir -p /etc/sasl2
 printf 'mech_list: DIGEST-MD5\nsasldb_path: /etc/libvirt/passwd.db\n' >/etc/sasl2/libvirt.conf
 echo "$2" | saslpasswd2 -c -p -a libvirt "$1"
 "#;
-/// Folders that have another content inside; a test's own must be the same on both sides.
-const LAYERED: [&str; 5] = ["/etc", "/run", "/var/lib", "/var/log", "/var/cache"];
-/// What a guest may use of a small disk until it is given space, and then.
+/// Directories that are overlaid inside the namespaces. The test's own directory must not be under any of them.
+const OVERLAID: [&str; 5] = ["/etc", "/run", "/var/lib", "/var/log", "/var/cache"];
+/// The size of a small disk's file system, initially and after `enlarge_disk`.
 const SMALL_MIB: u32 = 1;
-const GIVEN_MIB: u32 = 80;
-/// The sizes of disks in bytes; only what is written takes space.
+const ENLARGED_MIB: u32 = 80;
+/// Disk image sizes in bytes. The images are sparse.
 const OWN_BYTES: u64 = 1 << 20;
 const SMALL_BYTES: u64 = 64 << 20;
-/// An ordinary user of this machine that owns nothing.
+/// The UID and GID of the unprivileged user `nobody`.
 const NOBODY: &str = "65534";
 
 static HYPERVISORS: AtomicU32 = AtomicU32::new(1);
 
-/// One libvirtd and its guests; everything ends with it.
+/// One libvirtd and its guests, all of which are killed on drop.
 pub struct Hypervisor {
     libvirtd: Option<Process>,
     /// Whether libvirtd also listens on TCP.
     listens: bool,
     namespaces: Child,
-    /// Process 1 of the namespaces, as it is called outside.
-    first: Pid,
+    /// The namespaces' init process, by its pid outside them.
+    init: Pid,
     pub folder: TempDir,
 }
 
@@ -108,28 +108,28 @@ impl Hypervisor {
             nix::unistd::geteuid().is_root(),
             "these tests make namespaces and need root"
         );
-        let folder = tempfile::tempdir().expect("make a folder");
+        let folder = tempfile::tempdir().expect("create a directory");
         assert!(
-            !LAYERED.iter().any(|at| folder.path().starts_with(at)),
-            "TMPDIR is below one of {LAYERED:?}, which have another content inside"
+            !OVERLAID.iter().any(|at| folder.path().starts_with(at)),
+            "TMPDIR is below one of {OVERLAID:?}, which are overlaid inside the namespaces"
         );
-        // Whoever may not use the socket is to fail at the socket, and not at the folder.
+        // Make the directory accessible, so that only the socket's permissions restrict clients.
         fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("open the folder");
         write_settings(folder.path());
         let namespaces = enter_namespaces(folder.path());
         wait_until("the namespaces", || {
-            let said = || fs::read_to_string(folder.path().join("namespaces.log"));
+            let read_log = || fs::read_to_string(folder.path().join("namespaces.log"));
             let ready = folder.path().join("ready").exists();
             ready
                 .then_some(())
-                .ok_or_else(|| said().unwrap_or_default())
+                .ok_or_else(|| read_log().unwrap_or_default())
         });
-        let first = only_child(pid_of(&namespaces));
+        let init = only_child(pid_of(&namespaces));
         Hypervisor {
             libvirtd: None,
             listens: false,
             namespaces,
-            first,
+            init,
             folder,
         }
     }
@@ -138,12 +138,12 @@ impl Hypervisor {
         self.folder.path().join(name)
     }
 
-    /// Where a client may read and write.
+    /// Returns the read-write connection URI.
     pub fn uri(&self) -> String {
         format!("qemu+unix:///system?socket={}", self.socket().display())
     }
 
-    /// Where a client may only read.
+    /// Returns the read-only connection URI.
     pub fn read_only_uri(&self) -> String {
         format!(
             "qemu+unix:///system?socket={}",
@@ -151,7 +151,7 @@ impl Hypervisor {
         )
     }
 
-    /// The socket for reading and writing.
+    /// Returns the path of the read-write socket.
     pub fn socket(&self) -> PathBuf {
         self.path("run/libvirt-sock")
     }
@@ -162,10 +162,10 @@ impl Hypervisor {
         run(&mut self.virsh_command(arguments))
     }
 
-    /// virsh, to be run in a way of the test's own.
+    /// Returns a virsh command for the caller to run.
     pub fn virsh_command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("virsh");
-        // What virsh says is compared.
+        // Tests compare virsh's output, so fix the locale.
         command.env("LC_ALL", "C");
         command
             .args(["--quiet", "--connect", &self.uri()])
@@ -173,8 +173,8 @@ impl Hypervisor {
         command
     }
 
-    /// virsh on the read-only socket as a user without any rights; whatever it says.
-    pub fn virsh_as_nobody(&self, arguments: &[&str]) -> Output {
+    /// Runs virsh on the read-only socket as an unprivileged user, without checking its exit status.
+    pub fn virsh_unprivileged(&self, arguments: &[&str]) -> Output {
         let mut command = Command::new("setpriv");
         command
             .args(["--reuid", NOBODY, "--regid", NOBODY, "--clear-groups"])
@@ -186,7 +186,7 @@ impl Hypervisor {
 
     // --- guests
 
-    /// Defines a guest and makes its disk.
+    /// Defines a guest and creates its disk.
     pub fn define(&self, guest: &Guest) {
         let name = &guest.name;
         let image = guest.disk.as_ref().map(|disk| self.make_disk(name, disk));
@@ -199,7 +199,7 @@ impl Hypervisor {
         self.virsh(&["define", &xml.display().to_string()]);
     }
 
-    /// Starts a guest, and waits for its boot sector if it has one.
+    /// Starts a guest and, if it has a disk, waits until its boot sector runs.
     #[track_caller]
     pub fn start(&self, name: &str) {
         self.virsh(&["start", name]);
@@ -223,24 +223,24 @@ impl Hypervisor {
         self.virsh(&["resume", name]);
     }
 
-    /// The reset button: no guest is asked.
+    /// Hard-resets a guest.
     pub fn reset(&self, name: &str) {
         self.virsh(&["reset", name]);
     }
 
-    /// Asks the guest to reboot, and makes it obey: it powers off, and libvirt starts it over.
+    /// Requests an ACPI reboot and makes the guest comply: it powers off, and libvirt restarts it.
     pub fn reboot(&self, name: &str) {
         self.virsh(&["reboot", name, "--mode", "acpi"]);
         self.press(name, Key::PowerOff);
     }
 
-    /// Asks the guest to shut down, and makes it obey.
+    /// Requests an ACPI shutdown and makes the guest comply.
     pub fn shut_down(&self, name: &str) {
         self.virsh(&["shutdown", name, "--mode", "acpi"]);
         self.press(name, Key::PowerOff);
     }
 
-    /// Pulls the plug.
+    /// Powers a guest off immediately.
     pub fn destroy(&self, name: &str) {
         self.virsh(&["destroy", name]);
     }
@@ -249,8 +249,8 @@ impl Hypervisor {
         self.virsh(&["undefine", name]);
     }
 
-    /// Presses a key of the guest's, which its boot sector waits for. A guest that the key ends may
-    /// be gone before its monitor has answered: what came of the key is for the caller to see.
+    /// Sends a key press to the guest's boot sector. If the key stops the guest, QEMU may exit before its monitor
+    /// replies, so the caller must check the effect.
     pub fn press(&self, name: &str, key: Key) {
         let ended = [
             "Unable to read from monitor",
@@ -259,30 +259,30 @@ impl Hypervisor {
         self.virsh_unless(&["send-key", name, key.code()], &ended);
     }
 
-    /// Runs virsh, which must succeed or fail with one of these words.
+    /// Runs virsh, which must succeed or fail with a message that contains one of `words`.
     #[track_caller]
     fn virsh_unless(&self, arguments: &[&str], words: &[&str]) {
         let mut command = self.virsh_command(arguments);
         let output = run_unchecked(&mut command);
-        let said = String::from_utf8_lossy(&output.stderr);
+        let message = String::from_utf8_lossy(&output.stderr);
         assert!(
-            output.status.success() || words.iter().any(|word| said.contains(word)),
-            "{command:?} failed: {said}"
+            output.status.success() || words.iter().any(|word| message.contains(word)),
+            "{command:?} failed: {message}"
         );
     }
 
-    /// Gives the file system below a small disk room for all of it.
-    pub fn give_space(&self, name: &str) {
+    /// Enlarges a small disk's file system so that the whole image fits.
+    pub fn enlarge_disk(&self, name: &str) {
         let folder = self.small(name).display().to_string();
         self.inside(&[
             "mount",
             "-o",
-            &format!("remount,size={GIVEN_MIB}M"),
+            &format!("remount,size={ENLARGED_MIB}M"),
             &folder,
         ]);
     }
 
-    /// State and reason, such as `paused (I/O error)`.
+    /// Returns a guest's state and reason, such as `paused (I/O error)`.
     #[track_caller]
     pub fn state(&self, name: &str) -> String {
         self.virsh(&["domstate", "--reason", name])
@@ -293,23 +293,23 @@ impl Hypervisor {
     #[track_caller]
     pub fn wait_for_state(&self, name: &str, state: &str) {
         wait_until(state, || match self.state(name) {
-            is if is == state => Ok(()),
-            is => Err(format!("{name} is {is}")),
+            actual if actual == state => Ok(()),
+            actual => Err(format!("{name} is {actual}")),
         });
     }
 
-    /// Whether this libvirtd knows the guest.
-    pub fn knows(&self, name: &str) -> bool {
+    /// Whether the guest is defined or running on this libvirtd.
+    pub fn has_domain(&self, name: &str) -> bool {
         let names = self.virsh(&["list", "--all", "--name"]);
         names.lines().any(|line| line == name)
     }
 
-    /// Waits until the guest's boot sector has run so often since the guest was started.
+    /// Waits until the guest has booted `boots` times since it was started.
     #[track_caller]
     pub fn wait_for_boots(&self, name: &str, boots: usize) {
         wait_until("the guest to boot", || match self.boots(name) {
-            is if is == boots => Ok(()),
-            is => Err(format!("{name} has booted {is} times, not {boots}")),
+            actual if actual == boots => Ok(()),
+            actual => Err(format!("{name} has booted {actual} times, not {boots}")),
         });
     }
 
@@ -329,7 +329,7 @@ impl Hypervisor {
         found.unwrap_or_else(|| panic!("{name} has no QEMU"))
     }
 
-    /// kill -9 of a guest's QEMU.
+    /// Kills a guest's QEMU with SIGKILL.
     pub fn kill_qemu(&self, name: &str) {
         self.end_qemu(name, Signal::SIGKILL);
     }
@@ -338,10 +338,10 @@ impl Hypervisor {
     pub fn end_qemu(&self, name: &str, fatal: Signal) {
         let pid = self.qemu(name);
         signal(pid, fatal);
-        wait_for("QEMU to exit", || (!is_there(pid)).then_some(()));
+        wait_for("QEMU to exit", || (!process_exists(pid)).then_some(()));
     }
 
-    /// Stops a guest's QEMU by SIGSTOP; libvirt isn't told.
+    /// Suspends a guest's QEMU with SIGSTOP, without notifying libvirt.
     pub fn freeze_qemu(&self, name: &str) {
         signal(self.qemu(name), Signal::SIGSTOP);
     }
@@ -350,29 +350,29 @@ impl Hypervisor {
         signal(self.qemu(name), Signal::SIGCONT);
     }
 
-    /// Migrates a running guest to another hypervisor of this machine, and waits for the end. The
-    /// guest stays defined where it was if `keep` says so, as no guest of Nova's does.
+    /// Live-migrates a guest to another hypervisor on this machine and waits for completion. With `keep`, the guest
+    /// stays defined on the source, which Nova never does.
     pub fn migrate(&self, name: &str, to: &Hypervisor, keep: bool) {
         run(&mut self.migration(name, to, keep));
     }
 
-    /// Starts a migration that never ends by itself if [`Key::Dirty`] was pressed;
-    /// [`Self::hurry_migration`] ends it.
+    /// Starts a migration that does not converge if [`Key::Dirty`] was pressed. [`Self::finish_migration`] lets it
+    /// finish.
     pub fn migrate_slowly(&self, name: &str, to: &Hypervisor) -> Process {
-        // No pause is long enough for what the guest writes, however little CPU it gets.
+        // With 1 ms of allowed downtime, the migration cannot converge even if the guest gets little CPU.
         self.virsh(&["migrate-setmaxdowntime", name, "1"]);
         let mut command = self.migration(name, to, false);
         let process = Process::start(
             command.args(["--bandwidth", "1"]),
             &self.path("migration.log"),
         );
-        wait_for("the guest to arrive", || to.knows(name).then_some(()));
+        wait_for("the guest to arrive", || to.has_domain(name).then_some(()));
         process
     }
 
-    /// Lets a slow migration end. The bandwidth alone may be enough, and the guest gone before it is
-    /// allowed a longer pause.
-    pub fn hurry_migration(&self, name: &str) {
+    /// Lets a slow migration finish. The higher bandwidth alone may suffice, so the guest may be gone before its
+    /// downtime limit is raised.
+    pub fn finish_migration(&self, name: &str) {
         self.virsh(&["migrate-setspeed", name, "1000"]);
         let over = [
             "domain is not running",
@@ -386,7 +386,7 @@ impl Hypervisor {
     fn migration(&self, name: &str, to: &Hypervisor, keep: bool) -> Command {
         let between = format!("unix://{}", to.path("migration").display());
         let mut command = self.virsh_command(&["migrate", name, &to.uri()]);
-        // Unsafe by libvirt's rules, as each disk here is a plain file; nothing else has it open.
+        // libvirt requires `--unsafe` for disks that are plain files. No other process has them open.
         command.args([
             "--live",
             "--p2p",
@@ -403,7 +403,7 @@ impl Hypervisor {
 
     // --- libvirtd
 
-    /// Stops libvirtd by SIGSTOP: connections are still accepted by the kernel, and then nothing.
+    /// Suspends libvirtd with SIGSTOP. The kernel still accepts connections, but they get no reply.
     pub fn freeze(&self) {
         signal(self.libvirtd(), Signal::SIGSTOP);
     }
@@ -412,23 +412,25 @@ impl Hypervisor {
         signal(self.libvirtd(), Signal::SIGCONT);
     }
 
-    /// kill -9 of libvirtd; the guests run on.
+    /// Kills libvirtd with SIGKILL. The guests keep running.
     pub fn kill_libvirtd(&mut self) {
         let pid = self.libvirtd();
         signal(pid, Signal::SIGKILL);
-        // nsenter waits for libvirtd, but after a SIGSTOP of libvirtd's it is stopped itself.
+        // Kill nsenter too: it normally reaps libvirtd, but it stops itself when libvirtd gets SIGSTOP.
         self.libvirtd.take().expect("a libvirtd").kill();
-        wait_for("libvirtd to be gone", || (!is_there(pid)).then_some(()));
+        wait_for("libvirtd to be gone", || {
+            (!process_exists(pid)).then_some(())
+        });
     }
 
     /// Starts libvirtd again and waits until it answers.
     pub fn start_libvirtd(&mut self) {
-        self.begin_libvirtd();
+        self.spawn_libvirtd();
         self.wait_for_libvirtd();
     }
 
-    /// Starts libvirtd and doesn't wait, so that a client may come too early.
-    pub fn begin_libvirtd(&mut self) {
+    /// Starts libvirtd without waiting, so that a client can connect before it is ready.
+    pub fn spawn_libvirtd(&mut self) {
         assert!(self.libvirtd.is_none(), "libvirtd runs already");
         let mut command = self.enter();
         command.args(["libvirtd", "--config"]);
@@ -438,7 +440,7 @@ impl Hypervisor {
         self.libvirtd = Some(Process::start(&mut command, &self.path("libvirtd.log")));
     }
 
-    /// Waits until libvirtd answers and has reconnected to the guests that outlived its predecessor.
+    /// Waits until libvirtd answers and has reconnected to the guests that kept running during its restart.
     pub fn wait_for_libvirtd(&self) {
         wait_until("libvirtd to answer", || {
             let output = run_unchecked(&mut self.virsh_command(&["list"]));
@@ -452,16 +454,16 @@ impl Hypervisor {
         }
     }
 
-    /// How many clients the kernel has connected that libvirtd hasn't fetched yet.
-    pub fn waiting(&self) -> usize {
+    /// Returns the number of connections that libvirtd has not accepted yet.
+    pub fn pending_connections(&self) -> usize {
         let socket = self.socket().display().to_string();
-        // For a socket that listens, the second column is the length of its queue.
+        // For a listening socket, `Recv-Q` is the length of the accept queue.
         let line = self.inside(&["ss", "-xlH", "src", &socket]);
         let columns: Vec<&str> = line.split_whitespace().collect();
         columns[2].parse().expect("a number")
     }
 
-    /// Takes the right to read from everybody but root, or gives it back.
+    /// Restricts the read-only socket to root, or opens it to all users again.
     pub fn forbid(&self, forbidden: bool) {
         let mode = if forbidden { 0o700 } else { 0o777 };
         fs::set_permissions(
@@ -477,7 +479,7 @@ impl Hypervisor {
         only_child(Pid::from_raw(i32::try_from(nsenter).expect("a pid")))
     }
 
-    /// Listens to everything that libvirt tells, from now on.
+    /// Starts recording all libvirt events.
     pub fn events(&self) -> Events {
         let mut command = self.virsh_command(&["event", "--all", "--loop", "--timestamp"]);
         let number = HYPERVISORS.fetch_add(1, Ordering::Relaxed);
@@ -485,7 +487,7 @@ impl Hypervisor {
         let events = Events {
             process: Process::start(&mut command, &log),
         };
-        // virsh doesn't say when it has begun to listen, so it is told something until it hears.
+        // virsh does not report when it has subscribed, so generate events until one arrives.
         wait_for("virsh to listen", || {
             self.define(&Guest::idle("marker"));
             self.undefine("marker");
@@ -494,7 +496,7 @@ impl Hypervisor {
         events
     }
 
-    // --- below
+    // --- namespaces
 
     /// Runs a command inside the namespaces.
     #[track_caller]
@@ -505,15 +507,15 @@ impl Hypervisor {
     /// A command that runs its arguments inside the namespaces.
     pub fn enter(&self) -> Command {
         let mut command = Command::new("setpriv");
-        let first = self.first.to_string();
+        let init = self.init.to_string();
         command.args(["--pdeathsig", "KILL", "nsenter"]);
-        command.args(["--mount", "--net", "--pid", "--target", &first]);
+        command.args(["--mount", "--net", "--pid", "--target", &init]);
         command
     }
 
-    /// Every process of the namespaces, as it is called outside.
+    /// Returns the outside pids of all processes in the namespaces.
     pub fn processes(&self) -> Vec<Pid> {
-        let own = pid_namespace(self.first).expect("process 1 runs");
+        let own = pid_namespace(self.init).expect("process 1 runs");
         all_processes()
             .filter(|pid| pid_namespace(*pid).as_ref() == Some(&own))
             .collect()
@@ -523,12 +525,12 @@ impl Hypervisor {
         self.path(&format!("{name}.serial"))
     }
 
-    /// The folder of a small disk, which has something in it inside alone.
+    /// Returns the mount point of a small disk's file system, which is mounted only inside the namespaces.
     fn small(&self, name: &str) -> PathBuf {
         self.path(&format!("small-{name}"))
     }
 
-    /// Makes the image of a disk and returns its path inside.
+    /// Creates a disk image and returns its path inside the namespaces.
     fn make_disk(&self, name: &str, disk: &Disk) -> PathBuf {
         match disk {
             Disk::Own => {
@@ -547,18 +549,18 @@ impl Hypervisor {
     fn make_small_disk(&self, name: &str) -> PathBuf {
         let folder = self.small(name);
         let at = folder.display().to_string();
-        fs::create_dir_all(&folder).expect("make a folder");
+        fs::create_dir_all(&folder).expect("create a directory");
         let size = format!("size={SMALL_MIB}M");
         self.inside(&["mount", "-t", "tmpfs", "-o", &size, "small", &at]);
         let image = folder.join("disk.img");
-        let inside = format!("/proc/{}/root{}", self.first, image.display());
+        let inside = format!("/proc/{}/root{}", self.init, image.display());
         make_image(Path::new(&inside), SMALL_BYTES);
         image
     }
 
-    /// What QEMU printed, for a test that failed.
+    /// Returns the QEMU logs, for diagnosing a failed test.
     fn qemu_logs(&self) -> String {
-        let folder = format!("/proc/{}/root/var/log/libvirt/qemu", self.first);
+        let folder = format!("/proc/{}/root/var/log/libvirt/qemu", self.init);
         let files = fs::read_dir(folder).into_iter().flatten().flatten();
         files
             .map(|file| fs::read_to_string(file.path()).unwrap_or_default())
@@ -571,50 +573,49 @@ impl Drop for Hypervisor {
         if std::thread::panicking() {
             eprintln!("--- QEMU\n{}", self.qemu_logs());
         }
-        // The kernel ends whatever is in a process namespace with its process 1.
-        let _ = kill(self.first, Signal::SIGKILL);
-        // Process 1 ends once somebody has taken in everything else, and a stopped nsenter never
-        // takes libvirtd in: it has to end too.
+        // When a PID namespace's init dies, the kernel kills all its other processes.
+        let _ = kill(self.init, Signal::SIGKILL);
+        // Init exits only after all other processes are reaped. A stopped nsenter never reaps libvirtd, so kill it too.
         drop(self.libvirtd.take());
         let _ = self.namespaces.wait();
     }
 }
 
-/// What `virsh event` heard.
+/// The events recorded by `virsh event`.
 pub struct Events {
     process: Process,
 }
 
 impl Events {
-    /// What was told about a guest so far, in order, such as `lifecycle: Stopped Failed`.
+    /// Returns a guest's events so far, in order, such as `lifecycle: Stopped Failed`.
     pub fn of(&self, name: &str) -> Vec<String> {
         let log = self.process.log();
         log.lines().filter_map(|line| event(line, name)).collect()
     }
 
-    /// Waits until this was told about a guest; returns everything about it so far.
+    /// Waits for a guest's event, and returns all of its events so far.
     #[track_caller]
     pub fn wait_for(&self, name: &str, wanted: &str) -> Vec<String> {
         wait_until(wanted, || match self.of(name) {
-            told if told.iter().any(|event| event == wanted) => Ok(told),
-            told => Err(format!("told about {name}: {told:#?}")),
+            events if events.iter().any(|event| event == wanted) => Ok(events),
+            events => Err(format!("events of {name}: {events:#?}")),
         })
     }
 
-    /// Waits until exactly this was told about a guest, in this order, after so many events before.
+    /// Waits until a guest's events, after the first `before`, are exactly `wanted`.
     #[track_caller]
     pub fn wait_for_all(&self, name: &str, before: usize, wanted: &[&str]) {
         wait_until("these events", || {
-            let told = self.of(name).split_off(before);
-            if told == wanted {
+            let events = self.of(name).split_off(before);
+            if events == wanted {
                 return Ok(());
             }
-            Err(format!("told about {name}: {told:#?}\nnot {wanted:#?}"))
+            Err(format!("events of {name}: {events:#?}\nnot {wanted:#?}"))
         });
     }
 }
 
-/// One line of `virsh event`: `TIME: event 'KIND' for domain 'NAME'[: DETAIL]`.
+/// Parses one line of `virsh event`: `TIME: event 'KIND' for domain 'NAME'[: DETAIL]`.
 fn event(line: &str, name: &str) -> Option<String> {
     let (kind, rest) = line
         .split_once(": event '")?
@@ -628,10 +629,10 @@ fn event(line: &str, name: &str) -> Option<String> {
 
 fn write_settings(folder: &Path) {
     for name in ["run", "layers"] {
-        fs::create_dir(folder.join(name)).expect("make a folder");
+        fs::create_dir(folder.join(name)).expect("create a directory");
     }
     let number = HYPERVISORS.fetch_add(1, Ordering::Relaxed);
-    // Two nodes of one migration must not be one host, and without a real machine's number they are.
+    // Migration requires distinct host UUIDs, and by default both hypervisors would use this machine's.
     let libvirtd = format!(
         "unix_sock_dir = \"{}\"
 unix_sock_ro_perms = \"0777\"
@@ -656,14 +657,14 @@ stdio_handler = \"file\"
     fs::write(folder.join("qemu.conf"), qemu).expect("write a file");
 }
 
-/// Makes the namespaces, which last as long as the test.
+/// Creates the namespaces, which last until the test ends.
 fn enter_namespaces(folder: &Path) -> Child {
     let log = File::create(folder.join("namespaces.log")).expect("open the log");
     let mut command = Command::new("setpriv");
     command
         .args(["--pdeathsig", "KILL"])
         .args(["unshare", "--mount", "--net", "--pid", "--mount-proc"])
-        .args(["--fork", "--kill-child", "sh", "-euc", INSIDE, "sh"])
+        .args(["--fork", "--kill-child", "sh", "-euc", INIT_SCRIPT, "sh"])
         .arg(folder)
         .stdin(Stdio::null())
         .stdout(log.try_clone().expect("share the log"))
@@ -671,7 +672,7 @@ fn enter_namespaces(folder: &Path) -> Child {
     command.spawn().expect("run setpriv")
 }
 
-/// Makes a disk with the boot sector unless it is there.
+/// Creates a disk image if it is missing, and writes the boot sector.
 fn make_image(image: &Path, bytes: u64) {
     let file = File::options()
         .create(true)
@@ -688,11 +689,11 @@ fn pid_of(child: &Child) -> Pid {
     Pid::from_raw(i32::try_from(child.id()).expect("a pid"))
 }
 
-fn is_there(pid: Pid) -> bool {
+fn process_exists(pid: Pid) -> bool {
     Path::new(&format!("/proc/{pid}")).exists()
 }
 
-/// The one child that a process that only waits has.
+/// Waits for a wrapper process to start its only child, and returns the child's pid.
 fn only_child(parent: Pid) -> Pid {
     let file = format!("/proc/{parent}/task/{parent}/children");
     wait_for("the child", || {

@@ -20,7 +20,7 @@ use tempfile::TempDir;
 use super::process::Process;
 use super::{program, query, run, run_unchecked, status, volumes, wait_for, wait_until};
 
-/// IPv4 or IPv6 gateways.
+/// The IP address family of the gateways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Family {
     V4,
@@ -85,7 +85,7 @@ impl Family {
         }
     }
 
-    /// The node's address on the storage network, and how many bits an address has.
+    /// Returns the node's address on the storage network and the address length in bits.
     pub fn node_on_storage(self) -> (&'static str, u8) {
         match self {
             Family::V4 => ("10.77.1.2", 32),
@@ -108,19 +108,19 @@ pub const HOST: &str = "node-1";
 
 static LABS: AtomicU32 = AtomicU32::new(0);
 
-/// The networks, and the files of the programs that run in them.
+/// The network namespaces of a lab, and the files of the programs that run in them.
 pub struct Lab {
     name: String,
     namespaces: Vec<String>,
     pub folder: TempDir,
 }
 
-/// What a test may want different about the agent.
+/// The agent settings that a test can override.
 #[derive(Clone)]
 pub struct AgentConfig {
     pub gateways: Vec<String>,
     pub interval: &'static str,
-    /// Further lines of `[compute]`.
+    /// Additional lines for the `[compute]` section.
     pub compute: String,
     pub publishers: Vec<String>,
     pub meters: &'static str,
@@ -163,7 +163,7 @@ impl Lab {
         let mut lab = Lab {
             name: format!("ha{}-{number}", std::process::id()),
             namespaces: Vec::new(),
-            folder: tempfile::tempdir().expect("make a folder"),
+            folder: tempfile::tempdir().expect("create a directory"),
         };
         for namespace in ["switch", "node", "gw1", "gw2", "ctl"] {
             lab.add(namespace);
@@ -194,7 +194,7 @@ impl Lab {
             .success()
     }
 
-    /// A command that will run inside a namespace, in place of `ip` itself.
+    /// Returns a command that runs inside a namespace. `ip` execs the program, so the pid is the program's.
     pub fn command(&self, namespace: &str, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command
@@ -203,12 +203,12 @@ impl Lab {
         command
     }
 
-    /// The network of a namespace, for those who bring a process into it by themselves.
+    /// Returns the path of a network namespace, for callers that enter it themselves.
     pub fn network(&self, namespace: &str) -> PathBuf {
         Path::new("/run/netns").join(self.full(namespace))
     }
 
-    /// The name of a namespace on this machine, which no other lab has.
+    /// Returns a namespace's machine-wide name, which is unique to this lab.
     pub fn full(&self, namespace: &str) -> String {
         format!("{}-{namespace}", self.name)
     }
@@ -218,17 +218,17 @@ impl Lab {
         run(Command::new("ip").args(["netns", "add", &full]));
         self.namespaces.push(full);
         self.inside(namespace, "ip link set lo up");
-        // Neighbour entries are checked as fast as a test wants to see the answer.
+        // Enable forwarding, and disable reverse path filtering and ICMP rate limits so that errors arrive promptly.
         self.inside(namespace, "sysctl -qw net.ipv4.ip_forward=1 net.ipv6.conf.all.forwarding=1 net.ipv4.conf.all.rp_filter=0 net.ipv4.icmp_ratelimit=0 net.ipv6.icmp.ratelimit=0");
     }
 
-    /// Adds a namespace on the storage network; its address there ends so.
+    /// Adds a namespace on the storage network. `last` is the final component of its addresses.
     pub fn join(&mut self, namespace: &str, last: &str) {
         self.add(namespace);
         self.plug(namespace, "st0", last);
     }
 
-    /// Connects a namespace to the storage network; the switch's end is called after it.
+    /// Connects a namespace to the storage network. The switch port is named after the namespace.
     fn plug(&self, namespace: &str, interface: &str, last: &str) {
         let (at, switch) = (self.full(namespace), self.full("switch"));
         run(Command::new("ip").args([
@@ -252,7 +252,7 @@ impl Lab {
         self.inside("ctl", "ip addr add 10.77.2.1/24 dev mg0; ip addr add fd77:2::1/64 dev mg0 nodad; ip link set mg0 up");
     }
 
-    /// Gives the node a default route over management, by which the gateways can be reached too.
+    /// Gives the node a default route over the management network, which also reaches the gateways.
     pub fn default_route_over_management(&self) {
         self.inside(
             "node",
@@ -260,7 +260,7 @@ impl Lab {
         );
     }
 
-    /// A gateway that stops answering.
+    /// Makes a gateway ignore pings, or answer them again.
     pub fn silence(&self, gateway: &str, silent: bool) {
         let value = u8::from(silent);
         self.inside(gateway, &format!("sysctl -qw net.ipv4.icmp_echo_ignore_all={value} net.ipv6.icmp.echo_ignore_all={value}"));
@@ -274,14 +274,14 @@ impl Lab {
         self.path("collector/ceilometer_ha.sqlite")
     }
 
-    /// A folder whose files stand in the place of those in /etc inside the namespace.
+    /// Returns a directory whose files override those in `/etc` inside the namespace.
     pub fn private_etc(&self, namespace: &str) -> PathBuf {
         let folder = Path::new("/etc/netns").join(self.full(namespace));
-        fs::create_dir_all(&folder).expect("make a folder");
+        fs::create_dir_all(&folder).expect("create a directory");
         folder
     }
 
-    /// Writes the collector's file and starts it on the controller.
+    /// Writes the collector's configuration and starts the collector on the controller.
     pub fn collector(&self) -> Process {
         let config = self.collector_config();
         let mut command = self.command("ctl", &program("ceilometer-collector-ha"));
@@ -298,7 +298,7 @@ impl Lab {
     pub fn collector_config(&self) -> PathBuf {
         let config = self.path("collector.conf");
         let state = self.path("collector");
-        fs::create_dir_all(&state).expect("make a folder");
+        fs::create_dir_all(&state).expect("create a directory");
         let text = format!(
             "[DEFAULT]\nhost = controller\nstate_path = {}\n[database]\nhistory_interval = 0\n[collector]\nudp_address = ::\nclock_tolerance = 7200\n[publisher]\ntelemetry_secret = {SECRET}\n",
             state.display()
@@ -307,7 +307,7 @@ impl Lab {
         config
     }
 
-    /// Writes the agent's files.
+    /// Writes the agent's configuration and pipeline.
     pub fn agent_config(&self, wanted: &AgentConfig) -> PathBuf {
         let (config, pipeline) = (self.path("agent.conf"), self.path("pipeline_ha.yaml"));
         let publishers: String = wanted
@@ -346,7 +346,7 @@ impl Lab {
         )
     }
 
-    /// The node as `compute-ha status` shows it.
+    /// Returns the node's entry in `compute-ha status`.
     pub fn node(&self) -> Option<Value> {
         let fleet = status(&self.path("collector.conf"))?;
         fleet["hosts"]
@@ -356,17 +356,16 @@ impl Lab {
             .cloned()
     }
 
-    /// Waits until the node looks like this.
+    /// Waits until the node's status satisfies the predicate, and returns it.
     #[track_caller]
-    pub fn wait_for_node(&self, what: &str, is: impl Fn(&Value) -> bool) -> Value {
+    pub fn wait_for_node(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         wait_until(what, || match self.node() {
-            Some(node) if is(&node) => Ok(node),
+            Some(node) if predicate(&node) => Ok(node),
             other => Err(format!("the node is {other:#?}")),
         })
     }
 
-    /// Waits until so many heartbeats more are in the history, so that "nothing happened" has had
-    /// the time to happen.
+    /// Waits until `more` further heartbeats are stored. Use it before asserting that something did not happen.
     #[track_caller]
     pub fn wait_for_rounds(&self, more: usize) {
         let before = volumes(&self.database(), "compute.heartbeat").len();
@@ -375,7 +374,7 @@ impl Lab {
         });
     }
 
-    /// The reasons of all `pollster.failed` so far, by what failed.
+    /// Returns the distinct resource and reason of all `pollster.failed` samples so far.
     pub fn failures(&self) -> Vec<(String, String)> {
         let sql = "SELECT DISTINCT r.resource_id AS resource, t.value AS reason FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id JOIN metadata_text t ON t.id = r.internal_id AND t.meta_key = 'reason' WHERE m.name = 'pollster.failed'";
         let text = |value: &Value| value.as_str().expect("text").to_owned();
@@ -393,7 +392,7 @@ impl Lab {
 impl Drop for Lab {
     fn drop(&mut self) {
         for namespace in &self.namespaces {
-            // A namespace that is already gone is as good as deleted.
+            // Ignore errors: the namespace may already be deleted.
             let _ = Command::new("ip")
                 .args(["netns", "del", namespace])
                 .output();
@@ -401,19 +400,19 @@ impl Drop for Lab {
     }
 }
 
-/// The storage verdict of a node's view.
+/// Returns the storage verdict in a node's status.
 pub fn verdict(node: &Value) -> &str {
     node["storage"]["verdict"].as_str().unwrap_or("")
 }
 
-/// One gateway in a node's view; null if it isn't there.
+/// Returns a gateway's entry in a node's status, or null if it is absent.
 pub fn gateway<'a>(node: &'a Value, address: &str) -> &'a Value {
     let gateways = node["gateways"].as_array();
     let found = gateways.and_then(|gateways| gateways.iter().find(|one| one["address"] == address));
     found.unwrap_or(&Value::Null)
 }
 
-/// The status of one gateway in a node's view, if it is about now.
+/// Returns a gateway's status name from a node's status, or "stale" if it is out of date.
 pub fn gateway_status<'a>(node: &'a Value, address: &str) -> &'a str {
     let one = gateway(node, address);
     if one["stale"] == true {

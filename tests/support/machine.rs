@@ -1,6 +1,6 @@
-//! A whole machine: QEMU, without help of the processor's, boots Debian's kernel with busybox and the agent in
-//! its memory. It has a watchdog, and two networks whose cables can be pulled. At the other end of each
-//! is one host, which is QEMU itself and answers pings.
+//! A complete virtual machine: QEMU without KVM boots Debian's kernel with busybox and the agent in an initramfs. It
+//! has a watchdog and two networks whose cables can be unplugged. Each network has one other host, emulated by QEMU,
+//! which answers pings.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -16,13 +16,13 @@ use tempfile::TempDir;
 use super::process::Process;
 use super::{program, run, wait_for, wait_until};
 
-/// The seconds after which the machine's watchdog resets it, once it was opened.
+/// The watchdog's timeout in seconds, counted from when the device is opened.
 pub const WATCHDOG_SECONDS: u64 = 5;
-/// The host at the other end of the storage network, and that of the management network.
+/// The addresses of the other host on the storage network and on the management network.
 pub const STORAGE: &str = "10.0.3.2";
 pub const MANAGEMENT: &str = "10.0.2.2";
 
-/// What runs first in the machine: it makes the networks and then does what it is told.
+/// The init script, which configures the networks and then executes commands from the second serial port.
 const INIT: &str = "#!/bin/busybox sh
 /bin/busybox --install -s /bin
 export PATH=/bin
@@ -50,7 +50,7 @@ done
 /// A running machine.
 pub struct Machine {
     qemu: Process,
-    orders: BufReader<UnixStream>,
+    shell: BufReader<UnixStream>,
     monitor: BufReader<UnixStream>,
     /// The QMP event that shows that the watchdog fired.
     reset_event: &'static str,
@@ -58,7 +58,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Boots one with these files beside the agent.
+    /// Boots a machine with these files in its root directory.
     pub fn boot(files: &[(&str, &str)]) -> Self {
         Machine::boot_with(
             files,
@@ -67,7 +67,7 @@ impl Machine {
         )
     }
 
-    /// Boots one whose only watchdog is that of a BMC, driven by `ipmi_watchdog`.
+    /// Boots a machine whose only watchdog is a BMC's, driven by `ipmi_watchdog`.
     pub fn boot_with_bmc(files: &[(&str, &str)]) -> Self {
         let bmc = [
             "-device",
@@ -80,9 +80,9 @@ impl Machine {
 
     fn boot_with(files: &[(&str, &str)], watchdog: &[&str], reset_event: &'static str) -> Self {
         run(&mut Command::new(root().join("scripts/fetch-guest-kernel")));
-        let folder = tempfile::tempdir().expect("make a folder");
-        let memory = folder.path().join("memory");
-        pack(files, &folder.path().join("root"), &memory);
+        let folder = tempfile::tempdir().expect("create a directory");
+        let initramfs = folder.path().join("memory");
+        pack(files, &folder.path().join("root"), &initramfs);
         let kernel = root().join("target/guest-kernel/vmlinuz");
         let socket = |name: &str| folder.path().join(name).display().to_string();
         let mut command = Command::new("qemu-system-x86_64");
@@ -100,7 +100,7 @@ impl Machine {
             .arg("-kernel")
             .arg(kernel)
             .arg("-initrd")
-            .arg(memory)
+            .arg(initramfs)
             .args(["-append", "console=ttyS0 quiet panic=-1"])
             .args(["-serial", &format!("file:{}", socket("console"))])
             .args([
@@ -124,27 +124,27 @@ impl Machine {
         }
         let qemu = Process::start(&mut command, &folder.path().join("qemu.log"));
         let connect = |name: &str| {
-            let stream = wait_for("the machine to begin", || {
+            let stream = wait_for("the machine to start", || {
                 UnixStream::connect(socket(name)).ok()
             });
             BufReader::new(stream)
         };
-        let (orders, monitor) = (connect("orders"), connect("monitor"));
+        let (shell, monitor) = (connect("orders"), connect("monitor"));
         let mut machine = Machine {
             qemu,
-            orders,
+            shell,
             monitor,
             reset_event,
             folder,
         };
-        // What it says by itself, and the one command without which it takes no other.
-        machine.answer();
-        machine.ask(&json!({"execute": "qmp_capabilities"}));
+        // Read QMP's greeting and negotiate capabilities, which QMP requires before any other command.
+        machine.read_qmp();
+        machine.send_qmp(&json!({"execute": "qmp_capabilities"}));
         machine.outcome();
         machine
     }
 
-    /// Runs a shell line in the machine and returns what it prints; it must succeed.
+    /// Runs a shell command in the machine and returns its output. It must succeed.
     #[track_caller]
     pub fn inside(&mut self, line: &str) -> String {
         let (text, status) = self.try_inside(line);
@@ -152,17 +152,17 @@ impl Machine {
         text
     }
 
-    /// The same, with its exit status.
+    /// Runs a shell command in the machine and returns its output and exit status.
     pub fn try_inside(&mut self, line: &str) -> (String, String) {
         let order = format!("{line}\n");
-        self.orders
+        self.shell
             .get_mut()
             .write_all(order.as_bytes())
-            .expect("tell the machine");
+            .expect("send a command");
         self.outcome()
     }
 
-    /// Waits until a line in the machine succeeds and prints this.
+    /// Repeats a shell command in the machine until its output contains `wanted`.
     #[track_caller]
     pub fn wait_inside(&mut self, line: &str, wanted: &str) {
         wait_until(wanted, || {
@@ -171,13 +171,13 @@ impl Machine {
         });
     }
 
-    /// Plugs the cable of a network in, or pulls it.
+    /// Plugs in or unplugs a network's cable.
     pub fn plug(&mut self, network: &str, is_in: bool) {
         let arguments = json!({"name": network, "up": is_in});
-        self.ask(&json!({"execute": "set_link", "arguments": arguments}));
+        self.send_qmp(&json!({"execute": "set_link", "arguments": arguments}));
     }
 
-    /// How long it took from `since` until the watchdog had its way; None if it hasn't within the limit.
+    /// Returns the time from `since` until the watchdog fired, or `None` if it does not fire within `limit`.
     pub fn reset_within(&mut self, limit: Duration, since: Instant) -> Option<Duration> {
         let deadline = clock::now() + limit;
         loop {
@@ -196,48 +196,48 @@ impl Machine {
         }
     }
 
-    /// Lets the watchdog have its way: the machine, which it only stopped, starts anew.
-    pub fn start_anew(&mut self) {
-        self.ask(&json!({"execute": "system_reset"}));
-        self.ask(&json!({"execute": "cont"}));
+    /// Completes the reset: the watchdog only paused the machine, so reset and resume it.
+    pub fn complete_reset(&mut self) {
+        self.send_qmp(&json!({"execute": "system_reset"}));
+        self.send_qmp(&json!({"execute": "cont"}));
         self.outcome();
     }
 
-    fn ask(&mut self, question: &Value) {
+    fn send_qmp(&mut self, command: &Value) {
         let stream = self.monitor.get_mut();
-        writeln!(stream, "{question}").expect("ask the monitor");
-        while self.answer().get("return").is_none() {}
+        writeln!(stream, "{command}").expect("write to QMP");
+        while self.read_qmp().get("return").is_none() {}
     }
 
-    /// What the monitor says next.
-    fn answer(&mut self) -> Value {
+    /// Reads the next QMP message.
+    fn read_qmp(&mut self) -> Value {
         let stream = self.monitor.get_ref();
         let limit = Some(super::LIMIT);
         stream.set_read_timeout(limit).expect("set a limit");
         let mut line = String::new();
-        self.monitor.read_line(&mut line).expect("hear the monitor");
+        self.monitor.read_line(&mut line).expect("read from QMP");
         let answer: Value = serde_json::from_str(&line).expect("JSON");
         assert!(answer.get("error").is_none(), "{answer}");
         assert!(!line.contains(self.reset_event), "reset unseen: {answer}");
         answer
     }
 
-    /// What was printed until the end of an order, and its status.
+    /// Reads a shell command's output and exit status.
     fn outcome(&mut self) -> (String, String) {
-        let stream = self.orders.get_ref();
+        let stream = self.shell.get_ref();
         let limit = Some(super::LIMIT);
         stream.set_read_timeout(limit).expect("set a limit");
         let mut text = String::new();
         loop {
-            self.orders
+            self.shell
                 .read_line(&mut text)
                 .unwrap_or_else(|error| panic!("{error}: {text}\n{}", self.console()));
-            if let Some((said, status)) = text.trim_end().rsplit_once('~')
+            if let Some((output, status)) = text.trim_end().rsplit_once('~')
                 && text.ends_with('\n')
                 && status.chars().all(|c| c.is_ascii_digit())
                 && !status.is_empty()
             {
-                return (said.to_owned(), status.to_owned());
+                return (output.to_owned(), status.to_owned());
             }
         }
     }
@@ -251,10 +251,10 @@ fn root() -> PathBuf {
     env!("CARGO_MANIFEST_DIR").into()
 }
 
-/// Makes the file that the machine's memory holds at its start.
+/// Builds the initramfs.
 fn pack(files: &[(&str, &str)], folder: &Path, to: &Path) {
     for name in ["bin", "proc", "sys", "dev", "tmp", "state", "modules"] {
-        fs::create_dir_all(folder.join(name)).expect("make a folder");
+        fs::create_dir_all(folder.join(name)).expect("create a directory");
     }
     let agent = folder.join("bin/agent");
     run(Command::new("strip")
@@ -269,11 +269,11 @@ fn pack(files: &[(&str, &str)], folder: &Path, to: &Path) {
     {
         let path = Path::new(library.trim_end_matches(':'));
         let to = folder.join(path.strip_prefix("/").expect("a whole path"));
-        fs::create_dir_all(to.parent().expect("a folder")).expect("make a folder");
+        fs::create_dir_all(to.parent().expect("a folder")).expect("create a directory");
         fs::copy(path, to).expect("copy a library");
     }
-    for module in fs::read_dir(root().join("target/guest-kernel")).expect("read a folder") {
-        let path = module.expect("read a folder").path();
+    for module in fs::read_dir(root().join("target/guest-kernel")).expect("read a directory") {
+        let path = module.expect("read a directory").path();
         let name = path.file_name().expect("a name");
         if name != "vmlinuz" && name != "lock" {
             fs::copy(&path, folder.join("modules").join(name)).expect("copy a module");

@@ -1,5 +1,5 @@
-//! Real processes, real networks, and waiting on conditions: what the end-to-end tests share.
-// Each test binary uses its own part of it, and a helper of tests may fail the test.
+//! Shared helpers for end-to-end tests: real processes, real networks and waiting for conditions.
+// Each test binary uses only some of the helpers, and helpers may panic to fail a test.
 #![allow(dead_code, missing_docs, unreachable_pub)]
 #![allow(
     clippy::unwrap_used,
@@ -43,47 +43,46 @@ use std::time::Duration;
 use ceilometer_ha::clock;
 use serde_json::Value;
 
-/// The longest a test waits for anything; far above what is expected, so that only a condition that
-/// never comes true runs into it.
+/// The default timeout for waits. It is far above the expected times, so only a condition that never holds reaches it.
 pub const LIMIT: Duration = Duration::from_secs(30);
 
-/// Waits until `look` finds something, and returns it; fails the test after [`LIMIT`].
+/// Polls `check` until it returns a value. Fails the test after [`LIMIT`].
 #[track_caller]
-pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    wait_until(what, || look().ok_or_else(String::new))
+pub fn wait_for<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    wait_until(what, || check().ok_or_else(String::new))
 }
 
-/// The same for a `look` that says what it sees instead.
+/// Like [`wait_for`], but `check` returns an error that describes the current state, for the failure message.
 #[track_caller]
-pub fn wait_until<T>(what: &str, look: impl FnMut() -> Result<T, String>) -> T {
-    wait_within(LIMIT, what, look)
+pub fn wait_until<T>(what: &str, check: impl FnMut() -> Result<T, String>) -> T {
+    wait_within(LIMIT, what, check)
 }
 
-/// The same for what takes long by itself on a busy machine.
+/// Like [`wait_until`], with a custom timeout for operations that are slow on a busy machine.
 #[track_caller]
 pub fn wait_within<T>(
     limit: Duration,
     what: &str,
-    mut look: impl FnMut() -> Result<T, String>,
+    mut check: impl FnMut() -> Result<T, String>,
 ) -> T {
     let deadline = clock::now() + limit;
     let mut pause = PAUSE_MIN;
     loop {
-        let seen = match look() {
+        let state = match check() {
             Ok(found) => return found,
-            Err(seen) => seen,
+            Err(state) => state,
         };
         assert!(
             clock::now() < deadline,
-            "waited {limit:?} in vain for: {what}\n{seen}"
+            "waited {limit:?} in vain for: {what}\n{state}"
         );
-        between_looks(pause);
+        sleep_between_polls(pause);
         pause = PAUSE_MAX.min(pause * 5 / 4);
     }
 }
 
-/// Waits until `read` returns `expected`. A daemon updates its counters one by one, and after the commit that they count,
-/// so having seen one counter or row says nothing yet about another.
+/// Waits until `read` returns `expected`. A daemon updates its counters one by one, after the commit that they count,
+/// so seeing one counter or row does not imply that another is up to date.
 #[track_caller]
 pub fn wait_for_value<T: PartialEq + Debug>(what: &str, expected: &T, mut read: impl FnMut() -> T) {
     wait_until(what, || match read() {
@@ -92,19 +91,19 @@ pub fn wait_for_value<T: PartialEq + Debug>(what: &str, expected: &T, mut read: 
     });
 }
 
-/// The pause between the first two looks at a condition. Each looks by a program of its own, which costs more than what
-/// it waits for, so pauses grow.
+/// The initial polling interval. It grows, because each poll starts a process, which often costs more than the awaited
+/// work.
 const PAUSE_MIN: Duration = Duration::from_millis(15);
-/// The longest one.
+/// The maximum polling interval.
 const PAUSE_MAX: Duration = Duration::from_millis(150);
 
-/// Not a guess at how long something takes.
+/// Sleeps between polls. This is allowed because no test result depends on the duration.
 #[allow(clippy::disallowed_methods)]
-fn between_looks(pause: Duration) {
+fn sleep_between_polls(pause: Duration) {
     std::thread::sleep(pause);
 }
 
-/// Runs a command to its end; fails the test if it can't be run or fails.
+/// Runs a command to completion and returns its stdout. Fails the test if the command cannot start or fails.
 #[track_caller]
 pub fn run(command: &mut Command) -> String {
     let output = run_unchecked(command);
@@ -117,7 +116,7 @@ pub fn run(command: &mut Command) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a command to its end, whatever it says.
+/// Runs a command to completion without checking its exit status.
 #[track_caller]
 pub fn run_unchecked(command: &mut Command) -> Output {
     let name = command.get_program().to_owned();
@@ -126,7 +125,8 @@ pub fn run_unchecked(command: &mut Command) -> Output {
     })
 }
 
-/// A program of this package, as built for this test run or from the directory `CEILOMETER_HA_PROGRAMS`.
+/// Returns the path of one of this package's programs, as built for this test run or from the directory
+/// `CEILOMETER_HA_PROGRAMS`.
 pub fn program(name: &str) -> PathBuf {
     if let Some(directory) = std::env::var_os("CEILOMETER_HA_PROGRAMS") {
         return std::path::absolute(directory).unwrap().join(name);
@@ -136,11 +136,11 @@ pub fn program(name: &str) -> PathBuf {
         "ceilometer-collector-ha" => env!("CARGO_BIN_EXE_ceilometer-collector-ha").into(),
         "compute-ha" => env!("CARGO_BIN_EXE_compute-ha").into(),
         "ceilometer-ha-standalone" => env!("CARGO_BIN_EXE_ceilometer-ha-standalone").into(),
-        other => panic!("{other} is none of our programs"),
+        other => panic!("{other} is not a program of this package"),
     }
 }
 
-/// What `compute-ha status --format json` says about a database; None until there is one.
+/// Returns the output of `compute-ha status --format json`, or `None` until the database exists.
 pub fn status(config: &Path) -> Option<Value> {
     let mut command = Command::new(program("compute-ha"));
     let output = run_unchecked(
@@ -151,14 +151,14 @@ pub fn status(config: &Path) -> Option<Value> {
     serde_json::from_slice(&output.stdout).ok()
 }
 
-/// The `sqlite3` program on a database. It waits for locks: even a collector that hears nobody writes each second.
+/// Returns a `sqlite3` command for a database. It waits for locks, because even an idle collector writes every second.
 pub fn sqlite3(database: &Path) -> Command {
     let mut command = Command::new("sqlite3");
     command.args(["-cmd", ".timeout 10000"]).arg(database);
     command
 }
 
-/// Rows of a query on an SQLite database, as the `sqlite3` program gives them to anybody.
+/// Runs a query with the `sqlite3` program, as an external client would, and returns the rows.
 pub fn query(database: &Path, sql: &str) -> Vec<Value> {
     let output = run_unchecked(sqlite3(database).args(["-readonly", "-json", sql]));
     let text = String::from_utf8_lossy(&output.stdout);
@@ -179,12 +179,12 @@ pub fn volumes(database: &Path, meter: &str) -> Vec<f64> {
         .collect()
 }
 
-/// Seconds since 1970, to be compared with what a database on this machine says.
+/// Returns the Unix time in seconds, for comparison with database timestamps.
 pub fn wall_clock() -> f64 {
     clock::wall().as_secs_f64()
 }
 
-/// The query for when the first `storage_connectivity` of 0 after this moment was stored.
+/// Returns a query for the time at which the first `storage_connectivity` of 0 after `since` was stored.
 pub fn first_zero_after(since: f64) -> String {
     format!(
         "SELECT min(at) AS at FROM (SELECT (julianday(s.recorded_at) - 2440587.5) * 86400.0 AS at FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'storage_connectivity' AND s.volume = 0) WHERE at > {since}"

@@ -1,4 +1,4 @@
-//! The agent of a compute node with a libvirt of its own, as its readings reach the database.
+//! Runs a compute node's agent against a given libvirt, and queries the readings that reach the database.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,27 +12,27 @@ use super::process::Process;
 use super::site::{Daemon, HOST, SECRET, Site};
 use super::{program, query, wait_until};
 
-/// What every node looks at each second, none of which may wait for libvirt.
+/// The pollsters that run every second and must never wait for libvirt.
 pub const FAST: [&str; 2] = ["storage_connectivity", "heartbeat"];
 const INSTANCES: &str = "instance, instance.state, instance.round, power.state";
-/// An ordinary user of this machine that owns nothing.
+/// The UID and GID of the unprivileged user `nobody`.
 const NOBODY: u32 = 65534;
-/// An hour: what is seen of such a source but its first round was asked for by something else.
+/// An interval so long that any reading after the first poll must have been triggered by an event.
 pub const HOUR: f64 = 3600.0;
 
-/// A collector, and an agent with this libvirt.
+/// A collector, and the configuration of an agent that uses the libvirt at `uri`.
 pub struct Node {
     pub site: Site,
     uri: String,
-    /// Seconds.
+    /// The libvirt timeout in seconds.
     timeout: f64,
     sources: String,
     _collector: Process,
 }
 
 impl Node {
-    /// Starts the collector; the agent looks at libvirt itself every half second, and at the
-    /// instances at this interval.
+    /// Starts the collector. The agent will poll libvirt's connectivity every 0.5 s, and the instances every
+    /// `instances` seconds.
     pub fn new(uri: &str, timeout: f64, instances: f64) -> Self {
         let site = Site::new();
         let node = Node {
@@ -47,7 +47,7 @@ impl Node {
             .source("instances", instances, INSTANCES)
     }
 
-    /// Adds a source.
+    /// Adds a pipeline source.
     pub fn source(mut self, name: &str, interval: f64, meters: &str) -> Self {
         self.sources += &format!(
             "    - {{name: {name}, interval: {interval}, meters: [{meters}], sinks: [ha_sink]}}\n"
@@ -55,37 +55,37 @@ impl Node {
         self
     }
 
-    /// Starts the agent and waits until it is there.
+    /// Starts the agent and waits until its health endpoint responds.
     pub fn agent(&self) -> Process {
-        self.begin(Command::new(program("ceilometer-polling-ha")))
+        self.start_agent(Command::new(program("ceilometer-polling-ha")))
     }
 
-    /// The same as a user without any rights but to ping, and to find its own program and files.
-    pub fn agent_of_nobody(&self) -> Process {
+    /// Starts the agent as an unprivileged user that can only ping and read its own program and files.
+    pub fn unprivileged_agent(&self) -> Process {
         let state = self.site.path("agent");
-        fs::create_dir_all(&state).expect("make a folder");
-        chown(&state, Some(NOBODY), Some(NOBODY)).expect("give a folder away");
+        fs::create_dir_all(&state).expect("create a directory");
+        chown(&state, Some(NOBODY), Some(NOBODY)).expect("change the directory's owner");
         let (user, rights) = (NOBODY.to_string(), "+net_raw,+dac_read_search");
         let mut command = Command::new("setpriv");
         command
             .args(["--reuid", &user, "--regid", &user, "--clear-groups"])
             .args(["--inh-caps", rights, "--ambient-caps", rights])
             .arg(program("ceilometer-polling-ha"));
-        self.begin(command)
+        self.start_agent(command)
     }
 
-    fn begin(&self, mut command: Command) -> Process {
+    fn start_agent(&self, mut command: Command) -> Process {
         let listen = self.site.http_address(Daemon::Agent).to_string();
         command
             .arg("--config-file")
-            .arg(self.files())
+            .arg(self.write_config())
             .env("OS_AGENT__HTTP_LISTEN", listen);
         let agent = Process::start(&mut command, &self.site.path("agent.log"));
         self.site.wait_for_health(Daemon::Agent);
         agent
     }
 
-    fn files(&self) -> PathBuf {
+    fn write_config(&self) -> PathBuf {
         let config = self.site.path("agent.conf");
         let pipeline = format!(
             "sources:\n{}sinks:\n    - {{name: ha_sink, publishers: ['{}']}}\n",
@@ -103,7 +103,7 @@ impl Node {
         config
     }
 
-    // --- what is stored
+    // --- stored readings
 
     /// The current value of a meter of this resource.
     pub fn state(&self, meter: &str, resource: &str) -> Option<f64> {
@@ -124,7 +124,7 @@ impl Node {
         volumes.map(|volume| volume.expect("a number")).collect()
     }
 
-    /// How many values of a meter each resource has.
+    /// Counts a meter's samples per resource.
     pub fn counts(&self, meter: &str) -> BTreeMap<String, usize> {
         let sql = format!(
             "SELECT r.resource_id AS id, count(*) AS n FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = '{meter}' GROUP BY 1"
@@ -138,43 +138,43 @@ impl Node {
         counts.collect()
     }
 
-    /// Whether libvirt answered, each time it was asked.
+    /// Returns the history of `hypervisor.connectivity`.
     pub fn connectivity(&self) -> Vec<f64> {
         self.history("hypervisor.connectivity", HOST)
     }
 
-    /// How many instances each complete round saw.
+    /// Returns the instance count of each complete poll.
     pub fn rounds(&self) -> Vec<f64> {
         self.history("instance.round", HOST)
     }
 
-    /// The codes with which this failed; nothing else of ours is called so.
+    /// Returns the reason codes of all `pollster.failed` samples for this pollster or resource name.
     pub fn failures(&self, name: &str) -> Vec<f64> {
         self.history("pollster.failed", &format!("{HOST}/{name}"))
     }
 
-    /// Waits until the whole history of a meter satisfies this, and returns it.
+    /// Waits until a meter's history satisfies the predicate, and returns the history.
     #[track_caller]
     pub fn wait_for_history(
         &self,
         meter: &str,
         resource: &str,
-        is: impl Fn(&[f64]) -> bool,
+        predicate: impl Fn(&[f64]) -> bool,
     ) -> Vec<f64> {
         wait_until(meter, || match self.history(meter, resource) {
-            history if is(&history) => Ok(history),
+            history if predicate(&history) => Ok(history),
             history => Err(format!("{meter} of {resource}: {history:?}")),
         })
     }
 
-    /// Waits until so many more values of a meter are stored than now, and returns all of them.
+    /// Waits until `more` further values of a meter are stored, and returns the whole history.
     #[track_caller]
     pub fn wait_for_more(&self, meter: &str, resource: &str, more: usize) -> Vec<f64> {
         let before = self.history(meter, resource).len();
         self.wait_for_history(meter, resource, |history| history.len() >= before + more)
     }
 
-    /// Waits until the last word about libvirt is this one.
+    /// Waits until the latest `hypervisor.connectivity` value is `volume`.
     #[track_caller]
     pub fn wait_for_connectivity(&self, volume: f64) {
         self.wait_for_history("hypervisor.connectivity", HOST, |history| {
@@ -182,13 +182,13 @@ impl Node {
         });
     }
 
-    /// Waits until so many complete rounds are stored, and returns what they counted.
+    /// Waits until `rounds` complete instance polls are stored, and returns their instance counts.
     #[track_caller]
     pub fn wait_for_rounds(&self, rounds: usize) -> Vec<f64> {
         self.wait_for_history("instance.round", HOST, |history| history.len() >= rounds)
     }
 
-    /// Waits until this failed for so many times, each time for this reason.
+    /// Waits until `name` has failed `count` times, and asserts that every failure has this reason.
     #[track_caller]
     pub fn wait_for_failures(&self, name: &str, reason: FailReason, count: usize) {
         let history =
@@ -202,10 +202,10 @@ impl Node {
         );
     }
 
-    /// Storage and heartbeat go on from here as if nothing was: none of their rounds was missed so
-    /// far, and none said anything but that the storage is there.
+    /// Asserts that the storage and heartbeat pollsters are unaffected: they keep reporting, have missed no poll, and
+    /// have always reported the storage as reachable.
     #[track_caller]
-    pub fn assert_nobody_else_suffers(&self) {
+    pub fn assert_other_pollsters_unaffected(&self) {
         self.wait_for_more("compute.heartbeat", HOST, 2);
         let storage = self.wait_for_more("storage_connectivity", HOST, 2);
         assert!(storage.iter().all(|volume| *volume == 1.0), "{storage:?}");
@@ -216,7 +216,7 @@ impl Node {
         }
     }
 
-    /// Rounds of a source's pollster that were missed.
+    /// Returns the number of polls that a source's pollster has missed.
     #[track_caller]
     pub fn missed(&self, source: &str, pollster: &str) -> u64 {
         let labels = format!("{{pollster=\"{pollster}\",source=\"{source}\"}}");
@@ -224,7 +224,7 @@ impl Node {
         self.site.metric(Daemon::Agent, &series)
     }
 
-    /// Ends the agent as an operator does, and waits until everything that it numbered is stored.
+    /// Stops the agent with SIGTERM, and waits until all of its readings are stored.
     #[track_caller]
     pub fn end(&self, agent: Process) {
         let status = agent.terminate();
@@ -239,17 +239,17 @@ impl Node {
     }
 }
 
-/// The volume of a `pollster.failed`.
+/// Returns the `pollster.failed` volume for a reason.
 pub fn code(reason: FailReason) -> f64 {
     f64::from(i32::try_from(reason.code()).expect("a small number"))
 }
 
-/// The threads of a process.
+/// Counts a process's threads.
 pub fn threads(process: &Process) -> usize {
     entries(process, "task")
 }
 
-/// The open descriptors of a process.
+/// Counts a process's open file descriptors.
 pub fn descriptors(process: &Process) -> usize {
     entries(process, "fd")
 }

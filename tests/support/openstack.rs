@@ -1,4 +1,4 @@
-//! A real Keystone and Nova from `tests/openstack-lab`, and an HTTP server to put in front of them or in their place.
+//! A real Keystone and Nova from `tests/openstack-lab`, and an HTTP server that can proxy or replace them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,10 +17,10 @@ use super::{LIMIT, run, wait_within, wall_clock};
 
 /// A running lab with the compute services `node-1` to `node-3`.
 pub struct OpenStack {
-    /// Stops all services when its stdin closes, even if the test is killed.
+    /// The lab process, which stops all services when its stdin closes, even if the test is killed.
     process: Child,
     facts: Json,
-    /// By user.
+    /// Cached Keystone tokens by user name.
     tokens: Mutex<BTreeMap<String, String>>,
     folder: TempDir,
 }
@@ -56,12 +56,12 @@ impl OpenStack {
         self.folder.path().join(name)
     }
 
-    /// Does `kill`, `hang` or `start` to a service such as `keystone` or `nova-compute@node-1`.
+    /// Applies `kill`, `hang` or `start` to a service such as `keystone` or `nova-compute@node-1`.
     pub fn control(&self, action: &str, service: &str) {
         run(lab().args([action, service]).arg(self.folder.path()));
     }
 
-    /// A `clouds.yaml` for one of the lab's users, with further lines of the cloud.
+    /// Returns a `clouds.yaml` for one of the lab's users, with `further` appended to the cloud's settings.
     pub fn clouds_yaml(&self, user: &str, further: &str) -> String {
         clouds_yaml(self.url("keystone"), user, further)
     }
@@ -108,10 +108,10 @@ impl OpenStack {
 
     /// Waits until an instance has no task and meets a condition.
     #[track_caller]
-    pub fn wait_for_server(&self, id: &str, what: &str, is_it: impl Fn(&Json) -> bool) -> Json {
+    pub fn wait_for_server(&self, id: &str, what: &str, predicate: impl Fn(&Json) -> bool) -> Json {
         wait_within(3 * LIMIT, &format!("{id} {what}"), || {
             let server = self.server(id);
-            match server["OS-EXT-STS:task_state"].is_null() && is_it(&server) {
+            match server["OS-EXT-STS:task_state"].is_null() && predicate(&server) {
                 true => Ok(server),
                 false => Err(format!("{server:#}")),
             }
@@ -213,14 +213,14 @@ pub fn clouds_yaml(auth_url: &str, user: &str, further: &str) -> String {
 /// A request that an [`HttpServer`] received.
 #[derive(Debug, Clone)]
 pub struct Request {
-    /// When, in seconds since 1970.
+    /// The arrival time in Unix seconds.
     pub at: f64,
     /// The request line and the headers.
     pub head: String,
     pub body: String,
 }
 
-/// What an [`HttpServer`] does with a request.
+/// An [`HttpServer`]'s response to a request.
 pub enum Response {
     /// Sends these bytes, which may be none, and closes the connection.
     Raw(Vec<u8>),
@@ -235,7 +235,7 @@ pub struct HttpServer {
 }
 
 impl Request {
-    /// Not the request with `force` and no host, which only tests the right.
+    /// Whether this is a real evacuation. A request with `force` and no host only tests the permission.
     pub fn is_evacuation(&self) -> bool {
         self.body.contains("\"evacuate\"") && !self.body.contains("\"force\"")
     }
@@ -269,7 +269,7 @@ impl Request {
 }
 
 impl Response {
-    /// A JSON response. Each of the further `headers` ends with CRLF.
+    /// Builds a JSON response. Each line of `headers` must end with CRLF.
     pub fn json(status: u16, headers: &str, body: &Json) -> Self {
         let body = body.to_string();
         let length = body.len();

@@ -1,4 +1,4 @@
-//! A running program of ours: started, signalled by its pid, stopped, and its log kept.
+//! Starts, signals and stops child processes, and captures their logs.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,17 +11,17 @@ use nix::unistd::Pid;
 
 use super::{wait_for, wait_until};
 
-/// How long the end of a test waits for a process that it has killed.
+/// How long `Drop` waits for a killed process to exit.
 const KILL_LIMIT: Duration = Duration::from_secs(5);
 
-/// One process; it is killed when the test ends, however the test ends.
+/// A child process, which is killed on drop even if the test fails.
 pub struct Process {
     child: Child,
     log: PathBuf,
 }
 
 impl Process {
-    /// Starts it with stdout and stderr in a file.
+    /// Starts a process with stdout and stderr appended to `log`.
     pub fn start(command: &mut Command, log: &Path) -> Self {
         let file = File::options()
             .create(true)
@@ -40,7 +40,7 @@ impl Process {
         }
     }
 
-    /// Starts it with stdout where the test says, and stderr in a file.
+    /// Starts a process with the given stdout, and stderr in a file.
     pub fn start_with_stdout(command: &mut Command, stdout: Stdio, errors: &Path) -> Self {
         let child = command
             .stdin(Stdio::null())
@@ -54,7 +54,7 @@ impl Process {
         }
     }
 
-    /// Starts it with stderr where the test says, and stdout in a file.
+    /// Starts a process with the given stderr, and stdout in a file.
     pub fn start_with_stderr(command: &mut Command, stderr: Stdio, stdout: &Path) -> Self {
         let child = command
             .stdin(Stdio::null())
@@ -68,7 +68,7 @@ impl Process {
         }
     }
 
-    /// A number in its `/proc/PID/status`, such as `VmHWM`: the most kilobytes that it ever had in memory.
+    /// Returns a number from `/proc/PID/status`, such as `VmHWM`, the peak resident memory in kB.
     pub fn status(&self, name: &str) -> u64 {
         let text = fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         let value = |line: &str| {
@@ -81,48 +81,48 @@ impl Process {
         value.split_whitespace().next().unwrap().parse().unwrap()
     }
 
-    /// Its pid. Programs are started by ones that end in exec, so this is the program's own.
+    /// Returns the pid. Wrapper commands exec the program, so this is the program's own pid.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// Sends it a signal, as [`signal`] does.
+    /// Sends the process a signal; see [`signal`].
     pub fn signal(&self, which: Signal) {
         let pid = i32::try_from(self.child.id()).expect("a pid");
         signal(Pid::from_raw(pid), which);
     }
 
-    /// SIGTERM, and waits for its end.
+    /// Sends SIGTERM and waits for the process to exit.
     pub fn terminate(mut self) -> ExitStatus {
         self.signal(Signal::SIGTERM);
         self.wait()
     }
 
-    /// SIGKILL, and waits for its end.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
         self.signal(Signal::SIGKILL);
         self.wait();
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     pub fn wait(&mut self) -> ExitStatus {
         wait_for("the process to end", || {
             self.child.try_wait().expect("wait for a child")
         })
     }
 
-    /// Whether it has not ended yet.
+    /// Whether the process is still running.
     pub fn is_running(&mut self) -> bool {
-        self.child.try_wait().expect("look at a child").is_none()
+        self.child.try_wait().expect("poll a child").is_none()
     }
 
-    /// What it has printed so far. Its lines are written beside its work, so one about what was just seen may come later:
-    /// [`Process::wait_for_log`] waits for it.
+    /// Returns the output so far. Logging is asynchronous, so a line can lag behind the event that it describes; use
+    /// [`Process::wait_for_log`] to wait for it.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Waits until it has printed something.
+    /// Waits until the log contains `words`.
     #[track_caller]
     pub fn wait_for_log(&self, words: &str) {
         wait_until(&format!("{words:?} in the log"), || {
@@ -136,10 +136,10 @@ impl Drop for Process {
     fn drop(&mut self) {
         if let Ok(None) = self.child.try_wait() {
             let _ = self.child.kill();
-            // Not for ever: it may hang in the kernel for as long as a disk is frozen.
+            // Bound the wait, because the process can block in the kernel while a disk is frozen.
             let deadline = clock::now() + KILL_LIMIT;
             while clock::now() < deadline && matches!(self.child.try_wait(), Ok(None)) {
-                super::between_looks(super::PAUSE_MIN);
+                super::sleep_between_polls(super::PAUSE_MIN);
             }
         }
         if std::thread::panicking() {
@@ -148,8 +148,8 @@ impl Drop for Process {
     }
 }
 
-/// Sends a signal. After SIGSTOP it waits until every thread has stopped: on a busy machine a server
-/// still answers for milliseconds after the signal.
+/// Sends a signal. After SIGSTOP, waits until every thread has stopped, because on a busy machine a server can keep
+/// responding for milliseconds.
 pub fn signal(pid: Pid, signal: Signal) {
     kill(pid, signal).expect("signal a running process");
     if signal == Signal::SIGSTOP {
@@ -161,13 +161,13 @@ pub fn signal(pid: Pid, signal: Signal) {
     }
 }
 
-/// The letter for what a process or thread is doing; None once it is gone.
+/// Returns the state letter of a process or thread from `/proc`, or `None` if it has exited.
 fn state_letter(folder: &Path) -> Option<char> {
     let stat = fs::read_to_string(folder.join("stat")).ok()?;
     stat.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Hundredths of a second of processor that a process has used.
+/// Returns a process's CPU time in hundredths of a second.
 pub fn ticks(pid: u32) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
     let (_, fields) = stat.rsplit_once(')').unwrap();

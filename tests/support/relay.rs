@@ -1,5 +1,4 @@
-//! A door between networks: who connects to it in a namespace of a lab talks to a server on this machine's
-//! loopback.
+//! A TCP relay from a lab's network namespace to a server on this machine's loopback.
 
 use std::fs::File;
 use std::io;
@@ -9,10 +8,10 @@ use std::thread;
 
 use nix::sched::{CloneFlags, setns};
 
-/// Opens one at this address of a network, to this port of the loopback, for as long as the test runs.
+/// Relays connections from `at` in the namespace `network` to the loopback `port`, until the test ends.
 pub fn open(network: &Path, at: SocketAddr, port: u16) {
     let network = File::open(network).expect("a network");
-    // A socket stays in the network where it was made; its thread goes there for this alone.
+    // A socket stays in the namespace in which it was created, so a temporary thread enters the namespace to bind it.
     let listening = thread::spawn(move || {
         setns(network, CloneFlags::CLONE_NEWNET).expect("enter the network");
         TcpListener::bind(at).expect("listen there")
@@ -20,17 +19,17 @@ pub fn open(network: &Path, at: SocketAddr, port: u16) {
     let listener = listening.join().expect("a listener");
     thread::spawn(move || {
         for inside in listener.incoming().flatten() {
-            // Who finds the server away is hung up on.
+            // If the server is unavailable, the client's connection is closed.
             if let Ok(outside) = TcpStream::connect(("127.0.0.1", port)) {
-                carry(&inside, &outside);
-                carry(&outside, &inside);
+                forward(&inside, &outside);
+                forward(&outside, &inside);
             }
         }
     });
 }
 
-/// Carries what comes from one to the other until either has enough.
-fn carry(from: &TcpStream, to: &TcpStream) {
+/// Copies data in one direction until either side closes.
+fn forward(from: &TcpStream, to: &TcpStream) {
     let (mut from, mut to) = (
         from.try_clone().expect("a socket"),
         to.try_clone().expect("a socket"),

@@ -1,6 +1,5 @@
-//! Collector and agent on this machine's loopback. Each site has a loopback address of its own and
-//! ports below those that the kernel gives away, so that no two tests meet, and a daemon that is
-//! started again finds its ports free.
+//! Runs a collector and an agent on loopback. Each site has its own loopback address and uses ports below the ephemeral
+//! range, so tests never conflict and a restarted daemon finds its ports free.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -23,24 +22,24 @@ use super::{program, query, run_unchecked, status, wait_for, wait_until};
 
 /// The secret of the collector that the golden datagrams were sent to.
 pub const SECRET: &str = "nmWpu7Pu8DDWhQ3oPaBpVQjn";
-/// The host name of the agent.
+/// The agent's host name.
 pub const HOST: &str = "node-1";
-/// The epoch of readings that a test makes itself.
+/// The epoch of synthetic readings.
 pub const EPOCH: u64 = 1_700_000_000_000;
 
 const UDP_PORT: u16 = 14953;
-/// Paths that tests put on what they send themselves.
-const MADE_UP: &str =
+/// The paths of synthetic readings, which the collector is configured to accept.
+const TEST_PATHS: &str =
     "udp://test, udp://storage, udp://management, udp://again, udp://192.0.2.6:4953";
 const AGENT_HTTP_PORT: u16 = 19180;
 const COLLECTOR_HTTP_PORT: u16 = 19181;
 const DECIDER_HTTP_PORT: u16 = 19182;
-/// The first second byte of the addresses: 127.0 and its neighbours belong to everybody.
+/// The lowest second octet of a site's address. Other software uses 127.0.x.x and nearby ranges.
 const FIRST_NETWORK: u8 = 16;
 
 static SITES: AtomicU8 = AtomicU8::new(FIRST_NETWORK);
 
-/// Which daemon is asked.
+/// Selects one of a site's daemons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Daemon {
     Agent,
@@ -55,7 +54,7 @@ pub fn series_value<T: FromStr<Err: Debug>>(scrape: &str, series: &str) -> Optio
     value.map(|value| value.parse().expect("a number of the expected type"))
 }
 
-/// The files and the address of one test's daemons.
+/// The directory and loopback address of one test's daemons.
 pub struct Site {
     pub folder: TempDir,
     pub ip: Ipv4Addr,
@@ -73,7 +72,7 @@ impl Site {
         let [.., high, low] = std::process::id().to_be_bytes();
         let ip = Ipv4Addr::new(127, SITES.fetch_add(1, Ordering::Relaxed), high, low);
         Site {
-            folder: tempfile::tempdir().expect("make a folder"),
+            folder: tempfile::tempdir().expect("create a directory"),
             ip,
             socket: UdpSocket::bind((ip, 0)).expect("bind a socket"),
         }
@@ -87,13 +86,13 @@ impl Site {
         self.path("collector/ceilometer_ha.sqlite")
     }
 
-    /// Where the collector receives, as a publisher's URL.
+    /// Returns the collector's UDP address as a publisher URL.
     pub fn url(&self) -> String {
         format!("udp://{}:{UDP_PORT}", self.ip)
     }
 
-    /// The daemons' addresses as environment variables, for a program with other files; and history of every reading, by which tests
-    /// see what came.
+    /// Returns environment variables that set the daemons' addresses, for a program with its own configuration files.
+    /// They also disable downsampling, so that tests can find every reading in history.
     pub fn environment(&self) -> Vec<(&'static str, String)> {
         vec![
             ("OS_COLLECTOR__UDP_ADDRESS", self.ip.to_string()),
@@ -110,13 +109,13 @@ impl Site {
         ]
     }
 
-    /// Writes the collector's file, with further lines for its `[collector]`. History gets every reading, by which tests see
-    /// what came.
+    /// Writes the collector's configuration, with `lines` appended to `[collector]`. Downsampling is off, so that tests
+    /// can find every reading in history.
     pub fn collector_config(&self, lines: &str) -> PathBuf {
         let config = self.path("collector.conf");
         let state = self.path("collector");
         let text = format!(
-            "[DEFAULT]\nhost = controller\nstate_path = {}\n[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n[database]\nhistory_interval = 0\n[collector]\nudp_address = {}\nudp_port = {UDP_PORT}\nhttp_listen = {}\naccept_paths = {MADE_UP}\n{lines}\n",
+            "[DEFAULT]\nhost = controller\nstate_path = {}\n[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n[database]\nhistory_interval = 0\n[collector]\nudp_address = {}\nudp_port = {UDP_PORT}\nhttp_listen = {}\naccept_paths = {TEST_PATHS}\n{lines}\n",
             state.display(),
             self.ip,
             self.http(Daemon::Collector),
@@ -125,12 +124,12 @@ impl Site {
         config
     }
 
-    /// Starts the collector and waits until it is there.
+    /// Starts the collector and waits until it is healthy.
     pub fn collector(&self) -> Process {
         self.collector_with("")
     }
 
-    /// The same with further lines for its `[collector]`.
+    /// Starts the collector with `lines` appended to `[collector]`, and waits until it is healthy.
     pub fn collector_with(&self, lines: &str) -> Process {
         let config = self.collector_config(lines);
         let mut command = Command::new(program("ceilometer-collector-ha"));
@@ -142,7 +141,7 @@ impl Site {
         process
     }
 
-    /// Writes the agent's files: both gateways are this machine itself.
+    /// Writes the agent's configuration and pipeline. Both gateways are loopback addresses.
     pub fn agent_config(&self) -> PathBuf {
         let (config, pipeline) = (self.path("agent.conf"), self.path("pipeline_ha.yaml"));
         fs::write(
@@ -165,7 +164,7 @@ impl Site {
         config
     }
 
-    /// Starts the agent and waits until it is there.
+    /// Starts the agent and waits until it is healthy.
     pub fn agent(&self) -> Process {
         let config = self.agent_config();
         let mut command = Command::new(program("ceilometer-polling-ha"));
@@ -177,11 +176,11 @@ impl Site {
         process
     }
 
-    /// Starts an agent with the sources of a pipeline and lines of configuration of the test's own;
-    /// several hosts may have one. It serves no HTTP: what it sends says that it is there.
+    /// Starts an agent for `host` with custom pipeline sources and configuration lines. HTTP is disabled so that
+    /// several agents can run; wait for the agent's readings instead of its health endpoint.
     pub fn agent_of(&self, host: &str, sources: &str, lines: &str) -> Process {
         let folder = self.path(host);
-        fs::create_dir_all(&folder).expect("make a folder");
+        fs::create_dir_all(&folder).expect("create a directory");
         let (config, pipeline) = (folder.join("agent.conf"), folder.join("pipeline_ha.yaml"));
         let url = self.url();
         fs::write(
@@ -211,7 +210,7 @@ impl Site {
         assert_eq!(sent.expect("send a datagram"), datagram.len());
     }
 
-    /// What a daemon answers to this path: status code and body; None while it isn't there.
+    /// Sends a GET request to a daemon. Returns the status code and body, or `None` if the daemon is unreachable.
     pub fn get(&self, daemon: Daemon, path: &str) -> Option<(u16, String)> {
         let url = format!("http://{}{path}", self.http(daemon));
         let mut curl = Command::new("curl");
@@ -229,11 +228,11 @@ impl Site {
     pub fn wait_for_health(&self, daemon: Daemon) {
         wait_until("a healthy daemon", || match self.get(daemon, "/healthz") {
             Some((200, _)) => Ok(()),
-            other => Err(format!("{daemon:?} says {other:?}")),
+            other => Err(format!("{daemon:?} returned {other:?}")),
         });
     }
 
-    /// All metrics of a daemon, as a scraper gets them.
+    /// Returns a daemon's `/metrics` page.
     #[track_caller]
     pub fn scrape(&self, daemon: Daemon) -> String {
         let (code, text) = self.get(daemon, "/metrics").expect("metrics");
@@ -241,7 +240,7 @@ impl Site {
         text
     }
 
-    /// Waits until `/readyz` says this in one of its lines; returns the line.
+    /// Waits until `/readyz` fails with a line that contains `what`, and returns that line.
     #[track_caller]
     pub fn wait_for_unready(&self, daemon: Daemon, what: &str) -> String {
         wait_until(what, || match self.get(daemon, "/readyz") {
@@ -253,18 +252,18 @@ impl Site {
         })
     }
 
-    /// Where a daemon serves HTTP.
+    /// Returns a daemon's HTTP address.
     pub fn http_address(&self, daemon: Daemon) -> SocketAddr {
         self.http(daemon).parse().expect("an address")
     }
 
-    /// The value of a series, its labels in alphabetical order; 0 while it isn't there.
+    /// Returns the value of a series, or 0 if it is absent. Labels must be in alphabetical order.
     #[track_caller]
     pub fn metric(&self, daemon: Daemon, series: &str) -> u64 {
         series_value(&self.scrape(daemon), series).unwrap_or(0)
     }
 
-    /// Messages by verdict.
+    /// Returns the collector's count of UDP messages with this verdict.
     #[track_caller]
     pub fn messages(&self, verdict: &str) -> u64 {
         self.metric(
@@ -273,7 +272,7 @@ impl Site {
         )
     }
 
-    /// Messages of all verdicts but `accepted`.
+    /// Returns the collector's count of rejected UDP messages.
     pub fn refused_messages(&self) -> u64 {
         let refusals = wire::Refusal::ALL.into_iter();
         refusals
@@ -281,7 +280,7 @@ impl Site {
             .sum()
     }
 
-    /// Readings by what storing made of them.
+    /// Returns the collector's count of readings with this storage result.
     #[track_caller]
     pub fn readings(&self, result: &str) -> u64 {
         self.metric(
@@ -290,15 +289,15 @@ impl Site {
         )
     }
 
-    /// Datagrams that came in, and those that the kernel dropped.
+    /// Returns the counts of received datagrams and of datagrams dropped by the kernel.
     pub fn datagrams(&self) -> (u64, u64) {
         let of =
             |name: &str| self.metric(Daemon::Collector, &format!("{name}{{transport=\"udp\"}}"));
         (of("datagrams_total"), of("datagrams_dropped_total"))
     }
 
-    /// Waits until this many datagrams have come in or are known to be lost. It may be more: the kernel also drops some
-    /// that the collector sent to itself.
+    /// Waits until at least `sent` datagrams have been received or dropped. The total can be higher, because the kernel
+    /// also drops some datagrams that the collector sends to itself.
     #[track_caller]
     pub fn wait_for_datagrams(&self, sent: u64) {
         wait_until("all datagrams", || match self.datagrams() {
@@ -307,29 +306,28 @@ impl Site {
         });
     }
 
-    /// The fleet as `compute-ha status` shows it.
+    /// Returns the output of `compute-ha status`.
     pub fn fleet(&self) -> Option<Json> {
         status(&self.path("collector.conf"))
     }
 
-    /// One host of it.
+    /// Returns one host's entry in `compute-ha status`.
     pub fn host(&self, name: &str) -> Option<Json> {
         let fleet = self.fleet()?;
         let hosts = fleet["hosts"].as_array()?.iter();
         hosts.clone().find(|host| host["host"] == name).cloned()
     }
 
-    /// Waits until a host looks like this.
+    /// Waits until a host's status satisfies the predicate, and returns it.
     #[track_caller]
-    pub fn wait_for_host(&self, name: &str, what: &str, is: impl Fn(&Json) -> bool) -> Json {
+    pub fn wait_for_host(&self, name: &str, what: &str, predicate: impl Fn(&Json) -> bool) -> Json {
         wait_until(what, || match self.host(name) {
-            Some(host) if is(&host) => Ok(host),
+            Some(host) if predicate(&host) => Ok(host),
             other => Err(format!("the host is {other:#?}")),
         })
     }
 
-    /// Waits until the agent's storage is reached, in a life later than this epoch; returns the
-    /// epoch.
+    /// Waits until the agent reports its storage as reachable in an epoch later than `after`. Returns that epoch.
     #[track_caller]
     pub fn wait_for_agent(&self, after: u64) -> u64 {
         let host = self.wait_for_host(HOST, "storage to be reached", |host| {
@@ -339,7 +337,7 @@ impl Site {
         host["heartbeat"]["epoch"].as_u64().expect("an epoch")
     }
 
-    /// The one number that a query yields, never negative; 0 for null.
+    /// Runs a query that yields one non-negative integer. Null counts as 0.
     #[track_caller]
     pub fn number(&self, sql: &str) -> u64 {
         let rows = query(&self.database(), &format!("SELECT ({sql}) AS n"));
@@ -352,13 +350,13 @@ impl Site {
         }
     }
 
-    /// How many samples a resource has.
+    /// Counts a resource's samples.
     #[track_caller]
     pub fn samples_of(&self, resource: &str) -> u64 {
         self.number(&format!("SELECT count(*) FROM sample s JOIN resource r ON r.internal_id = s.resource_id WHERE r.resource_id = '{resource}'"))
     }
 
-    /// Waits until a resource has so many samples.
+    /// Waits until a resource has exactly `count` samples.
     #[track_caller]
     pub fn wait_for_samples(&self, resource: &str, count: u64) {
         wait_until("samples", || match self.samples_of(resource) {
@@ -367,7 +365,7 @@ impl Site {
         });
     }
 
-    /// Sends a good reading and waits until it is stored.
+    /// Signs and sends a reading, and waits until it is stored.
     #[track_caller]
     pub fn store_one(&self, reading: &Reading) {
         self.send(&signed(reading));
@@ -380,16 +378,16 @@ impl Site {
         });
     }
 
-    /// Every message of the history is there once.
+    /// Asserts that history is not empty and has no duplicate messages.
     #[track_caller]
     pub fn assert_nothing_twice(&self) {
         assert!(self.number("SELECT count(*) FROM sample") > 0, "no history");
-        // In one query, because more may be stored at any moment.
-        let doubles = "SELECT count(*) - count(DISTINCT message_id) FROM sample";
-        assert_eq!(self.number(doubles), 0, "messages stored twice");
+        // Use a single query, because the collector may store more samples at any moment.
+        let duplicates = "SELECT count(*) - count(DISTINCT message_id) FROM sample";
+        assert_eq!(self.number(duplicates), 0, "messages stored twice");
     }
 
-    /// The database's file is whole.
+    /// Asserts that the database passes SQLite's integrity check.
     #[track_caller]
     pub fn assert_intact(&self) {
         let check = query(&self.database(), "PRAGMA integrity_check");
@@ -406,14 +404,14 @@ impl Site {
     }
 }
 
-/// Another program that holds the database's lock for writing.
+/// A separate process that holds the database's write lock.
 pub struct Lock {
     holder: Child,
     stdin: ChildStdin,
 }
 
 impl Lock {
-    /// Takes the lock and returns once it is held.
+    /// Acquires the lock, and returns once it is held.
     pub fn hold(database: &Path) -> Self {
         let mut holder = super::sqlite3(database)
             .stdin(Stdio::piped())
@@ -421,15 +419,17 @@ impl Lock {
             .spawn()
             .expect("start sqlite3");
         let mut stdin = holder.stdin.take().expect("its stdin");
-        writeln!(stdin, "BEGIN EXCLUSIVE;\nSELECT 'held';").expect("tell sqlite3");
+        writeln!(stdin, "BEGIN EXCLUSIVE;\nSELECT 'held';").expect("write to sqlite3");
         let mut line = String::new();
         let stdout = holder.stdout.as_mut().expect("its stdout");
-        BufReader::new(stdout).read_line(&mut line).expect("hear");
+        BufReader::new(stdout)
+            .read_line(&mut line)
+            .expect("read from sqlite3");
         assert_eq!(line, "held\n");
         Lock { holder, stdin }
     }
 
-    /// Lets go of it.
+    /// Releases the lock.
     pub fn release(self) {
         let Lock { mut holder, stdin } = self;
         drop(stdin);
@@ -437,7 +437,7 @@ impl Lock {
     }
 }
 
-/// A reading of the storage by an observer of the test's own.
+/// Builds a synthetic `storage_connectivity` reading.
 pub fn reading(observer: &str, seq: u64) -> Reading {
     Reading {
         identity: Identity {
@@ -458,12 +458,12 @@ pub fn reading(observer: &str, seq: u64) -> Reading {
     }
 }
 
-/// The message of a reading, authentic.
+/// Encodes a reading, signed with the site's secret.
 pub fn signed(reading: &Reading) -> Vec<u8> {
     signed_with(reading, "udp://test", SECRET)
 }
 
-/// The message of a reading for this path, with this secret.
+/// Encodes a reading for `path`, signed with `secret`.
 pub fn signed_with(reading: &Reading, path: &str, secret: &str) -> Vec<u8> {
     wire::encode(
         reading,
@@ -472,7 +472,7 @@ pub fn signed_with(reading: &Reading, path: &str, secret: &str) -> Vec<u8> {
     )
 }
 
-/// A datagram of a real sender.
+/// A datagram recorded from a real sender.
 pub struct Golden {
     pub name: String,
     pub message_id: String,
@@ -485,12 +485,13 @@ pub fn goldens() -> Vec<Golden> {
     let lines = include_str!("../fixtures/udp.jsonl").lines();
     let goldens: Vec<Golden> = lines.map(golden).collect();
     let ids: BTreeSet<&str> = goldens.iter().map(|one| one.message_id.as_str()).collect();
-    assert_eq!(ids.len(), goldens.len(), "each has an id of its own");
+    assert_eq!(ids.len(), goldens.len(), "message IDs are unique");
     goldens
 }
 
 fn golden(line: &str) -> Golden {
-    // Python's words for what JSON has none for; only volumes and metadata have them.
+    // Replace Python's NaN and Infinity, which are not valid JSON. They occur only in volumes and metadata, which are
+    // not read here.
     let line = line
         .replace("-Infinity", "null")
         .replace("Infinity", "null");

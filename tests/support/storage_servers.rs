@@ -17,18 +17,18 @@ use super::{run, run_unchecked, wait_for};
 /// The name of the iSCSI target. Its LUN 1 has 16 MiB.
 pub const IQN: &str = "iqn.2026-01.test.example:disks";
 
-/// Where a server runs.
-struct Place {
+/// A server's network namespace and working directory.
+struct Sandbox {
     network: PathBuf,
     folder: TempDir,
 }
 
-impl Place {
+impl Sandbox {
     fn new(network: &Path) -> Self {
         let folder = tempfile::tempdir().unwrap();
         fs::create_dir(folder.path().join("run")).unwrap();
         let network = network.to_owned();
-        Place { network, folder }
+        Sandbox { network, folder }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -59,13 +59,13 @@ pub struct Nfs {
     /// Ganesha, which logs at its default level.
     pub process: Process,
     _portmapper: Process,
-    place: Place,
+    sandbox: Sandbox,
 }
 
 impl Nfs {
     pub fn start(network: &Path) -> Self {
-        let place = Place::new(network);
-        let (folder, export) = (place.folder.path().display(), place.path("export"));
+        let sandbox = Sandbox::new(network);
+        let (folder, export) = (sandbox.folder.path().display(), sandbox.path("export"));
         fs::create_dir(&export).unwrap();
         fs::set_permissions(&export, fs::Permissions::from_mode(0o777)).unwrap();
         let config = format!(
@@ -75,31 +75,31 @@ impl Nfs {
              EXPORT {{ Export_Id = 1; Path = \"{folder}/export\"; Pseudo = /export; Access_Type = RW;\n\
              Squash = No_Root_Squash; SecType = sys; FSAL {{ Name = VFS; }} }}\n"
         );
-        fs::write(place.path("ganesha.conf"), config).unwrap();
-        let portmapper = place.start("rpcbind -f", "rpcbind.log");
-        place.wait_for_success("rpcinfo -p 127.0.0.1");
+        fs::write(sandbox.path("ganesha.conf"), config).unwrap();
+        let portmapper = sandbox.start("rpcbind -f", "rpcbind.log");
+        sandbox.wait_for_success("rpcinfo -p 127.0.0.1");
         Nfs {
-            process: Nfs::start_ganesha(&place),
+            process: Nfs::start_ganesha(&sandbox),
             _portmapper: portmapper,
-            place,
+            sandbox,
         }
     }
 
     /// The exported directory, which has this path for NFSv3 clients too.
     pub fn export(&self) -> PathBuf {
-        self.place.path("export")
+        self.sandbox.path("export")
     }
 
-    /// Starts the server again after it was killed.
+    /// Restarts the server after it was killed.
     pub fn restart(&mut self) {
         self.process.wait();
-        self.process = Nfs::start_ganesha(&self.place);
+        self.process = Nfs::start_ganesha(&self.sandbox);
     }
 
-    fn start_ganesha(place: &Place) -> Process {
+    fn start_ganesha(sandbox: &Sandbox) -> Process {
         let line = "ganesha.nfsd -F -L STDERR -f \"$PWD/ganesha.conf\" -p /run/ganesha.pid";
-        let _ = fs::remove_file(place.path("ganesha.log"));
-        let process = place.start(line, "ganesha.log");
+        let _ = fs::remove_file(sandbox.path("ganesha.log"));
+        let process = sandbox.start(line, "ganesha.log");
         process.wait_for_log("NFS SERVER INITIALIZED");
         process
     }
@@ -109,49 +109,49 @@ impl Nfs {
 pub struct Iscsi {
     /// tgtd, which logs at its default level.
     pub process: Process,
-    place: Place,
+    sandbox: Sandbox,
 }
 
 impl Iscsi {
     pub fn start(network: &Path) -> Self {
-        let place = Place::new(network);
-        let image = File::create(place.path("lun.img")).unwrap();
+        let sandbox = Sandbox::new(network);
+        let image = File::create(sandbox.path("lun.img")).unwrap();
         image.set_len(16 << 20).unwrap();
-        let process = Iscsi::start_tgtd(&place);
-        Iscsi { process, place }
+        let process = Iscsi::start_tgtd(&sandbox);
+        Iscsi { process, sandbox }
     }
 
-    /// Starts the target again after it was killed.
+    /// Restarts the target after it was killed.
     pub fn restart(&mut self) {
         self.process.wait();
-        self.process = Iscsi::start_tgtd(&self.place);
+        self.process = Iscsi::start_tgtd(&self.sandbox);
     }
 
     /// Runs `tgtadm --lld iscsi` with these arguments.
     pub fn admin(&self, arguments: &str) -> String {
         run(&mut self
-            .place
+            .sandbox
             .command(&format!("tgtadm --lld iscsi {arguments}")))
     }
 
-    fn start_tgtd(place: &Place) -> Process {
-        let process = place.start("tgtd --foreground", "tgtd.log");
-        place.wait_for_success("tgtadm --mode system --op show");
+    fn start_tgtd(sandbox: &Sandbox) -> Process {
+        let process = sandbox.start("tgtd --foreground", "tgtd.log");
+        sandbox.wait_for_success("tgtadm --mode system --op show");
         for arguments in [
             &format!("target --op new --targetname {IQN}"),
             "logicalunit --op new --lun 1 --backing-store \"$PWD/lun.img\"",
             "target --op bind --initiator-address ALL",
         ] {
-            run(&mut place.command(&format!("tgtadm --lld iscsi --tid 1 --mode {arguments}")));
+            run(&mut sandbox.command(&format!("tgtadm --lld iscsi --tid 1 --mode {arguments}")));
         }
         process
     }
 }
 
-/// A FUSE mount of a directory. Make it before its users, so that it is dropped after them.
+/// A FUSE mount of a directory. Create it before its users, so that it is dropped after them.
 ///
-/// It has two layers, and [`HangingMount::freeze`] stops the lower one. The upper one then accepts requests and never
-/// answers, so that a reader cannot even be killed, as with a block device without paths.
+/// The mount has two layers, and [`HangingMount::freeze`] suspends the lower one. The upper layer then accepts requests
+/// but never replies, so a reader cannot even be killed, as with a multipath device that has lost all paths.
 pub struct HangingMount {
     upper: Process,
     lower: Process,
@@ -160,7 +160,7 @@ pub struct HangingMount {
 }
 
 impl HangingMount {
-    /// Mounts a new directory here. It contains the world-readable file `probe`.
+    /// Mounts a new directory at `mount_point`. It contains the world-readable file `probe`.
     pub fn at(mount_point: &Path) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let [files, middle, log] = ["files", "middle", "log"].map(|it| folder.path().join(it));
@@ -183,7 +183,7 @@ impl HangingMount {
         }
     }
 
-    /// The directory behind the mount.
+    /// Returns the mount's backing directory.
     pub fn files(&self) -> PathBuf {
         self.folder.path().join("files")
     }
@@ -196,12 +196,12 @@ impl HangingMount {
         self.lower.signal(Signal::SIGCONT);
     }
 
-    /// Makes every access fail.
+    /// Kills the FUSE server, so that every access fails.
     pub fn crash(&self) {
         self.upper.signal(Signal::SIGKILL);
     }
 
-    /// Detaches it, leaving its readers as they are.
+    /// Unmounts lazily, without affecting current readers.
     pub fn unmount(&mut self) {
         detach(&std::mem::take(&mut self.mount_points[0]));
     }

@@ -1,4 +1,4 @@
-//! What `ceilometer-polling-ha --check` and `compute-ha doctor` found, as programs read it.
+//! Parses the JSON reports of `ceilometer-polling-ha --check` and `compute-ha doctor`.
 
 use std::process::Command;
 
@@ -6,14 +6,14 @@ use serde_json::Value;
 
 use super::run_unchecked;
 
-/// A report.
+/// A diagnostic report and the command's exit code.
 pub struct Told {
     pub code: Option<i32>,
     pub json: Value,
 }
 
 impl Told {
-    /// Runs a command that is to print one.
+    /// Runs a diagnostic command, parses its report, and checks that the exit code matches the verdict.
     #[track_caller]
     pub fn by(command: &mut Command) -> Self {
         let output = run_unchecked(command.args(["--format", "json"]));
@@ -24,26 +24,25 @@ impl Told {
                 String::from_utf8_lossy(&output.stderr)
             )
         });
-        let told = Told {
+        let report = Told {
             code: output.status.code(),
             json,
         };
-        let has_failed = told.json["verdict"] == "fail";
-        assert_eq!(told.code, Some(has_failed.into()), "{:#}", told.json);
-        told
+        let has_failed = report.json["verdict"] == "fail";
+        assert_eq!(report.code, Some(has_failed.into()), "{:#}", report.json);
+        report
     }
 
-    /// The findings of a check, of one subject unless that is empty.
+    /// Returns a check's findings for one subject, or for all subjects if `subject` is empty.
     fn of(&self, check: &str, subject: &str) -> Vec<&Value> {
         let findings = self.json["findings"].as_array().expect("findings");
-        let is_it = |finding: &&Value| {
+        let is_match = |finding: &&Value| {
             finding["check"] == check && (subject.is_empty() || finding["subject"] == subject)
         };
-        findings.iter().filter(is_it).collect()
+        findings.iter().filter(is_match).collect()
     }
 
-    /// Expects a finding with this verdict, these words in what was found, and these in what to do; returns
-    /// it.
+    /// Asserts that a finding has this verdict and contains the given `found` and `advice` texts. Returns the finding.
     #[track_caller]
     pub fn expect(
         &self,
@@ -56,13 +55,13 @@ impl Told {
         let holds = |value: &Value, words: &str| {
             words.is_empty() || value.as_str().is_some_and(|text| text.contains(words))
         };
-        let is_it = |finding: &&&Value| {
+        let is_match = |finding: &&&Value| {
             finding["verdict"] == verdict
                 && holds(&finding["found"], found)
                 && holds(&finding["advice"], advice)
                 && (verdict == "pass") == finding["advice"].is_null()
         };
-        let expected = findings.iter().find(is_it);
+        let expected = findings.iter().find(is_match);
         expected.unwrap_or_else(|| {
             panic!(
                 "no {verdict} of {check} {subject:?} with {found:?} and {advice:?}: {findings:#?}"
@@ -70,7 +69,7 @@ impl Told {
         })
     }
 
-    /// The names of the checks with this verdict, each once.
+    /// Returns the distinct names of the checks with this verdict.
     pub fn with(&self, verdict: &str) -> Vec<&str> {
         let findings = self.json["findings"].as_array().expect("findings").iter();
         let mut names: Vec<&str> = findings

@@ -1,5 +1,5 @@
-//! Real parts: whole programs, networks, databases, a message broker, a hypervisor. Each file says which.
-// A test's helpers may fail as the test itself may.
+//! System tests with real components: whole programs, networks, databases, a message broker and a hypervisor.
+// Test helpers may panic, like the tests themselves.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -7,7 +7,7 @@
     clippy::indexing_slicing
 )]
 
-#[allow(dead_code)] // each of the three test programs uses its own part of it
+#[allow(dead_code)] // each of the three programs that include this module uses only part of it
 #[path = "../ceilometer/mod.rs"]
 mod ceilometer;
 #[path = "../support/mod.rs"]

@@ -1,4 +1,4 @@
-//! Files that people wrote: the configuration, the pipeline, the list of hosts.
+//! Fuzz targets for operator-written files: the configuration, the pipeline and the host list.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,11 +9,11 @@ use ceilometer_ha::pipeline::{self, Against, Pipeline};
 use ceilometer_ha::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
 use ceilometer_ha::pollsters::known_meters;
 
-/// Stands where a secret does, and in no message.
+/// A secret value that must not appear in any error message.
 const SECRET: &str = "hunter2hunter2hunter2";
 
-/// Zero bytes divide files from each other and from the environment, whose lines are `NAME=value`.
-/// The same files are read with and without `--strict`.
+/// Fuzzes the configuration loader. NUL bytes split the input into two files and an environment of `NAME=value` lines.
+/// The files are loaded with and without `--strict`.
 pub(super) fn ini(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let mut parts = text.split('\0');
@@ -40,31 +40,33 @@ pub(super) fn ini(bytes: &[u8]) {
         text: text.to_owned(),
     })
     .into();
-    // Whoever writes the secret into the other files as well may find it there.
-    let is_told = text.contains("hunter");
+    // If the input itself contains the secret, messages may quote it.
+    let input_has_secret = text.contains("hunter");
     let load = |strict| config::load(Purpose::Agent, &files, &environment, "node-1", strict);
     let (strict, lax) = (load(true), load(false));
     assert!(
         strict.is_err() || lax.is_ok(),
-        "strict takes what is refused otherwise"
+        "strict mode accepts what normal mode rejects"
     );
     for outcome in [&strict, &lax] {
         for problem in outcome_problems(outcome.as_ref().map(|loaded| &loaded.warnings[..])) {
             assert!(
-                is_told || !problem.to_string().contains("hunter"),
+                input_has_secret || !problem.to_string().contains("hunter"),
                 "{problem}"
             );
-            check_place(problem, &files);
+            check_location(problem, &files);
         }
         if let Ok(loaded) = outcome {
-            // Whoever puts a secret into another option by `$` wants it there.
-            assert!(is_told || text.contains('$') || !format!("{loaded:?}").contains("hunter"));
+            // A `$` substitution may deliberately copy a secret into another option.
+            assert!(
+                input_has_secret || text.contains('$') || !format!("{loaded:?}").contains("hunter")
+            );
         }
     }
 }
 
-/// What a pipeline file says, or all that is wrong with it. The same text once more as the rest of a
-/// publisher's URL with a password.
+/// Fuzzes the pipeline parser, which must return a valid pipeline or problems with line numbers. The input is also
+/// embedded in a publisher URL with a password.
 pub(super) fn yaml(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let file = ConfigText {
@@ -72,12 +74,12 @@ pub(super) fn yaml(bytes: &[u8]) {
         text: text.clone().into_owned(),
     };
     let outcome = pipeline::parse(&file.path, &text, &against(true));
-    let is_read = matches!(&outcome, Ok((pipeline, _)) if is_whole(pipeline));
-    assert!(is_read || outcome.is_err());
+    let is_parsed = matches!(&outcome, Ok((pipeline, _)) if is_valid(pipeline));
+    assert!(is_parsed || outcome.is_err());
     let problems = outcome_problems(outcome.as_ref().map(|(_, warnings)| &warnings[..]));
     for problem in problems {
         assert!(problem.line.is_some(), "{problem}");
-        check_place(problem, std::slice::from_ref(&file));
+        check_location(problem, std::slice::from_ref(&file));
     }
     check_url(&text);
 }
@@ -110,10 +112,10 @@ fn check_url(rest: &str) {
     }
 }
 
-/// What a checked pipeline promises.
-fn is_whole(pipeline: &Pipeline) -> bool {
+/// Whether a pipeline satisfies the invariants that validation guarantees.
+fn is_valid(pipeline: &Pipeline) -> bool {
     let day = Duration::from_secs(86_400);
-    let has_one_name = |names: Vec<&String>| {
+    let are_unique = |names: Vec<&String>| {
         let mut sorted = names.clone();
         sorted.sort();
         sorted.dedup();
@@ -121,8 +123,8 @@ fn is_whole(pipeline: &Pipeline) -> bool {
     };
     let sinks: Vec<&String> = pipeline.sinks.iter().map(|sink| &sink.name).collect();
     let sources = pipeline.sources.iter();
-    has_one_name(sinks.clone())
-        && has_one_name(sources.clone().map(|source| &source.name).collect())
+    are_unique(sinks.clone())
+        && are_unique(sources.clone().map(|source| &source.name).collect())
         && sources.clone().all(|source| {
             !source.interval.is_zero()
                 && source.interval <= day
@@ -140,7 +142,7 @@ fn is_whole(pipeline: &Pipeline) -> bool {
         })
 }
 
-/// A list of hosts; what is accepted reads back from its own spelling.
+/// Fuzzes the host list parser. Each accepted address must round-trip through its text form.
 pub(super) fn hosts_file(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let file = ConfigText {
@@ -150,7 +152,7 @@ pub(super) fn hosts_file(bytes: &[u8]) {
     let mut list = List::default();
     for problem in list.read_file(&file.path, &text) {
         assert!(problem.line.is_some());
-        check_place(&problem, std::slice::from_ref(&file));
+        check_location(&problem, std::slice::from_ref(&file));
     }
     assert!(list.targets().count() <= ADDRESSES_MAX);
     for target in list.targets() {
@@ -163,7 +165,7 @@ pub(super) fn hosts_file(bytes: &[u8]) {
     list.read_resources(&file.path, "a", &urls);
 }
 
-/// The problems of an outcome: harmless ones beside a result, and at least one that is not beside none.
+/// Returns the problems of a result, and asserts that a success has only warnings and a failure has at least one error.
 fn outcome_problems<'p>(outcome: Result<&'p [Problem], &'p Problems>) -> Vec<&'p Problem> {
     match outcome {
         Ok(warnings) => {
@@ -182,8 +184,8 @@ fn outcome_problems<'p>(outcome: Result<&'p [Problem], &'p Problems>) -> Vec<&'p
     }
 }
 
-/// A problem is told in one line, and is in a line that its file has.
-fn check_place(problem: &Problem, files: &[ConfigText]) {
+/// Asserts that a problem's message is a single line and that its line number exists in the file.
+fn check_location(problem: &Problem, files: &[ConfigText]) {
     let is_one_line = !problem.to_string().contains(char::is_control);
     assert!(is_one_line, "{:?}", problem.to_string());
     let (Some(path), Some(line)) = (&problem.file, problem.line) else {
@@ -195,7 +197,8 @@ fn check_place(problem: &Problem, files: &[ConfigText]) {
     assert!((1..=count).contains(&line), "{problem}: of {count} lines");
 }
 
-/// A `clouds.yaml` or `openrc` file. No error or warning quotes the password that follows the input.
+/// Fuzzes the `clouds.yaml` and `openrc` parsers. No error or warning may quote the password that is appended to the
+/// input.
 pub(super) fn clouds(bytes: &[u8]) {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;

@@ -1,4 +1,5 @@
-//! Compact frames. An attacker without a key ends at the MAC, so the bytes are also given a valid one.
+//! Fuzz target for compact frames. Input without a valid MAC stops at authentication, so the input is also tested with
+//! a valid MAC.
 
 use ceilometer_ha::model::{Secret, is_host_name};
 use ceilometer_ha::wire::keys::{HostKey, KeyRing};
@@ -8,10 +9,10 @@ use sha2::Sha256;
 
 const KEY: [u8; 32] = [7; 32];
 
-/// Marker, version, key 1 and the observer `node-1`.
+/// A frame header with the marker, the version, key number 1 and the observer `node-1`.
 const HEADER: &[u8] = b"\xc1\x01\x01\x33node-1";
 
-/// The bytes are a frame from its epoch up to its MAC.
+/// Treats the input as the part of a frame from the epoch up to the MAC.
 pub(super) fn frame(bytes: &[u8]) {
     let mut keys = KeyRing::default();
     keys.add(&HostKey::new("node-1", 1, KEY));

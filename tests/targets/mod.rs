@@ -1,10 +1,9 @@
-//! What is done with bytes that somebody else wrote, and what must hold whatever they are. The same
-//! bodies run twice: coverage-guided in `fuzz/` (see CONTRIBUTING.md), and over the kept inputs and over
-//! damaged ones of them in `tests/quick/fuzz.rs`.
+//! Fuzz targets: parsers of untrusted input, and the invariants that must hold for any input. They run coverage-guided
+//! in `fuzz/` (see CONTRIBUTING.md), and on the stored corpus and its mutations in `tests/quick/fuzz.rs`.
 //!
-//! Each takes any bytes. A panic here or in the code below is a finding.
+//! Each target accepts arbitrary bytes. Any panic in a target or in the code that it calls is a bug.
 
-// The bodies fail loudly, like tests; not every program that includes this file runs all of them.
+// Targets panic on failure, like tests. Not every program that includes this file runs all of them.
 #![allow(
     clippy::unwrap_used,
     clippy::panic,
@@ -20,15 +19,15 @@ mod replies;
 mod services;
 mod spool;
 
-/// A name, which is also that of the folder with its inputs, and what is done with the bytes.
+/// A fuzz target.
 pub struct Target {
-    /// As `scripts/fuzz` takes it.
+    /// The name for `scripts/fuzz`, which is also the name of the corpus directory.
     pub name: &'static str,
-    /// What must hold for any bytes.
+    /// Processes the input and asserts the invariants.
     pub run: fn(&[u8]),
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: &[Target] = &[
     Target {
         name: "datagram",
@@ -80,7 +79,7 @@ pub const TARGETS: &[Target] = &[
     },
 ];
 
-/// Runs the target of this name.
+/// Runs the target with this name.
 pub fn run(name: &str, bytes: &[u8]) {
     let target = TARGETS.iter().find(|target| target.name == name).unwrap();
     (target.run)(bytes);

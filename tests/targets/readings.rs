@@ -1,4 +1,4 @@
-//! Datagrams, the messages in them, and what becomes a message: the XML of domains.
+//! Fuzz targets for datagrams, AMQP bodies, messages and the domain XML that becomes message metadata.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use ceilometer_ha::wire::pytext::{self, Dialect};
 use ceilometer_ha::wire::{self, Refusal, envelope, msgpack, signature};
 
 const SECRET: &str = "a shared secret";
-/// The longest payload that UDP over IPv4 carries.
+/// The maximum UDP payload over IPv4.
 const PAYLOAD_MAX: usize = 65_507;
-/// What `pack` is given, as a publisher on Ethernet does.
+/// The size limit for `pack`, as a publisher uses on Ethernet.
 const LIMIT: usize = 1_472;
 
 type Entries = Vec<(String, Value)>;
 
-/// Bytes as they come by UDP, through all of the receive path. An attacker without the secret ends
-/// at the signature, so what decodes is signed as well and taken once more.
+/// Fuzzes the whole UDP receive path. Input without a valid signature stops at verification, so each decoded message is
+/// also signed and received again.
 pub(super) fn datagram(bytes: &[u8]) {
     let secret = Secret::new(SECRET);
     let messages = msgpack::messages(bytes);
@@ -30,7 +30,7 @@ pub(super) fn datagram(bytes: &[u8]) {
         &wire::Verifier::new(secret.clone()),
         wire::Via::Anywhere,
     );
-    // A compact frame is no msgpack, and the target `frame` covers authentic ones.
+    // A compact frame counts as one invalid msgpack message here. The `frame` target covers authentic frames.
     assert_eq!(received.len() + refusals.len(), messages.len());
     received.iter().for_each(check_received);
     let (forged, _) = wire::receive(
@@ -44,13 +44,13 @@ pub(super) fn datagram(bytes: &[u8]) {
     let signed: Vec<Entries> = messages
         .flat_map(|message| [sign(message.clone()), sign(completed(message))])
         .collect();
-    let taken: Vec<Received> = signed.iter().filter_map(accept).collect();
-    taken.iter().for_each(check_received);
-    check_transport(&signed, &taken);
+    let accepted: Vec<Received> = signed.iter().filter_map(accept).collect();
+    accepted.iter().for_each(check_received);
+    check_transport(&signed, &accepted);
 }
 
-/// Bytes as they come from a message broker. As with datagrams, what decodes is signed as well, and taken
-/// once more, alone and in a body of ours.
+/// Fuzzes the AMQP receive path. As for datagrams, each decoded message is also signed and received again, both alone
+/// and in a newly encoded body.
 pub(super) fn amqp_body(bytes: &[u8]) {
     let verifier = wire::Verifier::new(Secret::new(SECRET));
     let via = wire::Via::Topic("metering_ha");
@@ -69,13 +69,13 @@ pub(super) fn amqp_body(bytes: &[u8]) {
     assert_eq!(received.len() + refusals.len(), messages.len());
     for message in messages.into_iter().flatten().map(own) {
         let [alone, whole] = [sign(message.clone()), sign(completed(message))];
-        let taken = [&alone, &whole].map(accept);
-        taken.iter().flatten().for_each(check_received);
+        let accepted = [&alone, &whole].map(accept);
+        accepted.iter().flatten().for_each(check_received);
         check_body(&[alone, whole]);
     }
 }
 
-/// What is put into a body comes out of it.
+/// Checks that messages round-trip through a body.
 fn check_body(messages: &[Entries]) {
     let notification = envelope::Notification {
         host: "h",
@@ -83,7 +83,7 @@ fn check_body(messages: &[Entries]) {
         id: 1,
         at: UtcTime::from_unix_micros(0),
     };
-    // NaN and the infinities are read, and never written.
+    // NaN and the infinities can be decoded but not encoded.
     let Some(bytes) = envelope::encode(&notification, messages) else {
         return;
     };
@@ -97,8 +97,8 @@ fn check_body(messages: &[Entries]) {
     }
 }
 
-/// A message of ours with the entries of another put in their places: so that each reader of a field
-/// meets whatever a sender with the secret may send.
+/// Overlays the given entries on a valid message, so that each field parser sees any value that an authenticated sender
+/// could send.
 fn completed(message: Entries) -> Entries {
     let sample = sample(Metadata::new());
     let encoded = wire::encode(
@@ -115,14 +115,15 @@ fn completed(message: Entries) -> Entries {
 }
 
 fn sign(mut message: Entries) -> Entries {
-    // No sender has one before it signs. The entries of a map there would be covered, and then written over.
+    // Remove any existing signature entry, as no real sender has one. If it held a map, the map would be signed and
+    // then overwritten.
     message.retain(|(key, _)| key != signature::KEY);
     wire::Signing::new("openstack", Secret::new(SECRET)).sign(&mut message);
     message
 }
 
-/// What a signed message is read as. Whatever its fields are, its signature and its proof are right, unless there is
-/// too much to sign; with one digit of it changed the signature is wrong.
+/// Receives a signed message. Its signature and MAC must verify regardless of its fields, unless it was too large to
+/// sign, and changing one digit must invalidate the signature.
 fn accept(signed: &Entries) -> Option<Received> {
     let verifier = wire::Verifier::new(Secret::new(SECRET));
     let accept = |message| wire::accept(message, &verifier, wire::Via::Anywhere);
@@ -145,7 +146,7 @@ fn accept(signed: &Entries) -> Option<Received> {
     assert_eq!(
         accept(forged),
         Err(Refusal::BadSignature),
-        "a changed signature is taken"
+        "a changed signature was accepted"
     );
     outcome.ok()
 }
@@ -165,8 +166,8 @@ fn check_received(message: &Received) {
     }
 }
 
-/// What was packed into datagrams arrives whole and in order.
-fn check_transport(signed: &[Entries], taken: &[Received]) {
+/// Checks that messages packed into datagrams arrive intact and in order.
+fn check_transport(signed: &[Entries], accepted: &[Received]) {
     let encoded: Vec<Vec<u8>> = signed.iter().map(encoded).collect();
     if encoded
         .iter()
@@ -188,16 +189,15 @@ fn check_transport(signed: &[Entries], taken: &[Received]) {
         );
     }
     assert_eq!(count, signed.len());
-    assert_eq!(arrived.len(), taken.len());
-    for (arrived, sent) in arrived.iter().zip(taken) {
+    assert_eq!(arrived.len(), accepted.len());
+    for (arrived, sent) in arrived.iter().zip(accepted) {
         assert_eq!(arrived.signature, sent.signature);
         assert!(is_same(&arrived.metadata, &sent.metadata));
     }
 }
 
-/// A message alone: what is decoded is encoded to bytes that decode to the same, its signature
-/// doesn't go by the order of its entries, texts that are called the same are, and as metadata of a
-/// reading of ours it comes through.
+/// Fuzzes single messages. Each must round-trip through msgpack, have a signature that is independent of entry order,
+/// format its floats without loss, and be deliverable as a reading's metadata.
 pub(super) fn message(bytes: &[u8]) {
     for message in msgpack::messages(bytes).into_iter().flatten().map(own) {
         let bytes = encoded(&message);
@@ -255,17 +255,17 @@ fn check_as_metadata(message: Entries) {
     let metadata = received.metadata.as_map().unwrap();
     assert_eq!(metadata.len(), sent.sample.metadata.len());
     for (key, value) in metadata {
-        check_agreed(value);
+        check_portable(value);
         let sent = &sent.sample.metadata[key];
         let is_text = |value: &Value| matches!(value, Value::Text(_));
         assert_eq!(is_text(value), is_text(sent));
     }
 }
 
-/// Old and current verifiers print it alike; but for lists, about which they never agree.
-fn check_agreed(value: &Value) {
+/// Asserts that old and current verifiers format a value identically. Lists are skipped, because their formats differ.
+fn check_portable(value: &Value) {
     match value {
-        Value::Map(entries) => entries.iter().for_each(|(_, value)| check_agreed(value)),
+        Value::Map(entries) => entries.iter().for_each(|(_, value)| check_portable(value)),
         Value::List(_) => {}
         alone => {
             let (mut old, mut current) = (String::new(), String::new());
@@ -283,8 +283,8 @@ fn check_time(text: &str) {
     }
 }
 
-/// A domain's XML: what is read is within its bounds, and what is said about the instance and about its
-/// interfaces fits a datagram and is taken.
+/// Fuzzes the domain XML parser. Parsed values must be within their limits, and the instance's and its interfaces'
+/// readings must fit a datagram and be accepted.
 pub(super) fn nova_xml(bytes: &[u8]) {
     let Ok(domain) = domain::parse(&String::from_utf8_lossy(bytes)) else {
         return;
@@ -300,35 +300,35 @@ pub(super) fn nova_xml(bytes: &[u8]) {
 }
 
 fn check_domain(domain: &Domain) {
-    is_short(&domain.uuid);
-    is_short(&domain.name);
+    assert_short(&domain.uuid);
+    assert_short(&domain.name);
     assert!(domain.disks.len() <= 1024 && domain.interfaces.len() <= 1024);
-    domain.disks.iter().for_each(|disk| is_short(disk));
+    domain.disks.iter().for_each(|disk| assert_short(disk));
     for interface in &domain.interfaces {
-        is_short(&interface.name);
+        assert_short(&interface.name);
         interface.metadata.values().for_each(check_value);
     }
     if let Some(nova) = &domain.nova {
-        is_short(&nova.user_id);
-        is_short(&nova.project_id);
-        is_short(nova.display_name.as_deref().unwrap_or_default());
+        assert_short(&nova.user_id);
+        assert_short(&nova.project_id);
+        assert_short(nova.display_name.as_deref().unwrap_or_default());
     }
     let metadata = domain.instance_metadata("node-1", 1);
     metadata.values().for_each(check_value);
 }
 
-fn is_short(text: &str) {
+fn assert_short(text: &str) {
     assert!(text.chars().count() <= 255, "{text}");
 }
 
-/// Texts are short, and maps have no more entries than properties, `interfaceid` and `bridge`.
+/// Asserts the string length limit, and the map size limit of 128 properties plus `interfaceid` and `bridge`.
 fn check_value(value: &Value) {
     match value {
-        Value::Text(text) => is_short(text),
+        Value::Text(text) => assert_short(text),
         Value::Map(entries) => {
             assert!(entries.len() <= 130);
             for (key, value) in entries {
-                is_short(key);
+                assert_short(key);
                 check_value(value);
             }
         }
@@ -392,7 +392,7 @@ fn encoded(message: &Entries) -> Vec<u8> {
     out.into_vec()
 }
 
-/// As `==`, but a NaN is the same as itself.
+/// Like `==`, except that a NaN equals itself.
 fn is_same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Float(a), Value::Float(b)) => a.to_bits() == b.to_bits(),

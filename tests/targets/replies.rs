@@ -1,4 +1,4 @@
-//! What comes back on the sockets of a probe: packets of anybody, and the kernel's answers.
+//! Fuzz target for input on the probe sockets: ICMP packets from any sender, and netlink replies.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -8,7 +8,7 @@ use ceilometer_ha::pollsters::ping::netlink;
 const COOKIE: [u8; icmp::COOKIE_LEN] = [0xc0; icmp::COOKIE_LEN];
 const IDENT: u16 = 0x1234;
 
-/// Any bytes are a packet about a probe of ours or none, and never an answer without our cookie.
+/// Parsing must never panic, and never accept an echo reply without the probe's cookie.
 pub(super) fn replies(bytes: &[u8]) {
     let families = [
         (Family::V4, IpAddr::from(Ipv4Addr::LOCALHOST)),

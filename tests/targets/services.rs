@@ -1,10 +1,11 @@
-//! Replies of storage services to probes.
+//! Fuzz target for the replies of storage services to probes.
 
 use ceilometer_ha::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
 
 const TOKEN: u32 = 0x0102_0304;
 
-/// Reading ends within the limit, further bytes change no decision, and a reply to another request never counts.
+/// Checks that parsing finishes within the size limit, that additional bytes never change a result, and that a reply to
+/// another request is rejected.
 pub(super) fn service_replies(bytes: &[u8]) {
     for protocol in [Protocol::Ceph, Protocol::Nfs, Protocol::Iscsi] {
         let reply = protocol.reply(TOKEN, bytes);

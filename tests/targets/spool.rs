@@ -1,4 +1,4 @@
-//! What a disk gives back of a publisher's spool.
+//! Fuzz target for the contents of a publisher's spool on disk.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,8 +14,8 @@ const BEGIN: Position = Position {
     offset: 0,
 };
 
-/// Any bytes are records or damage, and come to an end. The same bytes once more as the readings of a record whose
-/// checksum is right, so that the code behind it is reached, and as what was saved as progress.
+/// Any input must parse as records or as corruption, and reading must terminate. The input is also used as saved
+/// progress, and as the readings of a record with a valid checksum, to reach the code after the checksum test.
 pub(super) fn spool(bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(SEGMENT_BYTES_MAX)];
     check_lines(bytes);
@@ -33,7 +33,7 @@ pub(super) fn spool(bytes: &[u8]) {
     check_store(whole, bytes);
 }
 
-/// Lines follow one another, and nothing but line breaks is between them.
+/// Checks that the parsed lines are in order and separated only by line breaks.
 fn check_lines(bytes: &[u8]) {
     let mut end = 0;
     for (position, line) in lines(bytes, BEGIN) {
@@ -49,7 +49,7 @@ fn check_lines(bytes: &[u8]) {
     assert!(bytes[end..].iter().all(|byte| *byte == b'\n'));
 }
 
-/// What was read can be written, and is the same then.
+/// Checks that decoded readings round-trip through a record.
 fn check_readings(readings: &[Reading]) {
     let (records, too_large) = Record::of(readings);
     let now = UtcTime::from_unix_micros(-1);
@@ -69,7 +69,7 @@ fn check_readings(readings: &[Reading]) {
 }
 
 fn check_store(segment: Vec<u8>, progress: &[u8]) {
-    let most = segment.len();
+    let max_bytes = segment.len();
     let folder = Files {
         segments: BTreeMap::from([(1, segment.clone()), (2, segment)]),
         progress: progress.to_vec(),
@@ -82,7 +82,7 @@ fn check_store(segment: Vec<u8>, progress: &[u8]) {
             store.sent(stored.end).unwrap();
         }
         steps += 1;
-        assert!(steps <= 2 * most + 2, "it doesn't end");
+        assert!(steps <= 2 * max_bytes + 2, "reading does not terminate");
     }
     assert_eq!(store.stats().records, 0);
     assert!(store.into_folder().segments.is_empty());
@@ -98,11 +98,11 @@ impl Folder for Files {
         Ok(self.segments.keys().copied().collect())
     }
 
-    fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>> {
+    fn read(&mut self, from: Position, max_bytes: usize) -> io::Result<Vec<u8>> {
         let bytes = self.segments.get(&from.segment);
         let bytes = bytes.ok_or(io::ErrorKind::NotFound)?;
         let rest = bytes.get(from.offset..).unwrap_or_default();
-        Ok(rest[..rest.len().min(most)].to_vec())
+        Ok(rest[..rest.len().min(max_bytes)].to_vec())
     }
 
     fn append(&mut self, _at: Position, _bytes: &[u8]) -> io::Result<()> {

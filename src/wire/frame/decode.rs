@@ -13,7 +13,7 @@ use crate::model::{Evidence, Identity, Proof, Received, UtcTime, is_host_name};
 use crate::wire::msgpack::DATAGRAM_BYTES_MAX;
 use crate::wire::{Refusal, Verifier, Via};
 
-/// A frame that is divided into its parts. Until it is authenticated, these are only claims.
+/// A frame split into its parts. The contents are untrusted until the frame is authenticated.
 pub(crate) struct Frame<'a> {
     pub(crate) observer: &'a str,
     pub(crate) epoch: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Frame<'a> {
     key_number: u32,
     layout: &'a [u8],
     measurements: &'a [u8],
-    /// Everything before the MAC.
+    /// The bytes that the MAC covers: everything before it.
     covered: &'a [u8],
     mac: &'a [u8; MAC_BYTES],
 }
@@ -60,7 +60,7 @@ impl<'a> Frame<'a> {
         })
     }
 
-    /// The header and the layout.
+    /// Returns the bytes of the header and the layout.
     #[cfg(feature = "decider")]
     pub(super) fn before_measurements(&self) -> &'a [u8] {
         let length = self.covered.len() - self.measurements.len();
@@ -70,14 +70,14 @@ impl<'a> Frame<'a> {
     /// Checks the MAC.
     pub(crate) fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
         verifier.check_frame(self.observer, self.key_number, |key| {
-            // This comparison takes the same time wherever the two differ.
+            // Constant-time comparison.
             let sum = mac(key, self.covered);
             sum.verify_truncated_left(self.mac).is_ok()
         })
     }
 
-    /// Authenticates the frame and only then decodes it. A reading that its sender may not report
-    /// costs itself alone; any other fault is one refusal of the whole frame.
+    /// Authenticates the frame, then decodes it. A reading that the sender is not authorised to report is rejected
+    /// individually; any other error rejects the whole frame.
     pub(crate) fn receive(
         &self,
         verifier: &Verifier,

@@ -15,15 +15,15 @@ use crate::wire::message::{Datagram, Signing};
 
 const FITS_64_BITS: RangeInclusive<i128> = i64::MIN as i128..=u64::MAX as i128;
 
-/// The most bytes that the length of a layout takes.
+/// Maximum encoded size of a layout's length field.
 const LENGTH_BYTES_MAX: usize = 3;
 
-/// The most bytes that the first measurement takes. Its length varies with the time, so counting the
-/// maximum makes an unchanged poll split into the same frames every time.
+/// Maximum encoded size of the first measurement. The actual size varies with the timestamp, so budgeting the maximum
+/// makes an unchanged poll split into the same frames every time.
 const FIRST_STEP_BYTES_MAX: usize = 30;
 
-/// Packs readings, in order, into frames of at most `limit` bytes. A reading that is larger on its
-/// own gets a frame to itself. Floats are rounded as in Ceilometer's format, so both store the same.
+/// Packs readings, in order, into frames of at most `limit` bytes. A reading that exceeds the limit gets a frame to
+/// itself. Floats are rounded as in Ceilometer's format, so both formats store the same values.
 ///
 /// Without a secret or host key the MAC is zero, which receivers refuse.
 #[doc(hidden)]
@@ -49,17 +49,17 @@ pub fn frames<'r>(
     frames
 }
 
-/// A copy of a frame with other measurements, as if the same readings had been encoded with them.
+/// Returns a copy of a frame with different measurements, as if the same readings had been encoded with them.
 #[cfg(feature = "decider")]
 pub(crate) fn with_measurements(
     frame: &super::Frame<'_>,
-    measurements: impl Iterator<Item = (super::output::Place, crate::model::Volume)>,
+    measurements: impl Iterator<Item = (super::output::Position, crate::model::Volume)>,
     signing: &Signing,
 ) -> Datagram {
     let (mut out, mut previous, mut messages) = (Output(Vec::with_capacity(512)), None, 0);
     out.0.extend(frame.before_measurements());
-    for (place, volume) in measurements {
-        out.measurement(frame.epoch, (previous.replace(place), place), volume);
+    for (position, volume) in measurements {
+        out.measurement(frame.epoch, (previous.replace(position), position), volume);
         messages += 1;
     }
     let mut bytes = out.0;
@@ -80,7 +80,7 @@ struct FrameWriter<'a> {
     previous: Option<&'a Reading>,
     readings: usize,
     first_step_bytes: usize,
-    /// What later values can refer to.
+    /// The strings and metadata entries written so far, for back-references.
     texts: Vec<&'a str>,
     entries: Vec<(&'a str, &'a Value)>,
 }
@@ -109,7 +109,7 @@ impl<'a> FrameWriter<'a> {
         frame
     }
 
-    /// Adds a reading if it fits. After a refusal the frame can only be sealed.
+    /// Adds a reading if it fits. After returning false, the frame can only be sealed.
     fn try_add(&mut self, reading: &'a Reading, limit: usize) -> bool {
         let identity = &reading.identity;
         let is_same_run =
@@ -146,16 +146,16 @@ impl<'a> FrameWriter<'a> {
     fn reading(&mut self, reading: &'a Reading) {
         let previous = self.previous.replace(reading);
         self.series(reading, previous.map(|it| &it.sample));
-        let place = |it: &Reading| (it.identity.seq, it.sample.timestamp);
-        let places = (previous.map(place), place(reading));
-        (self.measurements).measurement(self.first.epoch, places, reading.sample.volume);
+        let position = |it: &Reading| (it.identity.seq, it.sample.timestamp);
+        let positions = (previous.map(position), position(reading));
+        (self.measurements).measurement(self.first.epoch, positions, reading.sample.volume);
         if previous.is_none() {
             self.first_step_bytes = self.measurements.0.len();
         }
         self.readings += 1;
     }
 
-    /// Nothing is left out by `..`: a new field has to find its place here.
+    /// Writes a reading's layout entry. Destructures without `..`, so that a new field must be handled here.
     fn series(&mut self, reading: &'a Reading, before: Option<&Sample>) {
         let Sample {
             meter,
@@ -217,14 +217,15 @@ impl<'a> FrameWriter<'a> {
         }
     }
 
-    /// `rounds` is false inside lists, whose floats Ceilometer's format sends unchanged.
+    /// Writes a metadata value. `rounds` is false inside lists, where Ceilometer's format does not round floats.
     fn value(&mut self, value: &'a Value, rounds: bool) {
         match value {
             Value::Null => self.layout.head(tags::SPECIAL, special::NULL),
             Value::Bool(false) => self.layout.head(tags::SPECIAL, special::FALSE),
             Value::Bool(true) => self.layout.head(tags::SPECIAL, special::TRUE),
             Value::Int(number) if FITS_64_BITS.contains(number) => self.layout.integer(*number),
-            // As in msgpack. The placeholder keeps the receiver's numbering, and is never found.
+            // An integer beyond 64 bits is sent as text, as in msgpack. The empty placeholder keeps the string indexes
+            // in step with the receiver's and never matches a lookup.
             Value::Int(number) => {
                 self.layout.literal(&number.to_string());
                 self.texts.push("");
@@ -265,7 +266,7 @@ impl<'a> FrameWriter<'a> {
     }
 }
 
-/// The bits of a text that is a UUID in its canonical form.
+/// Parses a UUID in canonical form. Returns `None` for any other string.
 fn uuid_bits(text: &str) -> Option<u128> {
     if text.len() != 36 {
         return None;

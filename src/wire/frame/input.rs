@@ -1,4 +1,4 @@
-//! Reads a frame's numbers and texts from untrusted bytes.
+//! Reads a frame's numbers and strings from untrusted bytes.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,7 +7,7 @@ use super::tags::{self, TAG_BITS, special};
 use crate::model::{Value, leb128};
 use crate::wire::Refusal;
 
-/// The bytes that are left.
+/// The unread bytes of a frame.
 pub(super) struct Input<'a>(pub(super) &'a [u8]);
 
 impl<'a> Input<'a> {
@@ -15,7 +15,7 @@ impl<'a> Input<'a> {
         leb128::read(&mut self.0).ok_or(MALFORMED)
     }
 
-    /// A value's tag and argument.
+    /// Reads a value's tag and argument.
     pub(super) fn head(&mut self) -> Result<(u64, u64), Refusal> {
         let head = self.number()?;
         Ok((head & ((1 << TAG_BITS) - 1), head >> TAG_BITS))
@@ -27,7 +27,7 @@ impl<'a> Input<'a> {
         Ok(*bytes)
     }
 
-    /// A count of things that follow, each of which takes at least one byte.
+    /// Validates an item count against the remaining input. Each item needs at least one byte.
     pub(super) fn count(&self, argument: u64) -> Result<usize, Refusal> {
         let count = usize::try_from(argument).ok();
         count.filter(|it| *it <= self.0.len()).ok_or(MALFORMED)
@@ -42,7 +42,7 @@ impl<'a> Input<'a> {
         str::from_utf8(self.bytes(length)?).map_err(|_| Refusal::BadText)
     }
 
-    /// A text that is spelled out.
+    /// Reads a literal string, as opposed to a back-reference.
     pub(super) fn literal(&mut self) -> Result<&'a str, Refusal> {
         match self.head()? {
             (tags::TEXT, length) => self.utf8(length),
@@ -50,7 +50,7 @@ impl<'a> Input<'a> {
         }
     }
 
-    /// The value that begins with `head`, if it is null, a truth value or a number.
+    /// Reads the value that begins with `head`, if it is null, a boolean or a number.
     pub(super) fn scalar(&mut self, head: (u64, u64)) -> Result<Option<Value>, Refusal> {
         Ok(Some(match head {
             (tags::INTEGER, number) => number.into(),

@@ -1,6 +1,6 @@
 //! Decodes a frame's layout: the meter, resource, owner and metadata of each reading.
 //!
-//! References let a small layout stand for much data, so everything decoded is charged to a budget.
+//! Back-references let a small layout expand into much data, so everything decoded is charged to a memory budget.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,8 +14,8 @@ use crate::model::{ReceivedMeter, Value, hyphenated};
 use crate::wire::Refusal;
 use crate::wire::msgpack::{DEPTH_MAX, ENTRIES_MAX};
 
-/// The most memory that one frame's texts and values may take once decoded. It equals what a
-/// msgpack datagram can take. A frame that needs more is refused whole.
+/// Maximum memory for one frame's decoded strings and values, the same as for a msgpack datagram. A frame that needs
+/// more is rejected entirely.
 const DECODED_BYTES_MAX: usize = 4 << 20;
 
 /// The part of a reading that stays the same from poll to poll.
@@ -33,11 +33,11 @@ pub(super) struct LayoutReader<'a> {
     input: Input<'a>,
     observer: &'a str,
     texts: Vec<Cow<'a, str>>,
-    /// The metadata entries that were spelled out, with the bytes that each was charged.
+    /// The metadata entries defined so far, each with the bytes charged for it.
     entries: Vec<((String, Value), usize)>,
-    /// What the next reading is compared with.
+    /// The previous reading's fields, which the next reading inherits unless it overrides them.
     previous: Series,
-    /// The bytes charged so far, those of the current metadata, and those of the header's texts.
+    /// Bytes charged in total, for the current metadata, and for the header's strings.
     charged: usize,
     metadata_bytes: usize,
     header_bytes: usize,
@@ -76,7 +76,7 @@ impl<'a> LayoutReader<'a> {
         self.input.0.is_empty()
     }
 
-    /// Reads the next reading's part, and its message ID if that is spelled out.
+    /// Reads the next reading's layout entry, and its message ID if the frame includes one.
     pub(super) fn next_series(&mut self) -> Result<(Series, Option<String>), Refusal> {
         let [fields] = self.input.fixed()?;
         let has = |field: u8| fields & field != 0;
@@ -104,7 +104,7 @@ impl<'a> LayoutReader<'a> {
             self.metadata_bytes = self.charged - before;
         }
         let message_id = has(field::MESSAGE_ID).then(|| self.text()).transpose()?;
-        // Each reading gets its own copy of the texts, and its metadata is processed once more.
+        // Each reading gets its own copy of the strings, and its metadata is processed again.
         let (series, meter) = (&self.previous, &self.previous.meter);
         let optional = [
             &meter.kind,
@@ -195,7 +195,7 @@ impl<'a> LayoutReader<'a> {
     }
 
     fn text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
-        let spelled: Cow<'a, str> = match head {
+        let literal_text: Cow<'a, str> = match head {
             (tags::KNOWN_TEXT, index) => {
                 let index = usize::try_from(index).map_err(|_| MALFORMED)?;
                 let known = match index.checked_sub(WORDS.len()) {
@@ -216,12 +216,12 @@ impl<'a> LayoutReader<'a> {
             }
             _ => return Err(MALFORMED),
         };
-        let text = spelled.as_ref().to_owned();
-        self.texts.push(spelled);
+        let text = literal_text.as_ref().to_owned();
+        self.texts.push(literal_text);
         self.charge(text.len()).map(|()| text)
     }
 
-    /// Charges for the items of a list or map, and returns their number.
+    /// Charges the memory budget for the items of a list or map, and returns their count.
     fn reserve(&mut self, count: u64, bytes_each: usize) -> Result<usize, Refusal> {
         let count = self.input.count(count)?;
         if count > ENTRIES_MAX {

@@ -4,10 +4,10 @@
 //! 0xc1 | version | key number | observer | epoch | path | layout | measurements | MAC
 //! ```
 //!
-//! A frame is self-contained, so a receiver needs no earlier one. It is small because each reading
-//! lists only the fields that differ from the previous reading, and repeated texts are references.
-//! The layout holds what stays the same from poll to poll, so a receiver can skip one that it knows.
-//! `docs/reference/wire.md` specifies the format.
+//! A frame is self-contained, so a receiver needs no earlier frame. It is small because each reading lists only the
+//! fields that differ from the previous reading, and repeated strings are back-references. The layout holds the fields
+//! that stay the same from poll to poll, so a receiver can skip decoding a known layout. `docs/reference/wire.md`
+//! specifies the format.
 //!
 //! Pure: no I/O and no clock.
 
@@ -30,20 +30,21 @@ use super::Refusal;
 use super::keys::HostKey;
 use super::signature::HmacSha256;
 
-/// The first byte. msgpack never uses it, so a frame is never taken for a Ceilometer message, and
-/// its MAC is never valid for one.
+/// The first byte of a frame. msgpack never uses this byte, so a frame cannot be mistaken for a Ceilometer message, and
+/// a frame's MAC is never valid for such a message.
 const MARKER: u8 = 0xc1;
 
-/// The second byte. Any change of the format, including its list of words, needs a new version.
+/// The format version, which is the second byte. Any change to the format, including the `WORDS` dictionary, needs a
+/// new version.
 const VERSION: u8 = 1;
 
 /// The length of the MAC: HMAC-SHA256 truncated to 128 bits, as RFC 4868 does.
 const MAC_BYTES: usize = 16;
 
-/// The most readings in one frame. A longer frame is refused whole.
+/// Maximum number of readings per frame. A frame with more is rejected entirely.
 const READINGS_MAX: usize = 256;
 
-/// The refusal of a frame that does not follow the format.
+/// The rejection reason for a malformed frame.
 const MALFORMED: Refusal = Refusal::BadField("compact frame");
 
 /// The bits of a reading's first byte in the layout. Each announces a field that differs from the previous reading.
@@ -52,21 +53,21 @@ mod field {
     pub(super) const RESOURCE: u8 = 1 << 1;
     pub(super) const OWNER: u8 = 1 << 2;
     pub(super) const METADATA: u8 = 1 << 3;
-    /// The message ID is not the one that follows from the reading's identity.
+    /// The message ID is explicit, not derived from the reading's identity.
     pub(super) const MESSAGE_ID: u8 = 1 << 4;
     pub(super) const RESERVED: u8 = !0 << 5;
 }
 
 /// The bits of a measurement's first byte.
 mod step {
-    /// The sequence number is not the previous one plus one.
+    /// An explicit sequence number follows, because it is not the previous one plus one.
     pub(super) const SEQ: u8 = 1;
-    /// The timestamp differs from the previous one.
+    /// A timestamp delta follows.
     pub(super) const TIMESTAMP: u8 = 1 << 1;
 }
 
-/// Whether a datagram claims to be a compact frame. One of another version is refused as not being msgpack,
-/// as it is by earlier releases.
+/// Whether a datagram starts like a compact frame. A frame of another version is rejected as invalid msgpack, as in
+/// releases without frame support.
 pub(crate) fn is_frame(datagram: &[u8]) -> bool {
     datagram.starts_with(&[MARKER, VERSION])
 }
@@ -75,7 +76,7 @@ fn mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
     key.mac().chain_update(covered)
 }
 
-/// The time from which the first timestamp counts. An epoch is close to the agent's start time.
+/// Returns the base in microseconds for the first timestamp's delta. An epoch is close to the agent's start time.
 fn time_base(epoch: u64) -> i64 {
     epoch.cast_signed().wrapping_mul(1000)
 }

@@ -1,24 +1,24 @@
-//! Writes a frame's numbers and texts.
+//! Writes a frame's numbers and strings.
 //!
 //! Pure: no I/O and no clock.
 
 use super::tags::{self, TAG_BITS, special};
 use super::{step, time_base};
 use crate::model::{UtcTime, Value, Volume, as_count, leb128};
-use crate::wire::message::agreed;
+use crate::wire::message::portable_float;
 
-/// The bytes so far.
+/// The bytes written so far.
 pub(super) struct Output(pub(super) Vec<u8>);
 
 /// A reading's sequence number and timestamp.
-pub(crate) type Place = (u64, UtcTime);
+pub(crate) type Position = (u64, UtcTime);
 
 impl Output {
     /// Writes a measurement, relative to the previous one if there is one.
     pub(super) fn measurement(
         &mut self,
         epoch: u64,
-        (previous, (seq, at)): (Option<Place>, Place),
+        (previous, (seq, at)): (Option<Position>, Position),
         volume: Volume,
     ) {
         let jumps = previous.map_or(Some(1), |(seq, _)| seq.checked_add(1)) != Some(seq);
@@ -30,7 +30,7 @@ impl Output {
             self.number(seq);
         }
         if micros != 0 {
-            // Zigzag encoding keeps small negative steps short.
+            // Zigzag encoding keeps small negative deltas short.
             self.number(((micros << 1) ^ (micros >> 63)).cast_unsigned());
         }
         match volume {
@@ -39,9 +39,9 @@ impl Output {
         }
     }
 
-    /// Writes a float as Ceilometer's format rounds it.
+    /// Writes a float, rounded as in Ceilometer's format.
     pub(super) fn rounded(&mut self, number: f64) {
-        match agreed(number) {
+        match portable_float(number) {
             Value::Int(whole) => self.integer(whole),
             other => self.float(other.as_f64().unwrap_or(number)),
         }

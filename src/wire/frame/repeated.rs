@@ -5,7 +5,7 @@
 use super::{Frame, Measurement};
 use crate::model::{Proof, Received, UtcTime};
 
-/// An authentic, live frame whose readings were all accepted in an earlier frame with the same layout.
+/// An authenticated, live frame whose readings were all accepted in an earlier frame with the same layout.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct RepeatedFrame {
     pub(crate) datagram: Box<[u8]>,
@@ -15,12 +15,12 @@ pub(crate) struct RepeatedFrame {
     pub(crate) proof: Proof,
     /// See [`Frame::layout_id`].
     pub(crate) layout: u64,
-    /// Each reading's changing part, and its [`Received::arrived_at`].
+    /// Each reading's measurement and its [`Received::arrived_at`].
     pub(crate) measurements: Vec<(Measurement, UtcTime)>,
 }
 
 impl RepeatedFrame {
-    /// Decodes it in full. That cannot fail, since both its layout and its measurements were decoded before.
+    /// Decodes all readings. This cannot fail, because the layout and the measurements have been decoded before.
     pub(crate) fn readings(&self) -> Vec<Received> {
         self.first_readings(self.measurements.len())
     }

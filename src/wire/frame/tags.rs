@@ -1,4 +1,4 @@
-//! Defines how a frame's values are tagged, and the words that every frame can refer to.
+//! Defines the value tags of a frame and its static string dictionary.
 //!
 //! A value begins with one LEB128 number. Its low three bits are a tag, and the rest is an argument.
 //!
@@ -12,15 +12,15 @@ pub(super) const SPECIAL: u64 = 0;
 pub(super) const INTEGER: u64 = 1;
 /// The argument is a float with a whole value.
 pub(super) const WHOLE_FLOAT: u64 = 2;
-/// So many bytes of UTF-8 follow.
+/// The argument is the length of the UTF-8 string that follows.
 pub(super) const TEXT: u64 = 3;
-/// The argument indexes [`WORDS`], continued by the texts that the frame has spelled out so far.
+/// The argument is an index into [`WORDS`] followed by the frame's earlier literal strings.
 pub(super) const KNOWN_TEXT: u64 = 4;
-/// So many values follow.
+/// The argument is the number of values that follow.
 pub(super) const LIST: u64 = 5;
-/// So many keys follow, each with its value.
+/// The argument is the number of key-value pairs that follow.
 pub(super) const MAP: u64 = 6;
-/// In place of a metadata key and its value: the index of an entry that the frame has spelled out.
+/// Replaces a metadata key and value. The argument is the index of an earlier entry in the frame.
 pub(super) const KNOWN_ENTRY: u64 = 7;
 
 /// The arguments of [`SPECIAL`].
@@ -28,19 +28,20 @@ pub(super) mod special {
     pub(in super::super) const NULL: u64 = 0;
     pub(in super::super) const FALSE: u64 = 1;
     pub(in super::super) const TRUE: u64 = 2;
-    /// Eight big-endian bytes follow.
+    /// A big-endian `f64` follows.
     pub(in super::super) const FLOAT: u64 = 3;
-    /// Eight big-endian bytes follow.
+    /// A big-endian `i64` follows.
     pub(in super::super) const SIGNED: u64 = 4;
-    /// Eight big-endian bytes follow.
+    /// A big-endian `u64` follows.
     pub(in super::super) const UNSIGNED: u64 = 5;
-    /// Sixteen bytes follow, for a text that is a lower-case UUID with hyphens.
+    /// Sixteen bytes follow, which encode a lower-case UUID string with hyphens.
     pub(in super::super) const UUID: u64 = 6;
-    /// A text follows, to which the observer's name and a slash are prepended.
+    /// A string follows, to which the observer's name and a slash are prepended.
     pub(in super::super) const BELOW_OBSERVER: u64 = 7;
 }
 
-/// Frequent texts. The first sixteen take one byte. The list is part of the format: never edit it.
+/// The dictionary of frequent strings. The first sixteen encode as one byte. The list is part of the format: never edit
+/// it.
 pub(super) const WORDS: [&str; 40] = [
     "",
     "gauge",

@@ -1,11 +1,11 @@
-//! The marks that select instances, and the loss of an API that evacuations need.
+//! Tests the tags and metadata that opt instances in, and an outage of an API that evacuations need.
 
 use serde_json::json;
 
 use crate::lab::{Lab, wait_for};
 
 #[test]
-fn marks_on_images_and_aggregates_select_instances() {
+fn image_tags_and_aggregate_metadata_opt_instances_in() {
     let lab = Lab::up(&["--credential", "restricted"]);
     let [first, second] = lab.boot(["web:node-1:port", "db:node-2:port,boot-volume"]);
     lab.configure_deciders("opt_in = true");

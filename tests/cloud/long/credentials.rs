@@ -1,8 +1,9 @@
-//! Every kind of failure with every kind of credential.
+//! Tests recovery from each kind of failure with each kind of credential.
 
 use crate::lab::Lab;
 
-/// With one target, the two members of the group fail Nova's late check unless they move one at a time.
+/// With only one target host, the two members of the anti-affinity group fail Nova's late policy check unless they move
+/// one at a time.
 fn recovers_from_each_failure(credential: &str) {
     let lab = Lab::up(&["--credential", credential]);
     lab.set_service("node-3", "disabled");
@@ -39,16 +40,16 @@ fn recovers_from_each_failure(credential: &str) {
 }
 
 #[test]
-fn with_a_restricted_credential() {
+fn recovery_works_with_a_restricted_credential() {
     recovers_from_each_failure("restricted");
 }
 
 #[test]
-fn with_the_admin_role() {
+fn recovery_works_with_the_admin_role() {
     recovers_from_each_failure("admin");
 }
 
 #[test]
-fn with_the_evacuator_role() {
+fn recovery_works_with_the_evacuator_role() {
     recovers_from_each_failure("evacuator");
 }

@@ -1,11 +1,11 @@
-//! Encrypted volumes, targets with other storage, and guests that cannot write.
+//! Tests encrypted volumes, target hosts with different storage, and guests that cannot write.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 
 use serde_json::{Value as Json, json};
 
-use super::rights::assert_each_rule_is_missed;
+use super::rights::assert_each_missing_rule_is_reported;
 use crate::lab::{Lab, items, wait_for};
 
 const BARBICAN_POLICY: &str = include_str!("../../../packaging/barbican-policy.yaml");
@@ -15,7 +15,7 @@ fn use_local_disks(lab: &Lab, node: &str) {
     lab.run(&["service", "restart", node, "nova-compute"]);
 }
 
-/// Without the profile, a client cannot break the lock of a dead one.
+/// Sets the Ceph client's monitor capabilities. Without `profile rbd`, a client cannot break a dead client's lock.
 fn set_monitor_caps(lab: &Lab, caps: &str) {
     let command = ["on", "ceph-1", "ceph", "auth", "caps", "client.openstack"];
     lab.run(
@@ -28,7 +28,7 @@ fn set_monitor_caps(lab: &Lab, caps: &str) {
 }
 
 #[test]
-fn an_encrypted_guest_goes_to_a_host_with_its_storage_and_must_write_there() {
+fn encrypted_guest_moves_to_matching_storage_and_io_errors_are_reported() {
     let lab = Lab::up(&["--barbican"]);
     use_local_disks(&lab, "node-2");
     let [id] = lab.boot(["web:node-1:port,encrypted-volume,config-drive"]);
@@ -52,9 +52,9 @@ fn an_encrypted_guest_goes_to_a_host_with_its_storage_and_must_write_there() {
     );
     wait_for("the errors in the status", || {
         let problems = lab.query("status")["problems"].take();
-        let is_it =
+        let matches =
             items(&problems).any(|it| it["host"] == "node-3" && it["kind"] == "instance_trouble");
-        is_it.then_some(()).ok_or(problems.to_string())
+        matches.then_some(()).ok_or(problems.to_string())
     });
     set_monitor_caps(&lab, "profile rbd");
     lab.act(&id, &json!({"reboot": {"type": "HARD"}}));
@@ -63,7 +63,7 @@ fn an_encrypted_guest_goes_to_a_host_with_its_storage_and_must_write_there() {
 }
 
 #[test]
-fn a_replaced_disk_keeps_the_old_host_off() {
+fn recovery_is_blocked_after_an_evacuation_replaced_a_disk() {
     let lab = Lab::up(&["--credential", "evacuator"]);
     use_local_disks(&lab, "node-2");
     let hidden = fs::Permissions::from_mode(0o600);
@@ -77,13 +77,13 @@ fn a_replaced_disk_keeps_the_old_host_off() {
     assert_eq!(lab.query("recover 1"), Json::Null);
     let original = format!("vms/{id}_disk");
     lab.run(&["on", "ceph-1", "rbd", "copy", &original, "vms/saved"]);
-    lab.order("recover 1 --accept-disks");
+    lab.run_command("recover 1 --accept-disks");
     lab.wait_for_state("recovered");
 
-    // The guest now has a local disk, which only an image can replace.
+    // The guest now has a local disk, which an evacuation can only rebuild from its image.
     lab.run(&["reset-product"]);
     lab.wait_for_coverage(&id, "unprotected", &["local_disk"]);
     lab.configure_deciders("evacuate_local_disks = true");
     lab.wait_for_coverage(&id, "protected", &["disk_rebuilt"]);
-    assert_each_rule_is_missed(&lab, "glance");
+    assert_each_missing_rule_is_reported(&lab, "glance");
 }

@@ -1,4 +1,4 @@
-//! Each of these takes about ten minutes.
+//! Long cloud tests, each of which takes about ten minutes.
 
 mod access;
 mod credentials;

@@ -1,4 +1,4 @@
-//! Everyday events that are not the failure of one host.
+//! Tests operational events that affect more than one host.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::lab::{Lab, items, wait_for};
 
 const SWITCH_REBOOT: Duration = Duration::from_secs(180);
 
-/// Waits until there are this many incidents and all are closed, and returns the kinds of their journal entries.
+/// Waits until the first `count` incidents are cancelled, and returns their journal entries.
 fn await_closed(lab: &Lab, count: usize) -> Vec<Json> {
     let timeline = |id| {
         wait_for("a closed incident", || {
@@ -44,7 +44,8 @@ fn a_switch_reboot_fences_nothing() {
         lab.run(&["repair", node]);
     }
     let entries = await_closed(&lab, 2);
-    // In a cloud of three, the mass failure gate would have held the fences too. The grace period must not have ended.
+    // With three nodes, the mass failure gate would also have blocked fencing, so check that the grace period never
+    // expired.
     let has = |kind: &str| entries.iter().any(|it| it["kind"] == kind);
     assert!(has("wait") && !has("held"), "{entries:#?}");
     lab.verify(&["web", "db"]);
@@ -65,7 +66,7 @@ fn guests_run_again_after_a_site_power_failure() {
     for machine in machines {
         lab.run(&["fault", "power-loss", machine]);
     }
-    // Ceph keeps its data in memory, so it only stands still.
+    // The lab's Ceph keeps its data in memory, so freeze it instead of powering it off.
     lab.run(&["fault", "freeze", "ceph-1"]);
     for machine in machines.into_iter().rev() {
         lab.run(&["power-on", machine]);
@@ -77,13 +78,13 @@ fn guests_run_again_after_a_site_power_failure() {
 }
 
 #[test]
-fn a_node_that_is_lost_with_a_controller_is_recovered() {
+fn node_failing_together_with_a_controller_is_evacuated() {
     let lab = Lab::up(&[]);
     lab.configure_deciders("domain_grace_period = 90");
     lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     lab.run(&["fault", "power-loss", "ctl-2"]);
-    // A node that its BMC reports as off would need no observer.
+    // Freeze the node, because a node that its BMC reports as off could be fenced without any observer.
     lab.run(&["fault", "freeze", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);

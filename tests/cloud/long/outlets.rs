@@ -1,4 +1,4 @@
-//! A node with two power supplies on one PDU.
+//! Tests fencing a node with two power supplies on one PDU.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -22,7 +22,7 @@ fn a_node_on_two_outlets_is_fenced_only_when_both_are_off() {
     let (before, rest) = text.split_once("{template: ipmi, ip: ").unwrap();
     let (bmc, after) = rest.split_once("}\n      - ceph: main").unwrap();
     fs::write(&path, format!("{before}{device}{after}")).unwrap();
-    // The BMC only serves as the wiring: the node has power while either outlet is on.
+    // The BMC only simulates the power cabling: the node has power while either outlet is on.
     let wiring = format!(
         "if [ -e off-2 ] && [ -e off-3 ]; then state=off; else state=on; fi\n\
          ipmitool -I lanplus -C 3 -H {bmc} -U fencer -P fencer chassis power $state\n"
@@ -30,7 +30,7 @@ fn a_node_on_two_outlets_is_fenced_only_when_both_are_off() {
     fs::write(directory.join("changed"), wiring).unwrap();
     lab.run(&["service", "restart", "ctl-1", "decider"]);
     lab.boot(["web:node-1:port,boot-volume"]);
-    lab.order("confirm-identity node-1 --reason cabling");
+    lab.run_command("confirm-identity node-1 --reason cabling");
     lab.wait_until_protected("node-1");
 
     fs::write(directory.join("stuck-3"), "").unwrap();

@@ -1,4 +1,4 @@
-//! A missing right is reported before a failure, and damages nothing.
+//! Tests that a missing API permission is reported before a host fails, and causes no damage.
 
 use std::fs;
 
@@ -6,10 +6,10 @@ use serde_json::Value as Json;
 
 use crate::lab::{Lab, items, wait_for};
 
-/// Rules that take something away from the role.
+/// Policy rules that restrict the role instead of granting a permission.
 const RESTRICTIONS: [&str; 2] = ["admin_api", "admin_or_owner"];
 
-/// The rules of a policy file, each with its continuation lines.
+/// Splits a policy file into rules, each with its continuation lines.
 fn rules(text: &str) -> Vec<String> {
     let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(['"', ' '])));
     let rules = lines.chunk_by(|_, next| next.starts_with(' '));
@@ -17,7 +17,7 @@ fn rules(text: &str) -> Vec<String> {
 }
 
 /// Whether `coverage` and `doctor` each show a problem with the decider's rights.
-fn complaints(lab: &Lab) -> [bool; 2] {
+fn reports_problems(lab: &Lab) -> [bool; 2] {
     let report = lab.query("coverage");
     let summary = &report["summary"];
     let is_clean = report["warning"].is_null()
@@ -32,14 +32,14 @@ fn complaints(lab: &Lab) -> [bool; 2] {
     ]
 }
 
-/// Removes each rule of a service's policy in turn.
-pub(super) fn assert_each_rule_is_missed(lab: &Lab, service: &str) {
+/// Removes each evacuator rule of a service's policy in turn, and asserts that its absence is reported.
+pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     let path = lab.etc("ctl-1", &format!("{service}/policy.yaml"));
     let text = fs::read_to_string(&path).unwrap();
     let rules = rules(&text);
     let install = |policy: String| {
         fs::write(&path, policy).unwrap();
-        // Glance merges a changed file into the rules that it has, so it keeps a removed one.
+        // Glance merges a changed file into its loaded rules, so a removed rule stays until a restart.
         if service == "glance" {
             lab.run(&["service", "restart", "ctl-1", "glance"]);
             wait_for("Glance", || {
@@ -56,21 +56,21 @@ pub(super) fn assert_each_rule_is_missed(lab: &Lab, service: &str) {
     {
         let others = rules.iter().filter(|other| *other != rule);
         install(String::from_iter(others.cloned()));
-        assert_eq!(complaints(lab), [true; 2], "{service} without {rule}");
+        assert_eq!(reports_problems(lab), [true; 2], "{service} without {rule}");
     }
     install(text);
-    assert_eq!(complaints(lab), [false; 2], "{service}");
+    assert_eq!(reports_problems(lab), [false; 2], "{service}");
 }
 
 #[test]
-fn each_missing_right_is_reported_and_damages_nothing() {
+fn missing_permissions_are_reported_and_cause_no_damage() {
     let lab = Lab::up(&["--credential", "evacuator"]);
     lab.configure_deciders("crash_restarts_per_hour = 3");
     let [id] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
-    lab.order("drill node-1 --instance web --dry-run");
+    lab.run_command("drill node-1 --instance web --dry-run");
     for service in ["nova", "placement", "neutron", "cinder"] {
-        assert_each_rule_is_missed(&lab, service);
+        assert_each_missing_rule_is_reported(&lab, service);
     }
 
     let reboot = "\"os_compute_api:servers:reboot\": \"role:admin or role:evacuator\"\n";

@@ -1,4 +1,4 @@
-//! Follows the runbooks of the evacuation phase, on instances of one host that each have another problem.
+//! Follows the evacuation runbooks for one host whose instances each have a different problem.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::lab::{Lab, items, wait_for};
 
-/// A consumer in Placement that takes all memory of the targets.
+/// A Placement consumer that allocates all free memory on the target hosts.
 const HOG: &str = "00000000-0000-4000-8000-000000000001";
 
 fn fill_targets(lab: &Lab) {
@@ -44,7 +44,7 @@ fn each_runbook_ends_in_a_closed_incident() {
     lab.wait_for_status(&stopped, "SHUTOFF");
     lab.wait_for_coverage(&affine, "unprotected", &["affinity"]);
     lab.wait_for_gates("node-1");
-    // What a cold migration leaves behind when its source dies.
+    // Insert the record that a cold migration leaves behind when its source host dies.
     let sql = format!(
         "INSERT INTO nova.migrations (uuid, instance_uuid, source_compute, status, migration_type, hidden, deleted, \
          created_at) VALUES (uuid(), '{affine}', 'node-1', 'migrating', 'migration', 0, 0, now())"
@@ -98,13 +98,13 @@ fn each_runbook_ends_in_a_closed_incident() {
     for id in [&paused, &affine] {
         lab.act(id, &json!({"os-resetState": {"state": "error"}}));
     }
-    lab.order("approve 1");
+    lab.run_command("approve 1");
     lab.wait_for_state("evacuated");
     assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
     lab.verify(&["refused", "unanswered", "stuck", "affine", "paused"]);
 
-    // Each start of nova-compute closes one migration per instance, and the stuck one has several.
-    lab.order("recover 1");
+    // Each start of nova-compute closes one migration per instance, and the instance `stuck` has several.
+    lab.run_command("recover 1");
     lab.wait_for_state("recovery_stalled");
     let completed = || {
         let listed = lab.api(

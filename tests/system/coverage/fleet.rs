@@ -1,6 +1,6 @@
-//! A healthy fleet of any size: its agents' readings, and a stand-in for Keystone, Nova and Placement.
+//! A healthy fleet of any size: its agents' readings, and a mock of Keystone, Nova and Placement.
 //!
-//! The stand-in is for sizes and faults that the real lab cannot produce. Its instances have every field of Nova's.
+//! The mock provides fleet sizes and faults that the real lab cannot produce. Its instances have all of Nova's fields.
 
 use std::sync::{Arc, Mutex};
 
@@ -27,9 +27,9 @@ pub(crate) struct Api {
 
 pub(crate) struct Contents {
     pub(crate) hosts: Vec<String>,
-    /// The JSON of each instance, at the index in its ID.
+    /// The JSON of each instance, indexed by the number in its ID.
     pub(crate) servers: Vec<String>,
-    /// Requests that contain the text get the status.
+    /// An injected fault: requests whose URL contains the text get this status code.
     pub(crate) fault: Option<(&'static str, u16)>,
 }
 
@@ -49,8 +49,8 @@ impl Fleet {
             database.store(&readings).await.unwrap();
         }
         for observer in ["ctl-1", "ctl-2"] {
-            let pulse = json!({"role": "observer"});
-            let mut readings = vec![("compute.heartbeat", observer.to_owned(), 0.0, pulse)];
+            let heartbeat = json!({"role": "observer"});
+            let mut readings = vec![("compute.heartbeat", observer.to_owned(), 0.0, heartbeat)];
             for host in 0..self.hosts {
                 let name = host_name(host);
                 readings.extend(addresses(host).map(|address| {
@@ -143,7 +143,7 @@ impl Contents {
         Response::json(200, "", &body)
     }
 
-    /// Answers the tests of the decider's rights as Nova does if it has them all.
+    /// Answers the decider's permission checks as Nova does when all permissions are granted.
     fn probe(&self, path: &str, body: &str) -> Response {
         let (status, body) = match Vec::from_iter(path.split('/').skip(2))[..] {
             ["servers", id] => {
@@ -204,7 +204,7 @@ fn value(json: &Json) -> Value {
     }
 }
 
-/// On the storage and the management network.
+/// Returns a host's addresses on the storage and management networks.
 fn addresses(host: usize) -> [String; 2] {
     [1, 2].map(|network| format!("10.{network}.{}.{}", host / 200, host % 200 + 1))
 }

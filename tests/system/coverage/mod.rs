@@ -14,7 +14,7 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, Site};
 use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value, write_private};
 
-/// Three hosts without fence devices, whose instances take two small pages.
+/// Three hosts without fence devices. Their instances fill two pages at the reduced page size.
 const FLEET: Fleet = Fleet {
     hosts: 3,
     instances_per_host: 40,
@@ -28,7 +28,7 @@ struct Setup {
 }
 
 impl Setup {
-    /// Returns when a decider with these options leads.
+    /// Starts a collector and a decider with these options, and waits until the decider is the leader.
     fn start(options: &str) -> Setup {
         let (site, api) = (Site::new(), FLEET.serve());
         let collector = site.collector();
@@ -101,7 +101,7 @@ impl Setup {
 const ON_REQUEST: &str = "clouds_file = clouds.yaml\nstartup_period = 300";
 
 #[test]
-fn the_command_shows_gaps_as_a_table_and_as_json_on_sqlite() {
+fn coverage_command_shows_gaps_as_table_and_json_on_sqlite() {
     let setup = Setup::start(ON_REQUEST);
     assert!(setup.error("coverage --cached").contains("no report yet"));
     setup.change_first_instance(|server| {
@@ -162,7 +162,7 @@ fn only_changed_rows_are_written_and_removed_hosts_disappear_on_sqlite() {
 }
 
 #[test]
-fn failures_lose_as_little_as_possible_on_sqlite() {
+fn api_failures_yield_a_partial_or_stale_report_on_sqlite() {
     let mut setup = Setup::start(ON_REQUEST);
     setup.fail("limit=1000", 504);
     assert_eq!(setup.json("")["summary"]["instances"]["unprotected"], 120);
@@ -198,9 +198,9 @@ fn failures_lose_as_little_as_possible_on_sqlite() {
 }
 
 #[test]
-fn a_slow_listing_delays_no_step_and_fills_the_metrics_on_sqlite() {
+fn slow_listing_does_not_block_the_decider_and_updates_metrics_on_sqlite() {
     let setup = Setup::start("clouds_file = clouds.yaml\nmode = auto\nstartup_period = 3");
-    // The stand-in answers nothing while its contents are locked.
+    // The mock API blocks while its contents are locked.
     let contents = setup.api.contents.lock().unwrap();
     let logins = || setup.api.server.requests("/auth/tokens").len();
     wait_for("the report's own login", || (logins() >= 2).then_some(()));
@@ -219,7 +219,7 @@ fn a_slow_listing_delays_no_step_and_fills_the_metrics_on_sqlite() {
 }
 
 #[test]
-fn without_credentials_the_command_says_so_on_sqlite() {
+fn coverage_command_reports_missing_credentials_on_sqlite() {
     let error = Setup::start("clouds_file =").error("coverage");
     assert!(error.contains("no OpenStack credentials"), "{error}");
 }

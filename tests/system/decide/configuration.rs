@@ -11,7 +11,7 @@ use crate::support::{run, run_unchecked, sqlite3, wait_for_value, write_private}
 
 const PASSWORD: &str = "never-to-be-printed";
 
-/// Credentials for the site's own address, where no Keystone listens.
+/// Writes credentials that point to the site's own address, where no Keystone listens.
 fn write_clouds(site: &Site) {
     let text = format!(
         "clouds:\n  one:\n    auth:\n      auth_url: http://{}:15000/v3\n      username: ha\n      \
@@ -82,7 +82,7 @@ fn check_config_checks_both_files_and_ignores_other_programs_options() {
 }
 
 #[test]
-fn a_reload_applies_mode_and_files_and_a_bad_one_changes_nothing() {
+fn valid_reload_applies_mode_and_files_and_invalid_one_is_ignored() {
     let site = Site::new();
     let _daemons = [site.collector(), site.agent()];
     configure(&site, &site.database(), "");

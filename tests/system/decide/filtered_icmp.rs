@@ -9,8 +9,8 @@ mod long {
 
     const SERVER: &str = "10.79.1.250";
 
-    /// For how many seconds a fault is kept up: four of the harness's grace periods.
-    const LONG_ENOUGH: u64 = 20;
+    /// Duration of each fault in seconds: four times the test setup's grace period.
+    const FAULT_SECONDS: u64 = 20;
 
     /// Starts a monitor on the gateway, and makes every node probe it.
     fn probe_a_monitor(cloud: &mut Cloud) -> Ceph {
@@ -38,7 +38,7 @@ mod long {
                 it["urgent"] == false && words(it).contains("ICMP may be filtered")
             })
         });
-        cloud.assert_for(LONG_ENOUGH, |status| problem(status, &name).is_some());
+        cloud.assert_for(FAULT_SECONDS, |status| problem(status, &name).is_some());
         let incidents = query(
             &cloud.path("ha.sqlite"),
             "SELECT host, state FROM ha_incident",
@@ -48,12 +48,12 @@ mod long {
     }
 
     #[test]
-    fn dropped_icmp_fences_no_host_but_a_blocked_service_does() {
+    fn host_is_fenced_for_a_blocked_service_but_not_for_dropped_icmp() {
         let region = Region::start(Setup::default());
         let _ceph = {
             let cloud = &mut region.hardware.machines().cloud;
             let ceph = probe_a_monitor(cloud);
-            // The other nodes would be witnesses for a verdict based on pings.
+            // The other nodes still reach the gateway, so pings alone would justify fencing node-1.
             cloud.inside("gw", "iptables -A INPUT -s 10.79.1.11 -p icmp -j DROP");
             assert_vetoed(cloud, "node-1");
             cloud.inside("node-1", "iptables -A INPUT -p icmp -j DROP");

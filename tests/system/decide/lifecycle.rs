@@ -43,13 +43,13 @@ fn start_pair() -> Pair {
     }
 }
 
-/// Seconds after the lease's last renewal that its holder must wait for earlier effects.
+/// Returns how many seconds after the last lease renewal the leader must wait for its predecessor's actions to finish.
 fn settling_seconds(site: &Site) -> u64 {
     site.number("SELECT max(settled_at - renewed_at, 0) / 1000000 FROM ha_lease")
 }
 
 #[test]
-fn it_starts_without_a_database_and_leads_once_there_is_one() {
+fn decider_starts_without_a_database_and_leads_once_it_exists() {
     let site = Site::new();
     configure(&site, &site.database(), "");
     let systemd = UnixDatagram::bind(site.path("notify")).unwrap();
@@ -124,7 +124,7 @@ mod long {
     }
 
     #[test]
-    fn it_leads_again_after_the_database_server_was_killed() {
+    fn decider_regains_the_lease_after_a_database_server_crash() {
         let (site, mut server) = (Site::new(), Server::start());
         let connection = format!("[database]\nconnection = {}", server.url());
         configure(&site, &site.database(), &connection);

@@ -1,4 +1,4 @@
-//! The decider daemon: its evidence, lease, configuration and restraint.
+//! Tests the decider daemon: evidence, lease, configuration, and faults that must not cause fencing.
 
 mod configuration;
 pub(crate) mod evidence;

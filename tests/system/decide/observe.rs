@@ -11,7 +11,7 @@ use crate::support::program;
 use crate::support::store::on_each_engine;
 
 on_each_engine! {
-    async fn a_dead_host_is_recorded_as_a_would_be_fence_with_the_facts_lacking(scratch: Scratch) {
+    async fn observe_mode_logs_would_fence_and_lists_missing_prerequisites(scratch: Scratch) {
         Database::dbsync(&scratch.url).await.unwrap();
         let mut cloud = Cloud::new(3, 2);
         cloud.options = format!(

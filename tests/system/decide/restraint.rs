@@ -18,8 +18,8 @@ mod long {
 
     const CONTROLLERS: [&str; 2] = ["ctl-1", "ctl-2"];
 
-    /// For how many seconds a fault is kept up: four of the harness's grace periods.
-    const LONG_ENOUGH: u64 = 20;
+    /// Duration of each fault in seconds: four times the test setup's grace period.
+    const FAULT_SECONDS: u64 = 20;
 
     fn start(options: &'static str) -> Region {
         Region::start(Setup {
@@ -40,7 +40,8 @@ mod long {
         region.lab.control(action, &format!("nova-compute@{node}"));
     }
 
-    /// Cuts machines off from all networks, or reconnects them. The nova-compute of these nodes stops reporting.
+    /// Disconnects `machines` from all networks, or reconnects them. While isolated, the nova-compute of `nodes` stops
+    /// reporting.
     fn set_isolated(region: &Region, machines: &[&str], nodes: &[&str], is_isolated: bool) {
         let (links, action) = match is_isolated {
             true => ("down", "hang"),
@@ -65,7 +66,7 @@ mod long {
         });
     }
 
-    /// Waits until the journal has a host's entry with these words, which shows that the decider noticed the fault.
+    /// Waits for a journal entry about `host` that contains `words`, which shows that the decider noticed the fault.
     #[track_caller]
     fn wait_for_entry(region: &Region, host: &str, words: &str) {
         let sql = format!(
@@ -102,7 +103,7 @@ mod long {
         assert_eq!(offs, [1, 0, 0]);
     }
 
-    /// Makes the database's clock differ from the machines' by so many seconds.
+    /// Offsets the database's clock from the machines' clock by `seconds`.
     fn set_clock_offset(region: &Region, seconds: i64) {
         let now = "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000";
         run(sqlite3(&database(region)).arg(format!(
@@ -111,15 +112,15 @@ mod long {
         )));
     }
 
-    /// Stops a node's agent while a script in place of `systemctl` lists a reboot job.
+    /// Stops a node's agent while a fake `systemctl` lists a pending reboot job.
     fn announce_reboot(region: &Region, node: &str) {
         let agent = region.hardware.machines().cloud.take(node, AGENT);
         let script = "mount -t tmpfs tmpfs /run; mkdir -p /run/systemd/system; \
              mount -t tmpfs tmpfs /usr/local/sbin; cd /usr/local/sbin; \
              printf '#!/bin/sh\\necho 90 reboot.target start waiting\\n' >systemctl; chmod +x systemctl";
         let namespace = format!("/proc/{}/ns/mnt", agent.pid());
-        let ours = fs::read_link("/proc/self/ns/mnt").unwrap();
-        assert_ne!(fs::read_link(&namespace).unwrap(), ours);
+        let own_namespace = fs::read_link("/proc/self/ns/mnt").unwrap();
+        assert_ne!(fs::read_link(&namespace).unwrap(), own_namespace);
         let mut nsenter = Command::new("nsenter");
         nsenter.arg(format!("--mount={namespace}"));
         run(nsenter.args(["sh", "-ec", script]));
@@ -179,12 +180,12 @@ mod long {
             .cloud
             .take("node-1", AGENT)
             .kill();
-        assert_restraint_for(&region, LONG_ENOUGH);
+        assert_restraint_for(&region, FAULT_SECONDS);
         wait_for_entry(&region, "node-1", "agent_down");
         region.hardware.machines().cloud.spawn("node-1", AGENT);
         assert_return_to_normal(&region);
 
-        // With its Nova service stale too, only the reason for the missing readings protects node-1.
+        // node-1's Nova service goes stale too, so only the `collector_silent` reason prevents fencing.
         for controller in CONTROLLERS {
             region
                 .hardware
@@ -194,7 +195,7 @@ mod long {
                 .kill();
         }
         control_compute(&region, "hang", "node-1");
-        assert_restraint_for(&region, LONG_ENOUGH);
+        assert_restraint_for(&region, FAULT_SECONDS);
         wait_for_entry(&region, "node-1", "collector_silent");
         for controller in CONTROLLERS {
             region
@@ -206,7 +207,7 @@ mod long {
         assert_return_to_normal(&region);
 
         let lock = Lock::hold(&database(&region));
-        assert_restraint_for(&region, LONG_ENOUGH);
+        assert_restraint_for(&region, FAULT_SECONDS);
         lock.release();
         assert_restraint_for(&region, 10);
         control_compute(&region, "start", "node-1");
@@ -221,14 +222,14 @@ mod long {
         let region = start("cancel_after = 2");
         for controllers in [&CONTROLLERS[..1], &CONTROLLERS] {
             set_isolated(&region, controllers, &["node-1"], true);
-            assert_restraint_for(&region, LONG_ENOUGH);
+            assert_restraint_for(&region, FAULT_SECONDS);
             set_isolated(&region, controllers, &["node-1"], false);
             assert_return_to_normal(&region);
         }
         wait_for_entry(&region, "node-1", "collector_deaf");
 
         set_isolated(&region, &["gw"], &[], true);
-        assert_restraint_for(&region, LONG_ENOUGH);
+        assert_restraint_for(&region, FAULT_SECONDS);
         wait_for_entry(&region, "node-1", "shared_storage_outage");
         set_isolated(&region, &["gw"], &[], false);
         assert_return_to_normal(&region);
@@ -241,7 +242,7 @@ mod long {
         let stop_file = region.hardware.machines().cloud.path("stop");
         fs::write(&stop_file, "").unwrap();
         region.cut_storage("node-1");
-        assert_restraint_for(&region, LONG_ENOUGH);
+        assert_restraint_for(&region, FAULT_SECONDS);
         wait_for_entry(&region, "node-1", "failed_storage");
         region.assert_untouched("node-1");
         inside(&region, "switch", "ip link set node-1-st up");
@@ -251,7 +252,7 @@ mod long {
         for node in NODES.into_iter().rev() {
             announce_reboot(&region, node);
             region.crash(node);
-            assert_restraint_for(&region, LONG_ENOUGH);
+            assert_restraint_for(&region, FAULT_SECONDS);
             wait_for_entry(&region, node, "announced a reboot");
             region.hardware.machines().boot(node);
             region.hardware.machines().cloud.wait_until_healthy();

@@ -18,7 +18,7 @@ pub(crate) const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
 
 const POLL_PERIOD: Duration = Duration::from_millis(50);
 
-/// Runs a thread that carries out the BMCs' power changes and shows Nova's guests to the agents.
+/// Runs a thread that applies the BMCs' power changes and mirrors Nova's guests into the agents' libvirt.
 pub(crate) struct Hardware {
     machines: Arc<Mutex<Machines>>,
     stop: mpsc::Sender<()>,
@@ -28,9 +28,9 @@ pub(crate) struct Hardware {
 pub(crate) struct Machines {
     pub(crate) cloud: Cloud,
     lab: Arc<OpenStack>,
-    /// Since when each stopped machine has been down, in seconds since 1970.
+    /// The Unix time in seconds at which each stopped machine went down.
     pub(crate) down_since: BTreeMap<String, f64>,
-    /// The guests that each agent was last given.
+    /// The guest list last exposed to each agent.
     guests: BTreeMap<String, Json>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn system_uuid(node: &str) -> String {
     format!("4c4c4544-0042-3510-8052-b4c04f56443{}", &node[5..])
 }
 
-/// Starts a BMC that asks for each power change through a file, and waits until that is removed.
+/// Starts a BMC that requests each power change by creating a file, and waits until the file is removed.
 pub(crate) fn start_bmc(cloud: &Cloud, node: &str, protocol: Protocol) -> SimulatedBmc {
     let bmc = SimulatedBmc::start(protocol, &system_uuid(node));
     let request = |change| {

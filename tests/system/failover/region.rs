@@ -18,10 +18,10 @@ use crate::support::openstack::{HttpServer, OpenStack, Request, Response};
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, wait_within, write_private};
 
-/// The longest wait for one step of a failover.
+/// Timeout for one step of a failover.
 pub(crate) const STEP_LIMIT: Duration = Duration::from_secs(180);
 
-/// Shorter waits than the defaults. The report interval is the lab's.
+/// Decider options with shorter periods than the defaults. The report interval matches the lab's Nova.
 const FAST: &str =
     "startup_period = 3\ngrace_period = 5\nnova_report_interval = 2\nrecovery_probation = 3\n";
 
@@ -29,11 +29,11 @@ const FAST: &str =
 pub(crate) struct Setup {
     /// Whether the decider and Nova keep their default periods.
     pub(crate) has_default_times: bool,
-    /// Further lines of `[decider]`.
+    /// Additional lines for the `[decider]` section.
     pub(crate) options: &'static str,
-    /// Further lines of Nova's `[DEFAULT]`.
+    /// Additional lines for Nova's `[DEFAULT]` section.
     pub(crate) nova_options: &'static str,
-    /// The controllers, each of which is an observer.
+    /// The number of controllers. Each one probes the nodes.
     pub(crate) controllers: usize,
     pub(crate) deciders: usize,
     /// The protocol of `node-1`'s BMC. The others use IPMI.
@@ -60,13 +60,13 @@ impl Default for Setup {
 }
 
 pub(crate) struct Region {
-    /// By host.
+    /// The decider processes by host name.
     deciders: BTreeMap<String, Process>,
     pub(crate) bmcs: BTreeMap<&'static str, SimulatedBmc>,
     pub(crate) ceph: Option<Ceph>,
     pub(crate) hardware: Hardware,
     pub(crate) lab: Arc<OpenStack>,
-    /// Carries the deciders' requests to Nova.
+    /// The proxy through which the deciders reach Nova.
     pub(crate) proxy: HttpServer,
     /// The instances that start on `node-1`.
     pub(crate) instances: [String; 2],
@@ -75,7 +75,7 @@ pub(crate) struct Region {
 }
 
 impl Region {
-    /// Returns when the leader has no reason left not to fence `node-1` if it failed.
+    /// Starts the region, and waits until the leader would fence `node-1` if it failed.
     pub(crate) fn start(setup: Setup) -> Self {
         let (interval, times) = match setup.has_default_times {
             true => (10, ""),
@@ -149,7 +149,7 @@ impl Region {
         });
     }
 
-    /// Waits until an agent has reported an instance as running or not, as Nova does.
+    /// Waits until an agent's report of whether an instance is running agrees with Nova.
     #[track_caller]
     pub(crate) fn wait_until_reported(&self, id: &str) {
         let is_running = self.lab.server(id)["status"] == "ACTIVE";
@@ -168,13 +168,13 @@ impl Region {
         serde_json::from_str(&run(&mut self.command(arguments))).unwrap()
     }
 
-    /// The power fails, and the BMC reports it.
+    /// Simulates a power failure that the BMC reports.
     pub(crate) fn lose_power(&self, node: &str) {
         self.crash(node);
         self.bmcs[node].set_power(false);
     }
 
-    /// The host stops, but stays powered.
+    /// Halts a host while leaving it powered on.
     pub(crate) fn crash(&self, node: &str) {
         self.hardware.machines().halt(node);
     }
@@ -191,7 +191,8 @@ impl Region {
         leader.unwrap().kill();
     }
 
-    /// Waits until a host's incident has this state, or this need, and returns its record.
+    /// Waits until a host's incident has this state, or needs an operator action with this code. Returns the incident
+    /// record.
     #[track_caller]
     pub(crate) fn wait_for_state(&self, host: &str, state: &str) -> Json {
         let sql = format!("SELECT state, record FROM ha_incident WHERE host = '{host}'");

@@ -1,4 +1,4 @@
-//! A leader for the command tests: the real core and journal, over five scripted hosts.
+//! A leader for the command tests: the real decision logic and journal, with five scripted hosts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -15,10 +15,11 @@ use tokio::task::JoinHandle;
 use super::*;
 use crate::support::store::{EPOCH, reading_of};
 
-/// The name of every host's one instance, chosen by a hostile tenant.
+/// The name of each host's only instance, with control characters that a malicious tenant could choose.
 const INSTANCE_NAME: &str = "web\u{1b}[2J\n🔥";
 
-/// `node-1.example` to `node-5.example`. All but the last have a fence device, which cannot switch them off.
+/// A simulated cloud of `node-1.example` to `node-5.example`. All but the last have a fence device, which refuses to
+/// power them off.
 pub(crate) struct Cloud {
     world: Arc<Mutex<World>>,
     leader: JoinHandle<()>,
@@ -86,7 +87,7 @@ impl Cloud {
         self.change(node, |host| *host = healthy());
     }
 
-    /// Stops answering, like a decider that hangs.
+    /// Stops the leader's loop, to simulate a hung decider.
     pub(crate) async fn freeze(&mut self) {
         self.leader.abort();
         assert!((&mut self.leader).await.unwrap_err().is_cancelled());

@@ -1,4 +1,4 @@
-//! The operator commands, through the `compute-ha` program.
+//! Tests the operator commands through the `compute-ha` program.
 
 use std::process::{Command as Program, Output, Stdio};
 
@@ -17,14 +17,14 @@ struct Operator(tempfile::TempDir);
 
 impl Operator {
     fn new(scratch: &Scratch) -> Operator {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let url = scratch.url.expose();
         let config = format!("[DEFAULT]\nhost = ctl-2\n[database]\nconnection = {url}\n");
-        std::fs::write(folder.path().join("ha.conf"), config).unwrap();
-        Operator(folder)
+        std::fs::write(directory.path().join("ha.conf"), config).unwrap();
+        Operator(directory)
     }
 
-    /// In `line`, `_` stands for a space within an argument.
+    /// Builds a `compute-ha` command. In `line`, `_` stands for a space within an argument.
     fn command(&self, line: &str) -> Program {
         let mut command = Program::new(program("compute-ha"));
         command
@@ -79,13 +79,13 @@ impl Operator {
         });
     }
 
-    /// Waits until a command's JSON has this value.
+    /// Waits until a command's JSON output has `expected` at `pointer`.
     #[track_caller]
     fn wait_for(&self, line: &str, pointer: &str, expected: &str) {
         wait_until(&format!("{pointer} to be {expected}"), || {
             let found = self.json(line);
-            let is_there = found.pointer(pointer) == Some(&json!(expected));
-            is_there.then_some(()).ok_or(format!("{found:#}"))
+            let matches = found.pointer(pointer) == Some(&json!(expected));
+            matches.then_some(()).ok_or(format!("{found:#}"))
         });
     }
 }
@@ -146,14 +146,14 @@ on_each_engine! {
         assert_eq!(ann.json("incidents --since now")["incidents"].as_array().unwrap().len(), 1);
     }
 
-    async fn the_journal_explains_the_past_without_a_decider(scratch: Scratch) {
+    async fn explain_reads_past_verdicts_from_the_journal_without_a_decider(scratch: Scratch) {
         let (mut cloud, ann) = (Cloud::start(&scratch, Mode::Observe).await, Operator::new(&scratch));
         ann.text("confirm-identity node-1");
         cloud.lose_storage(1);
         wait_until("the fence that auto mode would start", || {
             let found = ann.json("incidents");
-            let is_there = found["incidents"][0]["would_fence_at"].is_string();
-            is_there.then_some(()).ok_or(format!("{found:#}"))
+            let matches = found["incidents"][0]["would_fence_at"].is_string();
+            matches.then_some(()).ok_or(format!("{found:#}"))
         });
         ann.fails("approve 1", 1, "observe mode");
         let during = clock::utc();
@@ -189,7 +189,7 @@ async fn an_unanswered_or_interrupted_command_is_withdrawn() {
     let mut cloud = Cloud::start(&scratch, Mode::Approve).await;
     cloud.freeze().await;
     let (ann, reader) = (Operator::new(&scratch), journal(&scratch.url));
-    let [interrupted, patient] = [(); 2].map(|()| {
+    let [interrupted, unanswered] = [(); 2].map(|()| {
         let mut command = ann.command("confirm-off 1 --reason unplugged");
         let command = command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command.spawn().unwrap()
@@ -205,7 +205,7 @@ async fn an_unanswered_or_interrupted_command_is_withdrawn() {
     let output = interrupted.wait_with_output().unwrap();
     assert_failed(&output, 1, "interrupted; nothing was changed");
     assert_eq!(reader.pending_commands().await.unwrap().len(), 1);
-    let output = patient.wait_with_output().unwrap();
+    let output = unanswered.wait_with_output().unwrap();
     assert_failed(
         &output,
         1,

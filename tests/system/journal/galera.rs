@@ -13,9 +13,9 @@ async fn migrated(cluster: &Cluster) -> [Secret; 3] {
     urls
 }
 
-/// The takeover is written directly, as by a decider whose node's clock is ahead.
+/// The test writes the takeover directly, to simulate a decider whose database node's clock is ahead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_takeover_on_another_node_ends_the_commits() {
+async fn takeover_on_another_node_blocks_the_old_leaders_commits() {
     let cluster = Cluster::start();
     let urls = migrated(&cluster).await;
     for token in (1..40).step_by(2) {
@@ -49,14 +49,14 @@ mod long {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn one_of_the_candidates_on_three_nodes_leads_at_a_time() {
+    async fn only_one_candidate_leads_across_three_galera_nodes() {
         let cluster = Cluster::start();
         let urls = migrated(&cluster).await;
         contend(&urls.each_ref().map(journal), 50).await;
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_answer_and_a_withdrawal_on_two_nodes_exclude_each_other() {
+    async fn command_is_either_answered_or_withdrawn_across_galera_nodes() {
         let cluster = Cluster::start();
         let urls = migrated(&cluster).await;
         race_withdrawals(&leader(&urls[0]).await, &journal(&urls[1])).await;

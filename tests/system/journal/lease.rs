@@ -18,12 +18,12 @@ fn assert_waits(tenure: Tenure, seconds: f64) {
 }
 
 on_each_engine! {
-    async fn one_of_several_candidates_leads_at_a_time(scratch: Scratch) {
+    async fn only_one_candidate_leads_at_a_time(scratch: Scratch) {
         Database::dbsync(&scratch.url).await.unwrap();
         contend(&[(); 4].map(|()| journal(&scratch.url)), 20).await;
     }
 
-    async fn an_expired_leader_commits_nothing_and_its_successor_waits(scratch: Scratch) {
+    async fn expired_leader_cannot_commit_and_its_successor_waits(scratch: Scratch) {
         let old = leader(&scratch.url).await;
         assert_eq!(acquire(&journal(&scratch.url)).await, None);
         old.renew(1, 2 * EFFECT).await.unwrap();
@@ -45,7 +45,7 @@ on_each_engine! {
         assert_eq!(scratch.look("SELECT count(*) FROM ha_journal").await, ["0"]);
     }
 
-    async fn a_release_passes_on_only_the_remaining_wait(scratch: Scratch) {
+    async fn successor_of_a_released_lease_waits_only_the_remaining_time(scratch: Scratch) {
         leader(&scratch.url).await.release(1, true).await.unwrap();
         let [second, third, fourth] = [(); 3].map(|()| journal(&scratch.url));
         assert_waits(acquire(&second).await.unwrap(), 0.0);
@@ -92,7 +92,7 @@ blockers: Vec::new(),
 async fn the_journal_does_not_wait_for_collectors_on_mariadb() {
     let mut scratch = Scratch::mariadb();
     let leader = leader(&scratch.url).await;
-    // A prepared XA transaction keeps its lock after the client has gone.
+    // A prepared XA transaction keeps its lock after the client disconnects.
     scratch
         .server()
         .sql("XA START 'a'; UPDATE ha_writer SET writer = 'stuck'; XA END 'a'; XA PREPARE 'a'");
@@ -100,7 +100,7 @@ async fn the_journal_does_not_wait_for_collectors_on_mariadb() {
     assert_eq!(leader.timeline(1).await.unwrap().len(), 1);
 }
 
-/// Each of these waits for a whole lease.
+/// Tests that wait for a full lease duration.
 mod long {
     use super::*;
 

@@ -19,7 +19,7 @@ use ceilometer_ha::storage::journal::{Journal, JournalError, Tenure, Ticket};
 
 use crate::support::store::Scratch;
 
-/// The longest effect of the deciders in these tests.
+/// The maximum duration of a decider's action in these tests.
 const EFFECT: Duration = Duration::from_secs(60);
 
 fn journal(url: &Secret) -> Journal {
@@ -46,7 +46,7 @@ async fn age_lease(scratch: &Scratch, seconds: i64) {
     scratch.run(&text).await;
 }
 
-/// Waits until an asynchronous check finds something.
+/// Polls an asynchronous check until it returns a value.
 #[track_caller]
 fn wait_for<T>(what: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let runtime = tokio::runtime::Handle::current();
@@ -59,7 +59,7 @@ fn ago(seconds: u32) -> UtcTime {
     clock::utc().before(seconds.into())
 }
 
-/// An open incident, read from the oldest form of its record.
+/// Builds an open incident by parsing the oldest record format.
 fn incident(id: u64, host: &str) -> Incident {
     let now = clock::utc();
     let record = serde_json::json!({
@@ -90,7 +90,7 @@ fn entry(message: &str) -> Report {
     }
 }
 
-/// A report that carries a command out, with one journal entry.
+/// Builds a report that answers a command as done and adds one journal entry.
 fn carried_out(command: &Command) -> Report {
     let answer = Answer {
         id: command.id,
@@ -112,7 +112,8 @@ async fn submit(operator: &Journal, leader: &Journal, reason: &str) -> (Ticket, 
     (ticket, command.unwrap())
 }
 
-/// Lets all candidates try to acquire the free lease at once, in each round. The winner commits and releases it.
+/// In each round, all candidates try to acquire the free lease at once. The winner commits an entry and releases the
+/// lease.
 async fn contend(candidates: &[Journal], rounds: u64) {
     let mut previous: Option<&Journal> = None;
     for token in 1..=rounds {
@@ -138,14 +139,14 @@ async fn contend(candidates: &[Journal], rounds: u64) {
     assert_eq!(timeline.len() as u64, rounds);
 }
 
-/// Answers and withdraws commands at the same time. Exactly those that the operator sees answered must take effect.
+/// Races answers against withdrawals. Exactly the commands that the operator sees as answered must take effect.
 async fn race_withdrawals(leader: &Journal, operator: &Journal) {
     let mut answered = Vec::new();
     for round in 0..40 {
         let (ticket, command) = submit(operator, leader, &format!("round {round}")).await;
         let report = carried_out(&command);
         let withdraw = async {
-            // Vary which side is ahead.
+            // Vary which side wins the race.
             for _ in 0..round % 8 {
                 operator.now().await.unwrap();
             }

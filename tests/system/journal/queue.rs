@@ -32,7 +32,7 @@ on_each_engine! {
         }
         assert_eq!(leader.timeline(1).await.unwrap(), []);
 
-        // A refusal changes nothing, so it need not cost the step.
+        // Refusing a withdrawn command has no effect, so the commit still succeeds.
         let mut report = carried_out(&withdrawn);
         report.answers[0].response = Response::Refused("no".to_owned());
         leader.commit(1, &report).await.unwrap();
@@ -42,17 +42,17 @@ on_each_engine! {
         scratch.run("UPDATE ha_command SET expires_at = expires_at + 3600000000").await;
         assert_eq!(leader.pending_commands().await.unwrap(), []);
 
-        // An insert that was delayed beyond its withdrawal.
+        // An insert that arrives after its own withdrawal must fail.
         let late = Ticket::random();
         assert_eq!(operator.withdraw(late).await.unwrap(), None);
         assert!(operator.submit(late, "ann", "", expired.order).await.is_err());
     }
 
-    async fn an_answer_and_a_withdrawal_exclude_each_other(scratch: Scratch) {
+    async fn command_is_either_answered_or_withdrawn(scratch: Scratch) {
         race_withdrawals(&leader(&scratch.url).await, &journal(&scratch.url)).await;
     }
 
-    async fn a_command_of_a_newer_version_is_refused(scratch: Scratch) {
+    async fn command_from_a_newer_version_is_refused(scratch: Scratch) {
         let (leader, operator) = (leader(&scratch.url).await, journal(&scratch.url));
         let (ticket, _) = submit(&operator, &leader, "newer").await;
         scratch.run("UPDATE ha_command SET command = replace(command, 'abandon', 'relocate')").await;

@@ -35,7 +35,7 @@ fn writes(incidents: impl IntoIterator<Item = Incident>) -> Report {
 }
 
 fn with_instances(count: usize) -> Incident {
-    // As b795a27f stored it.
+    // The record format of release 0.3.
     let instance = serde_json::json!({
         "name": "🔥'\\\0".repeat(60), "state": InstanceState::Planned, "since": clock::utc(), "detail": "",
         "priority": i64::MIN, "refusals": 0, "errors": 0, "migration_floor": u64::MAX,
@@ -51,7 +51,7 @@ fn with_instances(count: usize) -> Incident {
 }
 
 on_each_engine! {
-    async fn the_next_leader_loads_what_was_committed(scratch: Scratch) {
+    async fn next_leader_loads_the_committed_state(scratch: Scratch) {
         let first = leader(&scratch.url).await;
         assert_eq!(first.load(1).await.unwrap(), Stored::default());
         let incidents = [incident(2, "b"), incident(3, "B"), closed(2, "b", ago(0)), incident(4, "b")];
@@ -79,7 +79,7 @@ on_each_engine! {
         assert_eq!(scratch.look(columns).await, ["2|b|west|cancelled|failed_dead"]);
     }
 
-    async fn entries_are_read_in_pages(scratch: Scratch) {
+    async fn journal_entries_are_read_in_pages(scratch: Scratch) {
         let leader = leader(&scratch.url).await;
         assert_eq!(leader.last_entry_id().await.unwrap(), 0);
         for incident in [Some(7), None, Some(8), Some(9)] {
@@ -154,7 +154,7 @@ on_each_engine! {
         leader.renew(1, EFFECT).await.unwrap();
     }
 
-    async fn lists_keep_open_incidents_and_filter_closed_ones(scratch: Scratch) {
+    async fn incident_list_includes_all_open_and_filters_closed_incidents(scratch: Scratch) {
         let leader = leader(&scratch.url).await;
         let all = [incident(1, "a"), closed(2, "b", ago(9 * DAY)), closed(3, "a", ago(9)), closed(4, "b", ago(5))];
         leader.commit(1, &writes(all)).await.unwrap();

@@ -1,5 +1,5 @@
-//! What a domain's XML becomes, against current Ceilometer's own discovery of instances: the same XML goes
-//! through both.
+//! Compares the metadata parsed from domain XML with the result of current Ceilometer's instance discovery for the same
+//! XML.
 
 use std::fs;
 use std::path::Path;
@@ -30,8 +30,8 @@ fn parse(xml: &str) -> Domain {
     domain::parse(xml).unwrap_or_else(|error| panic!("{error}: {xml}"))
 }
 
-/// The answers of Ceilometer to all of these cases.
-fn ask(command: &str, cases: &[Json]) -> Vec<Json> {
+/// Runs a command of `instances.py` and returns Ceilometer's result for each case.
+fn run_ceilometer(command: &str, cases: &[Json]) -> Vec<Json> {
     let input = serde_json::to_string(cases).unwrap();
     let answers = crate::ceilometer::run_script("instances.py", &[command], &input)
         .unwrap_or_else(|problem| panic!("{problem}"));
@@ -61,19 +61,19 @@ fn metadata_to_json(metadata: &Metadata) -> Json {
     map_to_json(metadata.iter())
 }
 
-/// One domain in one state.
+/// A domain's XML and its libvirt state number.
 struct Case {
     xml: String,
     state: i64,
 }
 
 impl Case {
-    fn question(&self) -> Json {
+    fn input(&self) -> Json {
         json!({"xml": self.xml, "state": self.state, "host": HOST})
     }
 
-    /// What we say, in the form in which the script answers.
-    fn ours(&self) -> Json {
+    /// Returns the agent's result in the script's output format.
+    fn agent_result(&self) -> Json {
         let domain = parse(&self.xml);
         let Some(nova) = &domain.nova else {
             return Json::Null;
@@ -88,16 +88,22 @@ impl Case {
 }
 
 fn compare(cases: &[Case]) -> Vec<Json> {
-    let questions: Vec<Json> = cases.iter().map(Case::question).collect();
-    let answers = ask("metadata", &questions);
+    let inputs: Vec<Json> = cases.iter().map(Case::input).collect();
+    let answers = run_ceilometer("metadata", &inputs);
     for (case, answer) in cases.iter().zip(&answers) {
-        assert_eq!(&case.ours(), answer, "state {}, {}", case.state, case.xml);
+        assert_eq!(
+            &case.agent_result(),
+            answer,
+            "state {}, {}",
+            case.state,
+            case.xml
+        );
     }
     answers
 }
 
 #[test]
-fn metadata_of_every_fixture_in_every_state_is_ceilometers() {
+fn fixture_metadata_matches_ceilometer_in_every_state() {
     let all = FIXTURES.map(fixture);
     let cases: Vec<Case> = (0..8)
         .flat_map(|state| all.iter().map(move |xml| (state, xml.clone())))
@@ -112,7 +118,7 @@ fn metadata_of_every_fixture_in_every_state_is_ceilometers() {
 }
 
 #[test]
-fn metadata_of_every_kind_of_nova_is_ceilometers() {
+fn metadata_matches_ceilometer_for_every_nova_xml_variant() {
     let cases: Vec<Case> = (0..).zip(generated()).map(generated_case).collect();
     assert_eq!(cases.len(), 2 * 2 * 3 * 3 * 3 * 4 * 3);
     let answers = compare(&cases);
@@ -127,10 +133,10 @@ fn generated_case((number, xml): (i64, String)) -> Case {
 }
 
 #[test]
-fn disks_and_interfaces_are_ceilometers() {
+fn disks_and_interfaces_match_ceilometer() {
     let all = FIXTURES.map(fixture);
     let cases = all.each_ref().map(|xml| json!({"xml": xml}));
-    let answers = ask("devices", &cases);
+    let answers = run_ceilometer("devices", &cases);
     for (xml, answer) in all.iter().zip(&answers) {
         let domain = parse(xml);
         let interfaces = domain.interfaces.iter();
@@ -147,7 +153,7 @@ fn disks_and_interfaces_are_ceilometers() {
     assert_eq!(answers[0]["interfaces"].as_array().unwrap().len(), 2);
 }
 
-/// Every combination of what the versions of Nova write and leave out.
+/// Generates every combination of the elements that Nova versions write or omit.
 fn generated() -> Vec<String> {
     let mut all = Vec::new();
     for namespace in ["1.0", "1.1"] {
@@ -172,7 +178,7 @@ fn document(namespace: &str, prefix: &str, body: &str) -> String {
     )
 }
 
-/// `~` stands for the prefix.
+/// Generates the contents of the `instance` element. In the templates, `~` stands for the namespace prefix.
 fn bodies(prefix: &str) -> Vec<String> {
     let ids = ["", "id=''", "id='42'"];
     let specs = [

@@ -20,7 +20,7 @@ fn wait_for_disks(node: &Node, disks: &[&str]) {
 }
 
 #[test]
-fn disks_follow_hot_plug_and_a_file_in_a_container_is_not_called_local() {
+fn disk_list_follows_hot_plug_and_marks_invisible_files_unknown() {
     let hypervisor = Hypervisor::new();
     let scsi = "<controller type='scsi' model='virtio-scsi'/></devices>";
     let xml = Guest::idle("guest").xml(None, "/dev/null");
@@ -41,7 +41,7 @@ fn disks_follow_hot_plug_and_a_file_in_a_container_is_not_called_local() {
 }
 
 #[test]
-fn doctor_names_the_guests_that_start_on_boot() {
+fn doctor_warns_about_guests_with_autostart() {
     let hypervisor = Hypervisor::new();
     for name in ["manual", "automatic"] {
         let file = hypervisor.path("guest.xml").display().to_string();
@@ -56,8 +56,8 @@ fn doctor_names_the_guests_that_start_on_boot() {
     let mut doctor = Command::new(program("compute-ha"));
     doctor.env("OS_DECIDER__MODE", "auto");
     let config = node.site.collector_config("");
-    let told = Told::by(doctor.args(["doctor", "--config-file"]).arg(config));
+    let report = Told::by(doctor.args(["doctor", "--config-file"]).arg(config));
     let uuid = hypervisor.virsh(&["domuuid", "automatic"]);
     let found = format!("libvirt starts {} on {HOST} at boot", uuid.trim());
-    told.expect(("host", "autostart"), "warn", &found, "--disable");
+    report.expect(("host", "autostart"), "warn", &found, "--disable");
 }

@@ -1,5 +1,4 @@
-//! A libvirtd that misbehaves, and guests that hang: what the agent makes of it, as it reaches the
-//! database. Each libvirtd and each guest is real.
+//! Tests what the agent reports to the database when a real libvirtd fails or real guests hang.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,11 +12,11 @@ use ceilometer_ha::model::FailReason;
 use ceilometer_ha::pollsters::libvirt::link::THREADS_MAX;
 use nix::sys::signal::Signal;
 
-/// Short enough to wait for, where nothing but a hang takes long.
-const SHORT: f64 = 2.0;
-/// The default: where something must never seem to hang, on a busy machine.
-const USUAL: f64 = 3.0;
-/// Names by which pollsters fail.
+/// A short libvirt timeout in seconds, for tests in which only a hang is slow.
+const SHORT_TIMEOUT: f64 = 2.0;
+/// The default libvirt timeout in seconds, for tests that must see no false timeout on a busy machine.
+const DEFAULT_TIMEOUT: f64 = 3.0;
+/// The names under which pollsters report failures.
 const CONNECTIVITY: &str = "hypervisor.connectivity";
 const ROUND: &str = "instance.round";
 const STATISTICS: &str = "instance.statistics";
@@ -26,19 +25,19 @@ const NOTHING: [f64; 0] = [];
 const RUNNING: f64 = 1.0;
 const SHUT_OFF: f64 = 5.0;
 
-/// Whatever this agent could say about libvirt, it said nothing but why it can't.
+/// Asserts that the agent reported neither a libvirt connectivity value nor an instance poll.
 #[track_caller]
 fn assert_unknown(node: &Node) {
     assert_eq!(node.connectivity(), NOTHING, "neither 0 nor 1 is known");
-    assert_eq!(node.rounds(), NOTHING, "unknown is not none");
+    assert_eq!(node.rounds(), NOTHING, "no instance poll is reported");
 }
 
 #[test]
-fn a_stopped_libvirtd_is_silent_and_no_instance_is_lost_by_it() {
+fn frozen_libvirtd_reports_connectivity_0_and_loses_no_instance() {
     let hypervisor = Hypervisor::new();
     let guests = ["one", "two"].map(Guest::new);
     guests.iter().for_each(|guest| hypervisor.run(guest));
-    let node = Node::new(&hypervisor.read_only_uri(), SHORT, HOUR);
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR);
     let agent = node.agent();
     node.wait_for_rounds(1);
     node.wait_for_connectivity(1.0);
@@ -47,9 +46,9 @@ fn a_stopped_libvirtd_is_silent_and_no_instance_is_lost_by_it() {
     hypervisor.freeze();
     node.wait_for_connectivity(0.0);
     node.wait_for_failures(ROUND, FailReason::HypervisorSilent, 1);
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
     assert_eq!(node.state(CONNECTIVITY, HOST), Some(0.0), "still silent");
-    assert_eq!(node.rounds(), [2.0], "a round that isn't complete is none");
+    assert_eq!(node.rounds(), [2.0], "an incomplete poll is not reported");
 
     hypervisor.thaw();
     node.wait_for_connectivity(1.0);
@@ -58,7 +57,7 @@ fn a_stopped_libvirtd_is_silent_and_no_instance_is_lost_by_it() {
         [2.0, 2.0],
         "a complete round at once"
     );
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
     node.end(agent);
     for guest in &guests {
         let states = node.history("instance.state", &guest.uuid);
@@ -68,20 +67,24 @@ fn a_stopped_libvirtd_is_silent_and_no_instance_is_lost_by_it() {
     assert_eq!(
         node.failures(ROUND),
         [code(FailReason::HypervisorSilent)],
-        "said once"
+        "reported once"
     );
-    assert_eq!(node.failures(CONNECTIVITY), NOTHING, "0 is an answer");
+    assert_eq!(
+        node.failures(CONNECTIVITY),
+        NOTHING,
+        "0 is a value, not a failure"
+    );
 }
 
 #[test]
-fn a_killed_libvirtd_is_silent_and_what_happened_meanwhile_is_found() {
+fn changes_during_a_libvirtd_outage_are_detected_afterwards() {
     let mut hypervisor = Hypervisor::new();
     let guests = ["lives", "killed", "undefined", "started", "destroyed"].map(Guest::new);
     guests.iter().for_each(|guest| hypervisor.define(guest));
     for name in ["lives", "killed", "destroyed"] {
         hypervisor.start(name);
     }
-    let node = Node::new(&hypervisor.read_only_uri(), SHORT, HOUR);
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR);
     let agent = node.agent();
     assert_eq!(node.wait_for_rounds(1), [5.0]);
     node.wait_for_connectivity(1.0);
@@ -89,7 +92,7 @@ fn a_killed_libvirtd_is_silent_and_what_happened_meanwhile_is_found() {
     hypervisor.kill_libvirtd();
     node.wait_for_connectivity(0.0);
     node.wait_for_failures(ROUND, FailReason::HypervisorSilent, 1);
-    // Its socket is left behind by a kill, and taken away by a package that is removed.
+    // Killing libvirtd leaves its socket behind. Delete the socket, as removing the package would.
     fs::remove_file(hypervisor.path("run/libvirt-sock-ro")).unwrap();
     wait_for("the agent to miss the socket", || {
         agent
@@ -98,13 +101,17 @@ fn a_killed_libvirtd_is_silent_and_what_happened_meanwhile_is_found() {
             .then_some(())
     });
     node.wait_for_more(CONNECTIVITY, HOST, 2);
-    assert_eq!(node.state(CONNECTIVITY, HOST), Some(0.0), "it was there");
+    assert_eq!(
+        node.state(CONNECTIVITY, HOST),
+        Some(0.0),
+        "a socket that was seen before still yields 0"
+    );
     assert_eq!(node.failures(CONNECTIVITY), NOTHING);
     hypervisor.qemu("lives");
     hypervisor.kill_qemu("killed");
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
 
-    // The agent looks away while libvirtd comes back, so that no event tells it what others do.
+    // Suspend the agent while libvirtd restarts, so that it receives no events for the following changes.
     agent.signal(Signal::SIGSTOP);
     hypervisor.start_libvirtd();
     hypervisor.wait_for_state("killed", "shut off (crashed)");
@@ -124,15 +131,15 @@ fn a_killed_libvirtd_is_silent_and_what_happened_meanwhile_is_found() {
         assert_eq!(last, Some(state), "{}", guest.name);
     }
     let after = node.history("instance.state", &guests[2].uuid);
-    assert_eq!(after, before, "who is gone is in no round any more");
+    assert_eq!(after, before, "an undefined guest is no longer polled");
     assert_eq!(node.rounds(), [5.0, 4.0]);
 }
 
 #[test]
-fn a_libvirtd_that_was_restarted_between_two_looks_was_never_silent() {
+fn libvirtd_restart_between_polls_reports_no_outage() {
     let mut hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
-    let node = Node::new(&hypervisor.read_only_uri(), USUAL, HOUR);
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, HOUR);
     let agent = node.agent();
     node.wait_for_rounds(1);
     node.wait_for_connectivity(1.0);
@@ -140,7 +147,7 @@ fn a_libvirtd_that_was_restarted_between_two_looks_was_never_silent() {
     hypervisor.kill_libvirtd();
     hypervisor.start_libvirtd();
     agent.signal(Signal::SIGCONT);
-    // Its end was noticed, and answered by a round: events may have been lost.
+    // The agent notices the lost connection and polls all instances, because events may have been lost.
     assert_eq!(node.wait_for_rounds(2), [1.0, 1.0]);
     let connectivity = node.wait_for_more(CONNECTIVITY, HOST, 2);
     assert!(!connectivity.contains(&0.0), "{connectivity:?}");
@@ -149,15 +156,15 @@ fn a_libvirtd_that_was_restarted_between_two_looks_was_never_silent() {
 }
 
 #[test]
-fn a_libvirtd_that_is_slow_to_open_is_silent_until_it_answers() {
+fn libvirtd_hanging_on_connect_reports_0_until_it_responds() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     hypervisor.freeze();
-    let node = Node::new(&hypervisor.read_only_uri(), SHORT, HOUR);
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR);
     let agent = node.agent();
     node.wait_for_connectivity(0.0);
     node.wait_for_failures(ROUND, FailReason::HypervisorSilent, 1);
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
     assert_eq!(node.rounds(), NOTHING);
     hypervisor.thaw();
     node.wait_for_connectivity(1.0);
@@ -166,18 +173,18 @@ fn a_libvirtd_that_is_slow_to_open_is_silent_until_it_answers() {
 }
 
 #[test]
-fn a_libvirtd_that_never_was_there_is_unknown_and_one_that_was_is_silent() {
+fn missing_libvirtd_is_unknown_if_never_seen_and_0_otherwise() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     let socket = hypervisor.path("run/libvirt-sock-ro");
     let aside = hypervisor.path("run/aside");
-    let node = Node::new(&hypervisor.read_only_uri(), USUAL, HOUR);
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, HOUR);
 
     fs::rename(&socket, &aside).unwrap();
     let agent = node.agent();
     node.wait_for_failures(CONNECTIVITY, FailReason::HypervisorNeverSeen, 3);
     node.wait_for_failures(ROUND, FailReason::HypervisorNeverSeen, 1);
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
     assert_unknown(&node);
 
     fs::rename(&aside, &socket).unwrap();
@@ -200,15 +207,15 @@ fn a_libvirtd_that_never_was_there_is_unknown_and_one_that_was_is_silent() {
 }
 
 #[test]
-fn a_socket_without_permission_is_unknown_until_it_is_given() {
+fn denied_socket_is_unknown_until_permission_is_granted() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     hypervisor.forbid(true);
-    let node = Node::new(&hypervisor.read_only_uri(), USUAL, HOUR);
-    let agent = node.agent_of_nobody();
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, HOUR);
+    let agent = node.unprivileged_agent();
     node.wait_for_failures(CONNECTIVITY, FailReason::HypervisorDenied, 3);
     node.wait_for_failures(ROUND, FailReason::HypervisorDenied, 1);
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
     assert_unknown(&node);
 
     hypervisor.forbid(false);
@@ -219,23 +226,23 @@ fn a_socket_without_permission_is_unknown_until_it_is_given() {
 }
 
 #[test]
-fn a_wrong_uri_is_unknown_and_harms_nothing_else() {
+fn invalid_uri_is_unknown_and_does_not_affect_other_pollsters() {
     let hypervisor = Hypervisor::new();
     let socket = hypervisor.path("run/libvirt-sock-ro");
     let refused_by_libvirtd = format!("nonsense+unix:///system?socket={}", socket.display());
     for uri in [refused_by_libvirtd.as_str(), "qemu+nonsense:///system"] {
-        let node = Node::new(uri, USUAL, 1.0).source("statistics", 1.0, "cpu");
+        let node = Node::new(uri, DEFAULT_TIMEOUT, 1.0).source("statistics", 1.0, "cpu");
         let agent = node.agent();
         for name in [CONNECTIVITY, ROUND, STATISTICS] {
             node.wait_for_failures(name, FailReason::HypervisorUnusable, 2);
         }
-        node.assert_nobody_else_suffers();
+        node.assert_other_pollsters_unaffected();
         assert_unknown(&node);
         node.end(agent);
     }
 }
 
-/// Waits until each of these guests has so many more samples of its CPU than now.
+/// Waits until each guest has `more` further `cpu` samples.
 #[track_caller]
 fn wait_for_more_of_each(node: &Node, guests: &[&Guest], more: usize) {
     let before = node.counts("cpu");
@@ -252,18 +259,22 @@ fn wait_for_more_of_each(node: &Node, guests: &[&Guest], more: usize) {
         let is_done = late.is_empty();
         is_done
             .then_some(())
-            .ok_or_else(|| format!("not of {late:?}"))
+            .ok_or_else(|| format!("missing for {late:?}"))
     });
 }
 
 #[test]
-fn frozen_guests_cost_their_own_statistics_alone_and_threads_without_end_never() {
+fn frozen_guests_lose_only_their_statistics_and_threads_stay_bounded() {
     let hypervisor = Hypervisor::new();
     let guests: Vec<Guest> = (1..=20)
         .map(|number| Guest::new(&format!("guest-{number}")))
         .collect();
     guests.iter().for_each(|guest| hypervisor.run(guest));
-    let node = Node::new(&hypervisor.read_only_uri(), USUAL, 1.0).source("statistics", 1.0, "cpu");
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, 1.0).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
     let agent = node.agent();
     let all: Vec<&Guest> = guests.iter().collect();
     wait_for_more_of_each(&node, &all, 2);
@@ -280,7 +291,7 @@ fn frozen_guests_cost_their_own_statistics_alone_and_threads_without_end_never()
     assert_eq!(node.history("cpu", &frozen.uuid), counted, "unknown");
     assert!(threads(&agent) <= before + 1);
 
-    // So many that no further one is asked: their states are known all the same.
+    // Freeze enough guests to exhaust the statistics threads. Instance states must still be reported.
     let many = &guests[..THREADS_MAX + 2];
     for guest in &many[1..] {
         hypervisor.freeze_qemu(&guest.name);
@@ -289,7 +300,7 @@ fn frozen_guests_cost_their_own_statistics_alone_and_threads_without_end_never()
     let rounds = node.wait_for_more(ROUND, HOST, 3);
     assert!(rounds.iter().all(|count| *count == 20.0), "{rounds:?}");
     assert!(threads(&agent) <= before + THREADS_MAX);
-    node.assert_nobody_else_suffers();
+    node.assert_other_pollsters_unaffected();
 
     for guest in many {
         hypervisor.thaw_qemu(&guest.name);
@@ -309,12 +320,16 @@ fn frozen_guests_cost_their_own_statistics_alone_and_threads_without_end_never()
 }
 
 #[test]
-fn a_frozen_guest_costs_its_own_statistics_alone_however_short_the_timeout() {
+fn frozen_guest_does_not_block_other_guests_with_a_short_timeout() {
     let hypervisor = Hypervisor::new();
     let guests = ["frozen", "other"].map(Guest::new);
     guests.iter().for_each(|guest| hypervisor.run(guest));
     let [frozen, other] = &guests;
-    let node = Node::new(&hypervisor.read_only_uri(), SHORT, HOUR).source("statistics", 1.0, "cpu");
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
     let agent = node.agent();
     node.wait_for_history("cpu", &other.uuid, |history| history.len() >= 2);
     hypervisor.freeze_qemu(&frozen.name);
@@ -326,7 +341,7 @@ fn a_frozen_guest_costs_its_own_statistics_alone_however_short_the_timeout() {
     node.end(agent);
 }
 
-/// What virsh counts of a guest, by libvirt's names.
+/// Returns a guest's counters from `virsh domstats`, by libvirt's names.
 fn counted(hypervisor: &Hypervisor, name: &str) -> BTreeMap<String, f64> {
     let text = hypervisor.virsh(&["domstats", name]);
     let lines = text.lines().filter_map(|line| line.trim().split_once('='));
@@ -335,17 +350,17 @@ fn counted(hypervisor: &Hypervisor, name: &str) -> BTreeMap<String, f64> {
         .collect()
 }
 
-/// A meter of Ceilometer's, its resource, and what libvirt counts for it.
+/// A Ceilometer meter, its resource, and the libvirt counters that add up to its value.
 #[derive(Clone)]
 struct Expected {
     meter: &'static str,
     resource: String,
     counters: &'static [&'static str],
-    /// How many of libvirt's units make one of the meter's.
+    /// The number of libvirt units per meter unit.
     unit: f64,
 }
 
-/// Every meter that a guest with a disk and an interface has.
+/// Returns the expected meters of a guest with one disk and one interface.
 fn expected(guest: &Guest) -> Vec<Expected> {
     const OWN: [(&str, &[&str], f64); 4] = [
         ("cpu", &["vcpu.0.time", "vcpu.0.wait"], 1.0),
@@ -393,12 +408,12 @@ fn expected(guest: &Guest) -> Vec<Expected> {
 }
 
 #[test]
-fn statistics_are_those_of_virsh() {
+fn statistics_match_virsh_domstats() {
     let hypervisor = Hypervisor::new();
     let guest = Guest::new("guest").balloon().interface("tap1");
     hypervisor.run(&guest);
     hypervisor.press("guest", Key::Write);
-    let node = Node::new(&hypervisor.read_only_uri(), USUAL, HOUR).source(
+    let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, HOUR).source(
         "statistics",
         0.5,
         "cpu, vcpus, memory, memory.*, disk.device.*, network.*",
@@ -409,7 +424,8 @@ fn statistics_are_those_of_virsh() {
     });
     node.wait_for_history("cpu", &guest.uuid, |history| !history.is_empty());
     let before = counted(&hypervisor, "guest");
-    // One may have been counted before and stored now; all of the one after it are stored with the third.
+    // Wait for three samples: the first may predate `before`, and the third shows that all meters of the second poll
+    // are stored.
     node.wait_for_more("cpu", &guest.uuid, 3);
     node.end(agent);
     let after = counted(&hypervisor, "guest");
@@ -424,8 +440,8 @@ fn statistics_are_those_of_virsh() {
             let parts = counters.iter().map(|name| counted[*name]);
             parts.sum::<f64>() / unit
         };
-        let (least, most) = match meter {
-            // What the kernel leaves in memory goes up and down.
+        let (min, max) = match meter {
+            // Resident memory fluctuates, so allow a factor of two.
             "memory.resident" => (of(&before) / 2.0, of(&before) * 2.0),
             _ => (of(&before), of(&after)),
         };
@@ -433,25 +449,29 @@ fn statistics_are_those_of_virsh() {
             .state(meter, &resource)
             .unwrap_or_else(|| panic!("no {meter} of {resource}"));
         assert!(
-            (least..=most).contains(&stored),
-            "{meter}: {stored} is not within {least} and {most}"
+            (min..=max).contains(&stored),
+            "{meter}: {stored} is not within {min} and {max}"
         );
     }
     let written = node.state("disk.device.write.bytes", &format!("{}-hda", guest.uuid));
     assert!(written > Some(0.0));
-    // Only a guest whose own system has a driver tells these.
+    // `memory.usage` needs a balloon driver in the guest, which this guest lacks.
     assert_eq!(node.state("memory.usage", &guest.uuid), None);
 }
 
-/// How often libvirtd hangs.
+/// Number of times that the test freezes libvirtd.
 const HANGS: usize = 3;
 
 #[test]
-fn many_hangs_leave_nothing_behind_and_none_delays_the_end() {
+fn repeated_libvirtd_hangs_leak_nothing_and_do_not_delay_shutdown() {
     let hypervisor = Hypervisor::new();
     let guest = Guest::new("guest");
     hypervisor.run(&guest);
-    let node = Node::new(&hypervisor.read_only_uri(), SHORT, HOUR).source("statistics", 1.0, "cpu");
+    let node = Node::new(&hypervisor.read_only_uri(), SHORT_TIMEOUT, HOUR).source(
+        "statistics",
+        1.0,
+        "cpu",
+    );
     let agent = node.agent();
     let mut first = None;
     let (mut rounds, mut failures) = (0, 0);
@@ -461,7 +481,7 @@ fn many_hangs_leave_nothing_behind_and_none_delays_the_end() {
         node.wait_for_more("cpu", &guest.uuid, 1);
         let (threads_max, descriptors_max) =
             *first.get_or_insert_with(|| (threads(&agent), descriptors(&agent)));
-        wait_until("what hung to end", || {
+        wait_until("the hung threads to exit", || {
             let now = (threads(&agent), descriptors(&agent));
             let is_over = now.0 <= threads_max && now.1 <= descriptors_max;
             is_over.then_some(()).ok_or_else(|| format!("{now:?}"))

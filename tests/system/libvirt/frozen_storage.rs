@@ -25,7 +25,7 @@ fn connect(cloud: &Cloud, hypervisor: &Hypervisor) {
     hypervisor.inside(&["ip", "link", "set", "st", "up"]);
 }
 
-/// Starts a guest with one network disk. QEMU fails to start unless it can open it.
+/// Starts a guest with one network disk. QEMU starts only if it can open the disk.
 fn run_guest(hypervisor: &Hypervisor, protocol: &str, name: &str, inner: &str) {
     let disk = format!(
         "<disk type='network' device='disk'><driver name='qemu' type='raw'/><target dev='vda' bus='virtio'/>\
@@ -45,7 +45,7 @@ fn affected(status: &Json) -> Json {
 }
 
 #[test]
-fn each_frozen_server_is_reported_with_its_own_instances() {
+fn frozen_storage_server_is_reported_with_the_affected_instances() {
     let mut cloud = Cloud::new(1, 1);
     let network = cloud.network("gw");
     let (nfs, iscsi) = (Nfs::start(&network), Iscsi::start(&network));

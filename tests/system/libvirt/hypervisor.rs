@@ -1,6 +1,5 @@
-//! What a real libvirt says about real guests: states, reasons and events that the agent rests on,
-//! as virsh sees them. Nothing of ours runs here; a new libvirt that says something else fails here
-//! first.
+//! Verifies, through virsh, the libvirt states, reasons and events that the agent relies on. No project code runs here,
+//! so a behaviour change in a new libvirt version fails here first.
 
 use crate::support::guest::{Disk, Guest, Key, Nova};
 use crate::support::hypervisor::{Events, Hypervisor};
@@ -13,173 +12,180 @@ const RESUMED: &str = "lifecycle: Resumed Unpaused";
 const STARTED: &str = "lifecycle: Started Booted";
 const REBOOTED: &str = "reboot";
 
-/// A node with one running guest, and what was told since it was running.
-struct Scene {
+/// A hypervisor with one running guest, and the events since the guest started.
+struct Fixture {
     node: Hypervisor,
     events: Events,
     before: usize,
 }
 
-impl Scene {
+impl Fixture {
     fn new(guest: &Guest) -> Self {
         let node = Hypervisor::new();
         let events = node.events();
         node.run(guest);
         let before = events.wait_for("guest", STARTED).len();
-        Scene {
+        Fixture {
             node,
             events,
             before,
         }
     }
 
-    /// Waits for a state and for exactly these events since the last look.
+    /// Waits for a state and for exactly these events since the previous call.
     #[track_caller]
-    fn see(&mut self, state: &str, events: &[&str]) {
+    fn expect_events(&mut self, state: &str, events: &[&str]) {
         self.events.wait_for_all("guest", self.before, events);
         self.before += events.len();
         self.node.wait_for_state("guest", state);
     }
 
-    /// The same for a guest that a key of ours ends. If it is gone before its monitor has taken the key,
-    /// libvirt tells of an error of the monitor besides.
+    /// Waits for a state and events after a key press that stops the guest. If QEMU exits before its monitor
+    /// acknowledges the key, libvirt also emits `control-error`.
     #[track_caller]
-    fn see_it_end(&mut self, state: &str, events: &[&str]) {
-        self.see_kinds(state, events, &["control-error"]);
+    fn expect_stop_events(&mut self, state: &str, events: &[&str]) {
+        self.expect_event_kinds(state, events, &["control-error"]);
         self.before = self.events.of("guest").len();
     }
 
-    /// The same where libvirt tells some of it more than once, in any order, and more besides.
+    /// Waits for a state and the `always` events, in any order and possibly repeated. Events in `sometimes` may also
+    /// occur.
     #[track_caller]
-    fn see_kinds(&mut self, state: &str, always: &[&str], sometimes: &[&str]) {
-        let told = wait_until("these kinds of events", || {
-            let told = self.events.of("guest").split_off(self.before);
-            match always.iter().all(|kind| told.iter().any(|is| is == kind)) {
-                true => Ok(told),
-                false => Err(format!("told {told:#?}\nnot {always:#?}")),
+    fn expect_event_kinds(&mut self, state: &str, always: &[&str], sometimes: &[&str]) {
+        let emitted = wait_until("these kinds of events", || {
+            let emitted = self.events.of("guest").split_off(self.before);
+            match always
+                .iter()
+                .all(|kind| emitted.iter().any(|event| event == kind))
+            {
+                true => Ok(emitted),
+                false => Err(format!("got {emitted:#?}\nnot {always:#?}")),
             }
         });
         self.node.wait_for_state("guest", state);
-        for kind in &told {
+        for kind in &emitted {
             assert!(
                 always.contains(&&**kind) || sometimes.contains(&&**kind),
-                "{told:#?}"
+                "{emitted:#?}"
             );
         }
     }
 }
 
 #[test]
-fn a_guest_is_started_paused_resumed_destroyed_and_undefined() {
-    let mut scene = Scene::new(&Guest::new("guest"));
+fn lifecycle_commands_emit_the_expected_states_and_events() {
+    let mut fixture = Fixture::new(&Guest::new("guest"));
     assert_eq!(
-        scene.events.of("guest"),
+        fixture.events.of("guest"),
         [DEFINED, RESUMED, STARTED],
         "resumed before it was started"
     );
-    scene.see("running (booted)", &[]);
-    scene.node.pause("guest");
-    scene.see("paused (user)", &["lifecycle: Suspended Paused"]);
-    scene.node.resume("guest");
-    scene.see("running (unpaused)", &[RESUMED]);
-    scene.node.destroy("guest");
-    scene.see(
+    fixture.expect_events("running (booted)", &[]);
+    fixture.node.pause("guest");
+    fixture.expect_events("paused (user)", &["lifecycle: Suspended Paused"]);
+    fixture.node.resume("guest");
+    fixture.expect_events("running (unpaused)", &[RESUMED]);
+    fixture.node.destroy("guest");
+    fixture.expect_events(
         "shut off (destroyed)",
         &[
             "lifecycle: Shutdown Finished after host request",
             "lifecycle: Stopped Destroyed",
         ],
     );
-    scene.node.undefine("guest");
-    scene
+    fixture.node.undefine("guest");
+    fixture
         .events
         .wait_for("guest", "lifecycle: Undefined Removed");
-    assert!(!scene.node.knows("guest"));
+    assert!(!fixture.node.has_domain("guest"));
 }
 
 #[test]
 fn a_guest_that_reboots_stays_running() {
-    let mut scene = Scene::new(&Guest::new("guest"));
-    scene.node.reset("guest");
-    scene.node.wait_for_boots("guest", 2);
-    scene.see_kinds("running (booted)", &[REBOOTED], &[]);
-    scene.node.press("guest", Key::Reboot);
-    scene.node.wait_for_boots("guest", 3);
-    scene.see_kinds("running (booted)", &[REBOOTED], &[]);
+    let mut fixture = Fixture::new(&Guest::new("guest"));
+    fixture.node.reset("guest");
+    fixture.node.wait_for_boots("guest", 2);
+    fixture.expect_event_kinds("running (booted)", &[REBOOTED], &[]);
+    fixture.node.press("guest", Key::Reboot);
+    fixture.node.wait_for_boots("guest", 3);
+    fixture.expect_event_kinds("running (booted)", &[REBOOTED], &[]);
 }
 
 #[test]
-fn a_guest_that_obeys_a_request_to_reboot_stays_running() {
-    let mut scene = Scene::new(&Guest::new("guest"));
-    scene.node.reboot("guest");
-    scene.node.wait_for_boots("guest", 2);
-    // libvirt resets it before anybody could see it off, and tells that no differently.
-    scene.see_kinds("running (booted)", &[REBOOTED], &[]);
+fn acpi_reboot_keeps_the_guest_running() {
+    let mut fixture = Fixture::new(&Guest::new("guest"));
+    fixture.node.reboot("guest");
+    fixture.node.wait_for_boots("guest", 2);
+    // libvirt resets the guest without exposing a shut-off state, and emits the same event as for a reset.
+    fixture.expect_event_kinds("running (booted)", &[REBOOTED], &[]);
 }
 
 #[test]
 fn a_guest_that_powers_itself_off_is_shut_off() {
-    let mut scene = Scene::new(&Guest::new("guest"));
-    let told = [
+    let mut fixture = Fixture::new(&Guest::new("guest"));
+    let emitted = [
         "lifecycle: Shutdown Finished after guest request",
         "lifecycle: Stopped Shutdown",
     ];
-    scene.node.press("guest", Key::PowerOff);
-    scene.see_it_end("shut off (shutdown)", &told);
-    scene.node.start("guest");
-    scene.see("running (booted)", &[RESUMED, STARTED]);
-    scene.node.shut_down("guest");
-    scene.see_it_end("shut off (shutdown)", &told);
+    fixture.node.press("guest", Key::PowerOff);
+    fixture.expect_stop_events("shut off (shutdown)", &emitted);
+    fixture.node.start("guest");
+    fixture.expect_events("running (booted)", &[RESUMED, STARTED]);
+    fixture.node.shut_down("guest");
+    fixture.expect_stop_events("shut off (shutdown)", &emitted);
 }
 
 #[test]
-fn a_killed_qemu_is_shut_off_by_a_crash() {
-    let mut scene = Scene::new(&Guest::new("guest"));
-    scene.node.kill_qemu("guest");
-    // The event and the state disagree about the reason.
-    scene.see("shut off (crashed)", &["lifecycle: Stopped Failed"]);
+fn killed_qemu_is_reported_as_shut_off_crashed() {
+    let mut fixture = Fixture::new(&Guest::new("guest"));
+    fixture.node.kill_qemu("guest");
+    // The event's reason is "Failed", whereas the state's is "crashed".
+    fixture.expect_events("shut off (crashed)", &["lifecycle: Stopped Failed"]);
 }
 
 #[test]
-fn a_disk_without_space_pauses_its_guest_until_there_is_space() {
-    let mut scene = Scene::new(&Guest::new("guest").disk(Disk::Small));
-    let disk = scene.node.path("small-guest/disk.img");
+fn full_disk_pauses_the_guest_until_space_is_added() {
+    let mut fixture = Fixture::new(&Guest::new("guest").disk(Disk::Small));
+    let disk = fixture.node.path("small-guest/disk.img");
     let error = format!("{} (ide0-0-0) pause", disk.display());
-    let told = [
+    let emitted = [
         &format!("io-error: {error}"),
         &format!("io-error-reason: {error} due to enospc"),
         "lifecycle: Suspended I/O Error",
     ];
-    scene.node.press("guest", Key::Write);
-    scene.see("paused (I/O error)", &told);
-    scene.node.resume("guest");
-    scene.see("paused (I/O error)", &[RESUMED, told[0], told[1], told[2]]);
-    scene.node.give_space("guest");
-    scene.node.resume("guest");
-    scene.see("running (unpaused)", &[RESUMED]);
+    fixture.node.press("guest", Key::Write);
+    fixture.expect_events("paused (I/O error)", &emitted);
+    fixture.node.resume("guest");
+    fixture.expect_events(
+        "paused (I/O error)",
+        &[RESUMED, emitted[0], emitted[1], emitted[2]],
+    );
+    fixture.node.enlarge_disk("guest");
+    fixture.node.resume("guest");
+    fixture.expect_events("running (unpaused)", &[RESUMED]);
 }
 
 #[test]
-fn a_guest_that_panics_does_what_its_definition_says() {
+fn guest_panic_triggers_the_configured_on_crash_action() {
     let panicked = "lifecycle: Crashed Panicked";
     let paused = "lifecycle: Suspended Paused";
-    // "Paused" comes before "panicked" or behind it, so the last event doesn't say what the state is.
-    let mut scene = Scene::new(&Guest::new("guest").on_crash("preserve"));
-    scene.node.press("guest", Key::Panic);
-    scene.see_kinds("crashed (panicked)", &[panicked], &[paused]);
+    // The pause and panic events arrive in either order, so the last event does not determine the state.
+    let mut fixture = Fixture::new(&Guest::new("guest").on_crash("preserve"));
+    fixture.node.press("guest", Key::Panic);
+    fixture.expect_event_kinds("crashed (panicked)", &[panicked], &[paused]);
 
-    let mut scene = Scene::new(&Guest::new("guest").on_crash("destroy"));
-    scene.node.press("guest", Key::Panic);
+    let mut fixture = Fixture::new(&Guest::new("guest").on_crash("destroy"));
+    fixture.node.press("guest", Key::Panic);
     let stopped = "lifecycle: Stopped Crashed";
-    // Its QEMU may be gone before the key was taken.
+    // QEMU may exit before its monitor acknowledges the key.
     let sometimes = [paused, "control-error"];
-    scene.see_kinds("shut off (crashed)", &[panicked, stopped], &sometimes);
+    fixture.expect_event_kinds("shut off (crashed)", &[panicked, stopped], &sometimes);
 
-    let mut scene = Scene::new(&Guest::new("guest").on_crash("restart"));
-    scene.node.press("guest", Key::Panic);
-    scene.node.wait_for_boots("guest", 2);
-    // The reason is the last crash, long after the guest runs again.
-    scene.see_kinds(
+    let mut fixture = Fixture::new(&Guest::new("guest").on_crash("restart"));
+    fixture.node.press("guest", Key::Panic);
+    fixture.node.wait_for_boots("guest", 2);
+    // The state's reason remains "crashed" after the guest has restarted.
+    fixture.expect_event_kinds(
         "running (crashed)",
         &[panicked, REBOOTED, RESUMED],
         &[paused],
@@ -187,23 +193,23 @@ fn a_guest_that_panics_does_what_its_definition_says() {
 }
 
 #[test]
-fn a_watchdog_that_bites_does_what_its_definition_says() {
-    let mut scene = Scene::new(&Guest::new("guest").watchdog("pause"));
-    scene.node.press("guest", Key::Watchdog);
-    scene.see(
+fn guest_watchdog_triggers_the_configured_action() {
+    let mut fixture = Fixture::new(&Guest::new("guest").watchdog("pause"));
+    fixture.node.press("guest", Key::Watchdog);
+    fixture.expect_events(
         "paused (watchdog)",
         &["watchdog: pause", "lifecycle: Suspended Watchdog"],
     );
 
-    let mut scene = Scene::new(&Guest::new("guest").watchdog("reset"));
-    scene.node.press("guest", Key::Watchdog);
-    scene.node.wait_for_boots("guest", 2);
-    scene.see_kinds("running (booted)", &["watchdog: reset", REBOOTED], &[]);
+    let mut fixture = Fixture::new(&Guest::new("guest").watchdog("reset"));
+    fixture.node.press("guest", Key::Watchdog);
+    fixture.node.wait_for_boots("guest", 2);
+    fixture.expect_event_kinds("running (booted)", &["watchdog: reset", REBOOTED], &[]);
 
-    let mut scene = Scene::new(&Guest::new("guest").watchdog("poweroff"));
-    scene.node.press("guest", Key::Watchdog);
-    // QEMU ends without a word to libvirt, which takes it for a crash. Its last word may be lost with it.
-    scene.see_kinds(
+    let mut fixture = Fixture::new(&Guest::new("guest").watchdog("poweroff"));
+    fixture.node.press("guest", Key::Watchdog);
+    // QEMU exits without notifying libvirt, which treats that as a crash. The watchdog event may be lost.
+    fixture.expect_event_kinds(
         "shut off (crashed)",
         &["lifecycle: Stopped Failed"],
         &["watchdog: poweroff", "control-error"],
@@ -211,54 +217,55 @@ fn a_watchdog_that_bites_does_what_its_definition_says() {
 }
 
 #[test]
-fn a_migrated_guest_is_gone_here_and_running_there() {
+fn migrated_guest_leaves_the_source_and_runs_on_the_target() {
     let image = tempfile::NamedTempFile::new().unwrap();
-    let (here, there) = (Hypervisor::new(), Hypervisor::new());
-    let (told_here, told_there) = (here.events(), there.events());
-    here.run(&Guest::new("guest").disk(Disk::At(image.path().to_owned())));
-    here.migrate("guest", &there, false);
-    assert_eq!(there.state("guest"), "running (migrated)");
+    let (source, target) = (Hypervisor::new(), Hypervisor::new());
+    let (source_events, target_events) = (source.events(), target.events());
+    source.run(&Guest::new("guest").disk(Disk::At(image.path().to_owned())));
+    source.migrate("guest", &target, false);
+    assert_eq!(target.state("guest"), "running (migrated)");
     wait_for("the guest to be gone", || {
-        (!here.knows("guest")).then_some(())
+        (!source.has_domain("guest")).then_some(())
     });
-    let told = told_there.wait_for("guest", "lifecycle: Resumed Migrated");
+    let emitted = target_events.wait_for("guest", "lifecycle: Resumed Migrated");
     assert_eq!(
-        lifecycle(&told),
+        lifecycle(&emitted),
         ["Started Migrated", "Defined Added", "Resumed Migrated"]
     );
-    let told = told_here.wait_for("guest", "lifecycle: Stopped Migrated");
+    let emitted = source_events.wait_for("guest", "lifecycle: Stopped Migrated");
     assert_eq!(
-        lifecycle(&told)[3..],
+        lifecycle(&emitted)[3..],
         ["Suspended Migrated", "Stopped Migrated"]
     );
-    there.migrate("guest", &here, true);
-    assert_eq!(here.state("guest"), "running (migrated)");
-    assert_eq!(there.state("guest"), "shut off (migrated)");
+    target.migrate("guest", &source, true);
+    assert_eq!(source.state("guest"), "running (migrated)");
+    assert_eq!(target.state("guest"), "shut off (migrated)");
 }
 
 #[test]
-fn a_guest_that_is_being_migrated_is_running_here_and_paused_there() {
+fn migrating_guest_runs_on_the_source_and_is_paused_on_the_target() {
     let image = tempfile::NamedTempFile::new().unwrap();
-    let (here, there) = (Hypervisor::new(), Hypervisor::new());
-    here.run(&Guest::new("guest").disk(Disk::At(image.path().to_owned())));
-    here.press("guest", Key::Dirty);
-    let mut migration = here.migrate_slowly("guest", &there);
-    there.wait_for_state("guest", "paused (migrating)");
-    assert_eq!(here.state("guest"), "running (booted)");
-    here.hurry_migration("guest");
+    let (source, target) = (Hypervisor::new(), Hypervisor::new());
+    source.run(&Guest::new("guest").disk(Disk::At(image.path().to_owned())));
+    source.press("guest", Key::Dirty);
+    let mut migration = source.migrate_slowly("guest", &target);
+    target.wait_for_state("guest", "paused (migrating)");
+    assert_eq!(source.state("guest"), "running (booted)");
+    source.finish_migration("guest");
     assert!(migration.wait().success(), "{}", migration.log());
-    assert_eq!(there.state("guest"), "running (migrated)");
-    assert!(!here.knows("guest"));
+    assert_eq!(target.state("guest"), "running (migrated)");
+    assert!(!source.has_domain("guest"));
 }
 
-fn lifecycle(told: &[String]) -> Vec<&str> {
-    told.iter()
+fn lifecycle(emitted: &[String]) -> Vec<&str> {
+    emitted
+        .iter()
         .filter_map(|event| event.strip_prefix("lifecycle: "))
         .collect()
 }
 
 #[test]
-fn one_frozen_guest_hangs_what_enters_its_monitor_and_nothing_else() {
+fn frozen_guest_blocks_only_calls_that_use_its_monitor() {
     let node = Hypervisor::new();
     let nova = Nova {
         display_name: "web-1".into(),
@@ -298,23 +305,25 @@ fn one_frozen_guest_hangs_what_enters_its_monitor_and_nothing_else() {
 }
 
 #[test]
-fn a_stopped_libvirtd_answers_nobody_until_it_goes_on() {
+fn frozen_libvirtd_blocks_clients_until_resumed() {
     let node = Hypervisor::new();
     node.run(&Guest::new("guest"));
     node.freeze();
     let mut command = node.virsh_command(&["domstate", "guest"]);
     let mut client = Process::start(&mut command, &node.path("client.log"));
-    // The kernel has connected it, and libvirtd doesn't come to fetch it.
-    wait_for("the client to wait", || (node.waiting() == 1).then_some(()));
+    // The kernel has queued the connection, but libvirtd does not accept it.
+    wait_for("the client to wait", || {
+        (node.pending_connections() == 1).then_some(())
+    });
     assert!(client.is_running());
     node.thaw();
     assert!(client.wait().success());
-    assert_eq!(node.waiting(), 0);
+    assert_eq!(node.pending_connections(), 0);
     client.wait_for_log("running");
 }
 
 #[test]
-fn guests_outlive_libvirtd_and_keep_their_reasons() {
+fn guest_states_and_reasons_survive_a_libvirtd_restart() {
     let mut node = Hypervisor::new();
     node.run(&Guest::new("runs"));
     node.run(&Guest::new("killed"));
@@ -342,7 +351,7 @@ fn guests_outlive_libvirtd_and_keep_their_reasons() {
         ("runs", "running (booted)"),
         ("full", "paused (I/O error)"),
         ("panics", "crashed (panicked)"),
-        // Whatever ended a guest while libvirtd was away, it is called a crash.
+        // libvirt reports any guest that stopped while libvirtd was down as crashed.
         ("killed", "shut off (crashed)"),
         ("off", "shut off (crashed)"),
     ];
@@ -354,17 +363,17 @@ fn guests_outlive_libvirtd_and_keep_their_reasons() {
 #[test]
 fn a_socket_without_permission_is_refused() {
     let node = Hypervisor::new();
-    assert!(node.virsh_as_nobody(&["list"]).status.success());
+    assert!(node.virsh_unprivileged(&["list"]).status.success());
     node.forbid(true);
-    let output = node.virsh_as_nobody(&["list"]);
+    let output = node.virsh_unprivileged(&["list"]);
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(error.contains("Permission denied"), "{error}");
     node.forbid(false);
-    assert!(node.virsh_as_nobody(&["list"]).status.success());
+    assert!(node.virsh_unprivileged(&["list"]).status.success());
 }
 
 #[test]
-fn twenty_guests_run_and_end_with_their_hypervisor() {
+fn dropping_the_hypervisor_kills_its_twenty_guests() {
     let node = Hypervisor::new();
     for number in 1..=20 {
         node.run(&Guest::idle(&format!("guest-{number}")));

@@ -1,8 +1,6 @@
-//! What happens to real guests of a real libvirt, and what the database then says about them: agent,
-//! collector and hypervisor as they are on a node.
+//! Tests how lifecycle events of real guests reach the database, with a real libvirt, agent and collector.
 //!
-//! The agent's rounds are an hour apart. So there is one at the start, and whatever is stored later
-//! was pushed by an event.
+//! The polling interval is one hour. After the initial poll, every stored reading is therefore triggered by an event.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -21,32 +19,32 @@ const SOURCES: &str = "    - name: ha_slow
       sinks: [ha_sink]
 ";
 const OTHER_HOST: &str = "node-2";
-/// A guest that never runs: what libvirt tells about it is a milestone among everything else.
+/// A guest that never runs. Its events serve as synchronisation markers in the event stream.
 const MARKER: &str = "marker";
 
-/// A compute node: guests, and the agent that looks at them.
+/// A compute node: a hypervisor with guests, and the agent that monitors them.
 struct Node {
     host: &'static str,
     agent: Process,
     libvirt: Hypervisor,
     uuids: BTreeMap<String, String>,
-    /// How much of each guest's history was looked at.
-    looked_at: BTreeMap<String, usize>,
-    milestones: usize,
+    /// The number of history entries already checked for each guest.
+    checked: BTreeMap<String, usize>,
+    markers: usize,
 }
 
-/// A stored reading; of other meters than `instance.state`, only numbers and metadata count.
+/// A stored reading. For meters other than `instance.state`, only the numbers and metadata are meaningful.
 #[derive(Debug, Clone)]
 struct Stored {
-    /// State and reason, and behind a colon the event and its detail.
+    /// The reading as `STATE (REASON)`, followed by `: EVENT DETAIL` if an event triggered it.
     text: String,
     seq: u64,
     metadata: Json,
 }
 
 impl Node {
-    /// A node whose guests are there before its agent: all are defined, and those of `run` run.
-    /// Returns after the first round, which sees every one.
+    /// Defines all guests, starts those in `run`, and then starts the agent. Returns after the first poll, which
+    /// reports every guest.
     fn new(site: &Site, host: &'static str, run: &[Guest], define: &[Guest]) -> Self {
         let libvirt = Hypervisor::new();
         let marker = Guest::idle(MARKER);
@@ -72,21 +70,21 @@ impl Node {
             host,
             agent: site.agent_of(host, SOURCES, &lines),
             libvirt,
-            looked_at: uuids.keys().map(|name| (name.clone(), 1)).collect(),
+            checked: uuids.keys().map(|name| (name.clone(), 1)).collect(),
             uuids,
-            milestones: 0,
+            markers: 0,
         };
         node.wait_for_rounds(site, &[guests.len()]);
         node
     }
 
-    /// A guest that isn't there yet will be.
-    fn expect(&mut self, guest: &Guest) {
+    /// Registers a guest that will appear on this node later.
+    fn register(&mut self, guest: &Guest) {
         self.uuids.insert(guest.name.clone(), guest.uuid.clone());
-        self.looked_at.insert(guest.name.clone(), 0);
+        self.checked.insert(guest.name.clone(), 0);
     }
 
-    /// Waits until the rounds that were stored, all since the start, saw so many instances each.
+    /// Waits until the instance counts of all polls since the start equal `counts`.
     #[track_caller]
     fn wait_for_rounds(&self, site: &Site, counts: &[usize]) {
         wait_until("complete rounds", || match self.rounds(site) {
@@ -112,7 +110,7 @@ impl Node {
         &self.uuids[name]
     }
 
-    /// Everything that this node's agent said of a guest's state, in the order in which it came.
+    /// Returns a guest's `instance.state` readings from this node's agent, in arrival order.
     fn history(&self, site: &Site, name: &str) -> Vec<Stored> {
         let rows = query(
             &site.database(),
@@ -126,7 +124,7 @@ impl Node {
             .collect()
     }
 
-    /// What the present shows of a guest for a meter.
+    /// Returns a resource's current reading for a meter from `ha_present`.
     #[track_caller]
     fn current(&self, site: &Site, meter: &str, resource: &str) -> Stored {
         let rows = query(
@@ -140,80 +138,82 @@ impl Node {
         stored(&rows[0])
     }
 
-    /// Waits until everything that libvirt has told so far is stored: it tells in order, so that it
-    /// is told something whose reading can't be taken for another.
+    /// Waits until all libvirt events so far are stored. Events arrive in order, so this triggers a recognisable marker
+    /// event and waits for its reading.
     #[track_caller]
-    fn reach_milestone(&mut self, site: &Site) {
-        self.milestones += 1;
+    fn sync_with_marker(&mut self, site: &Site) {
+        self.markers += 1;
         let xml = self.libvirt.path(&format!("{MARKER}.xml"));
         self.libvirt.virsh(&["define", &xml.display().to_string()]);
-        wait_until("a milestone", || {
+        wait_until("the marker event", || {
             let history = texts(&self.history(site, MARKER));
-            let is_milestone = |text: &&String| *text == "shutoff (unknown): defined updated";
-            match history.iter().filter(is_milestone).count() {
-                count if count == self.milestones => Ok(()),
+            let is_marker = |text: &&String| *text == "shutoff (unknown): defined updated";
+            match history.iter().filter(is_marker).count() {
+                count if count == self.markers => Ok(()),
                 _ => Err(format!("{} of the marker: {history:#?}", self.host)),
             }
         });
     }
 
-    /// Something was done to a guest. Waits until libvirt has told it all and has this state, and
-    /// checks what was stored since the last look: these readings in this order, with none or any
-    /// between them, and libvirt's own state last.
+    /// Checks the result of an action on a guest. The readings stored since the previous call must include `readings`
+    /// in order, libvirt must reach `state`, and the latest reading must match libvirt.
     #[track_caller]
-    fn see(&mut self, site: &Site, name: &str, state: &str, readings: &[&str]) {
-        let before = self.looked_at[name];
+    fn expect_readings(&mut self, site: &Site, name: &str, state: &str, readings: &[&str]) {
+        let before = self.checked[name];
         wait_until("these readings", || {
-            let told = texts(&self.history(site, name)).split_off(before);
-            match holds_in_order(&told, readings) {
+            let actual = texts(&self.history(site, name)).split_off(before);
+            match contains_in_order(&actual, readings) {
                 true => Ok(()),
-                false => Err(format!("{name}: {told:#?}\nnot {readings:#?}")),
+                false => Err(format!("{name}: {actual:#?}\nnot {readings:#?}")),
             }
         });
         self.libvirt.wait_for_state(name, state);
-        self.reach_milestone(site);
-        self.looked_at
+        self.sync_with_marker(site);
+        self.checked
             .insert(name.to_owned(), self.history(site, name).len());
         self.assert_agrees(site, name);
     }
 
-    /// The newest reading of a guest says what libvirt says, with the reason, in each meter.
+    /// Asserts that a guest's latest readings match libvirt's state and reason in every meter.
     #[track_caller]
     fn assert_agrees(&self, site: &Site, name: &str) {
         let history = texts(&self.history(site, name));
         let last = history.last().unwrap();
         let current = self.current(site, "instance.state", self.uuid(name));
         assert_eq!(&current.text, last, "{name}: {history:#?}");
-        let is = current.text.split(": ").next().unwrap();
-        let libvirts = ours(&self.libvirt.state(name));
-        assert_eq!(is, libvirts, "{name}: {history:#?}");
+        let stored_state = current.text.split(": ").next().unwrap();
+        let libvirt_state = agent_state_text(&self.libvirt.state(name));
+        assert_eq!(stored_state, libvirt_state, "{name}: {history:#?}");
         let power = self.current(site, "power.state", self.uuid(name));
-        let state = is.split(' ').next().unwrap();
+        let state = stored_state.split(' ').next().unwrap();
         assert_eq!(
             power.text.split(' ').next(),
             Some(state),
             "{name}: power.state"
         );
         let instance = self.current(site, "instance", self.uuid(name));
-        assert_eq!(instance.metadata, power.metadata, "{name}: told together");
+        assert_eq!(
+            instance.metadata, power.metadata,
+            "{name}: both meters have the same metadata"
+        );
     }
 
-    /// Whether the last complete round saw this guest, or something newer is known of it.
-    fn is_there(&self, site: &Site, name: &str) -> bool {
+    /// Whether the guest was in the last complete poll or has a newer reading.
+    fn is_present(&self, site: &Site, name: &str) -> bool {
         let round = self.current(site, "instance.round", self.host);
         let count = u64::try_from(*self.rounds(site).last().unwrap()).unwrap();
         let state = self.current(site, "instance.state", self.uuid(name));
         state.seq >= round.seq - count
     }
 
-    /// At the end every guest is as libvirt says, and those that are gone are not there.
+    /// Asserts that every guest's stored state matches libvirt, and that removed guests are no longer present.
     #[track_caller]
     fn assert_all_agree(&mut self, site: &Site) {
-        self.reach_milestone(site);
+        self.sync_with_marker(site);
         let names: Vec<String> = self.uuids.keys().cloned().collect();
         for name in names {
-            let known = self.libvirt.knows(&name);
-            assert_eq!(self.is_there(site, &name), known, "{name} is there");
+            let known = self.libvirt.has_domain(&name);
+            assert_eq!(self.is_present(site, &name), known, "presence of {name}");
             if known {
                 self.assert_agrees(site, &name);
             }
@@ -221,7 +221,7 @@ impl Node {
         assert!(self.agent.is_running(), "the agent has ended");
     }
 
-    /// How often `power.state` of a guest was stored.
+    /// Counts a guest's `power.state` samples.
     fn power_states(&self, site: &Site, name: &str) -> u64 {
         site.number(&format!("SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id WHERE m.name = 'power.state' AND r.resource_id = '{}'", self.uuid(name)))
     }
@@ -247,15 +247,18 @@ fn texts(history: &[Stored]) -> Vec<String> {
     history.iter().map(|one| one.text.clone()).collect()
 }
 
-/// Whether these are among what was told, in this order. Without a state any is right.
-fn holds_in_order(told: &[String], wanted: &[&str]) -> bool {
-    let mut told = told.iter();
-    let is = |one: &str, text: &str| one == text || (text.starts_with(": ") && one.ends_with(text));
-    wanted.iter().all(|text| told.any(|one| is(one, text)))
+/// Whether `wanted` is a subsequence of `actual`. An entry that starts with `: ` matches any state.
+fn contains_in_order(actual: &[String], wanted: &[&str]) -> bool {
+    let mut actual = actual.iter();
+    let matches =
+        |one: &str, text: &str| one == text || (text.starts_with(": ") && one.ends_with(text));
+    wanted
+        .iter()
+        .all(|text| actual.any(|one| matches(one, text)))
 }
 
-/// What virsh calls a state and its reason, in our words.
-fn ours(domstate: &str) -> String {
+/// Converts virsh's state and reason to the agent's names.
+fn agent_state_text(domstate: &str) -> String {
     let (state, reason) = domstate.split_once(" (").unwrap();
     let reason = match reason.trim_end_matches(')') {
         "I/O error" => "ioerror",
@@ -276,7 +279,7 @@ fn nova() -> Nova {
 }
 
 #[test]
-fn what_is_done_to_a_guest_is_stored_with_its_reason() {
+fn lifecycle_changes_are_stored_with_their_reasons() {
     let site = Site::new();
     let _collector = site.collector();
     let running = ["paused", "reset", "reboots", "asked", "off", "killed"].map(Guest::new);
@@ -289,21 +292,21 @@ fn what_is_done_to_a_guest_is_stored_with_its_reason() {
         "the first round"
     );
     node.libvirt.start("started");
-    node.see(
+    node.expect_readings(
         &site,
         "started",
         "running (booted)",
         &["running (booted): started booted"],
     );
     node.libvirt.pause("paused");
-    node.see(
+    node.expect_readings(
         &site,
         "paused",
         "paused (user)",
         &["paused (user): suspended paused"],
     );
     node.libvirt.resume("paused");
-    node.see(
+    node.expect_readings(
         &site,
         "paused",
         "running (unpaused)",
@@ -316,17 +319,17 @@ fn what_is_done_to_a_guest_is_stored_with_its_reason() {
     );
     let rebooted = ["running (booted): reboot"];
     node.libvirt.reset("reset");
-    node.see(&site, "reset", "running (booted)", &rebooted);
+    node.expect_readings(&site, "reset", "running (booted)", &rebooted);
     node.libvirt.press("reboots", Key::Reboot);
-    node.see(&site, "reboots", "running (booted)", &rebooted);
+    node.expect_readings(&site, "reboots", "running (booted)", &rebooted);
     node.libvirt.reboot("asked");
     node.libvirt.wait_for_boots("asked", 2);
-    node.see(&site, "asked", "running (booted)", &rebooted);
+    node.expect_readings(&site, "asked", "running (booted)", &rebooted);
     for name in ["reset", "reboots"] {
         assert_eq!(node.power_states(&site, name), 1, "{name} has not changed");
     }
     node.libvirt.press("off", Key::PowerOff);
-    node.see(
+    node.expect_readings(
         &site,
         "off",
         "shut off (shutdown)",
@@ -336,15 +339,15 @@ fn what_is_done_to_a_guest_is_stored_with_its_reason() {
         ],
     );
     node.libvirt.destroy("started");
-    node.see(
+    node.expect_readings(
         &site,
         "started",
         "shut off (destroyed)",
         &["shutoff (destroyed): stopped destroyed"],
     );
-    // The event says "failed" and the state says "crashed": the state is the last word.
+    // The event's reason is "failed" and the state's is "crashed". The state is stored last.
     node.libvirt.kill_qemu("killed");
-    node.see(
+    node.expect_readings(
         &site,
         "killed",
         "shut off (crashed)",
@@ -357,13 +360,13 @@ fn what_is_done_to_a_guest_is_stored_with_its_reason() {
         texts(&node.history(&site, "undefined"))
             .contains(&"shutoff (unknown): undefined removed".to_owned())
     );
-    assert!(!node.is_there(&site, "undefined"));
+    assert!(!node.is_present(&site, "undefined"));
     node.assert_all_agree(&site);
     site.assert_nothing_twice();
 }
 
 #[test]
-fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
+fn guest_faults_are_stored_with_their_reasons() {
     let site = Site::new();
     let _collector = site.collector();
     let running = [
@@ -380,29 +383,29 @@ fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
     let paused = "paused (ioerror): suspended ioerror";
     let resumed = "running (unpaused): resumed unpaused";
     node.libvirt.press("full", Key::Write);
-    node.see(
+    node.expect_readings(
         &site,
         "full",
         "paused (I/O error)",
         &["running (booted): io_error enospc", paused],
     );
     node.libvirt.resume("full");
-    node.see(
+    node.expect_readings(
         &site,
         "full",
         "paused (I/O error)",
-        // It may be paused again before the error is told.
+        // The guest may already be paused again when the error event arrives, so accept any state.
         &[resumed, ": io_error enospc", paused],
     );
-    node.libvirt.give_space("full");
+    node.libvirt.enlarge_disk("full");
     node.libvirt.resume("full");
-    node.see(&site, "full", "running (unpaused)", &[resumed]);
+    node.expect_readings(&site, "full", "running (unpaused)", &[resumed]);
 
     let panicked = "crashed (panicked): crashed panicked";
     node.libvirt.press("preserved", Key::Panic);
-    node.see(&site, "preserved", "crashed (panicked)", &[panicked]);
+    node.expect_readings(&site, "preserved", "crashed (panicked)", &[panicked]);
     node.libvirt.press("crashed", Key::Panic);
-    node.see(
+    node.expect_readings(
         &site,
         "crashed",
         "shut off (crashed)",
@@ -410,7 +413,7 @@ fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
     );
     node.libvirt.press("restarted", Key::Panic);
     node.libvirt.wait_for_boots("restarted", 2);
-    node.see(
+    node.expect_readings(
         &site,
         "restarted",
         "running (crashed)",
@@ -418,7 +421,7 @@ fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
     );
 
     node.libvirt.press("bitten", Key::Watchdog);
-    node.see(
+    node.expect_readings(
         &site,
         "bitten",
         "paused (watchdog)",
@@ -429,7 +432,7 @@ fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
     );
     node.libvirt.press("bitten-reset", Key::Watchdog);
     node.libvirt.wait_for_boots("bitten-reset", 2);
-    node.see(
+    node.expect_readings(
         &site,
         "bitten-reset",
         "running (booted)",
@@ -437,77 +440,82 @@ fn what_goes_wrong_in_a_guest_is_stored_with_its_reason() {
     );
     let ended = ["shutoff (failed): stopped failed", "shutoff (crashed)"];
     node.libvirt.press("bitten-off", Key::Watchdog);
-    node.see(&site, "bitten-off", "shut off (crashed)", &ended);
-    // QEMU ends with the bite. If libvirt was asking it something just then, that comes in the way of its last words.
-    let told = texts(&node.history(&site, "bitten-off"));
-    let follows = |bite| holds_in_order(&told, &[bite, ended[0], ended[1]]);
-    let is_told = follows("running (booted): watchdog poweroff")
+    node.expect_readings(&site, "bitten-off", "shut off (crashed)", &ended);
+    // QEMU exits when the watchdog fires. If a monitor command is in flight, libvirt reports a control error instead of
+    // the watchdog event.
+    let actual = texts(&node.history(&site, "bitten-off"));
+    let follows = |event| contains_in_order(&actual, &[event, ended[0], ended[1]]);
+    let is_expected = follows("running (booted): watchdog poweroff")
         || follows("running (booted): control_error");
-    assert!(is_told, "{told:#?}");
+    assert!(is_expected, "{actual:#?}");
     node.wait_for_rounds(&site, &[8]);
     node.assert_all_agree(&site);
 }
 
 #[test]
-fn a_migrated_guest_is_on_both_nodes_and_then_on_the_other_alone() {
+fn migrating_guest_is_reported_by_both_nodes_then_only_the_target() {
     let image = tempfile::NamedTempFile::new().unwrap();
     let guest = Guest::new("guest").disk(Disk::At(image.path().to_owned()));
     let site = Site::new();
     let _collector = site.collector();
-    let mut here = Node::new(&site, HOST, std::slice::from_ref(&guest), &[]);
-    let mut there = Node::new(&site, OTHER_HOST, &[], &[]);
-    there.expect(&guest);
+    let mut source = Node::new(&site, HOST, std::slice::from_ref(&guest), &[]);
+    let mut target = Node::new(&site, OTHER_HOST, &[], &[]);
+    target.register(&guest);
 
-    here.libvirt.press("guest", Key::Dirty);
-    let mut migration = here.libvirt.migrate_slowly("guest", &there.libvirt);
-    // Neither node's view waits for the other's, and both are true.
-    there.see(
+    source.libvirt.press("guest", Key::Dirty);
+    let mut migration = source.libvirt.migrate_slowly("guest", &target.libvirt);
+    // During the migration, each node independently reports its own correct state.
+    target.expect_readings(
         &site,
         "guest",
         "paused (migrating)",
         &["paused (migration): started migrated"],
     );
-    here.reach_milestone(&site);
-    here.assert_agrees(&site, "guest");
-    let here_still = here.current(&site, "instance.state", &guest.uuid);
-    assert_eq!(here_still.text, "running (booted)");
-    assert!(here.is_there(&site, "guest") && there.is_there(&site, "guest"));
+    source.sync_with_marker(&site);
+    source.assert_agrees(&site, "guest");
+    let source_state = source.current(&site, "instance.state", &guest.uuid);
+    assert_eq!(source_state.text, "running (booted)");
+    assert!(source.is_present(&site, "guest") && target.is_present(&site, "guest"));
 
-    here.libvirt.hurry_migration("guest");
+    source.libvirt.finish_migration("guest");
     assert!(migration.wait().success(), "{}", migration.log());
-    there.see(
+    target.expect_readings(
         &site,
         "guest",
         "running (migrated)",
         &["running (migrated): resumed migrated"],
     );
-    here.wait_for_rounds(&site, &[2, 1]);
-    let left = texts(&here.history(&site, "guest"));
+    source.wait_for_rounds(&site, &[2, 1]);
+    let left = texts(&source.history(&site, "guest"));
     assert!(
         left.contains(&"shutoff (migrated): stopped migrated".to_owned()),
         "{left:#?}"
     );
-    assert!(!here.is_there(&site, "guest"));
-    assert!(there.is_there(&site, "guest"));
+    assert!(!source.is_present(&site, "guest"));
+    assert!(target.is_present(&site, "guest"));
 
-    // Back, and this time it stays defined where it was.
-    let before = there.rounds(&site);
-    there.libvirt.migrate("guest", &here.libvirt, true);
-    there.see(
+    // Migrate back, this time keeping the guest defined on the source.
+    let before = target.rounds(&site);
+    target.libvirt.migrate("guest", &source.libvirt, true);
+    target.expect_readings(
         &site,
         "guest",
         "shut off (migrated)",
         &["shutoff (migrated): stopped migrated"],
     );
-    here.see(
+    source.expect_readings(
         &site,
         "guest",
         "running (migrated)",
         &["running (migrated): resumed migrated"],
     );
-    assert_eq!(there.rounds(&site), before, "nothing is gone from there");
-    here.assert_all_agree(&site);
-    there.assert_all_agree(&site);
+    assert_eq!(
+        target.rounds(&site),
+        before,
+        "no guest was removed from the target"
+    );
+    source.assert_all_agree(&site);
+    target.assert_all_agree(&site);
 }
 
 #[test]
@@ -517,11 +525,11 @@ fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
     let guest = Guest::idle("instance-0000002a").nova(nova());
     let mut node = Node::new(&site, HOST, std::slice::from_ref(&guest), &[]);
 
-    // One that comes later is told by an event alone.
+    // A guest created after the first poll is reported only through events.
     let late = Guest::idle("instance-0000002b").nova(nova());
-    node.expect(&late);
+    node.register(&late);
     node.libvirt.run(&late);
-    node.see(
+    node.expect_readings(
         &site,
         &late.name,
         "running (booted)",
@@ -529,23 +537,35 @@ fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
     );
     for name in [&guest.name, &late.name] {
         let state = node.current(&site, "instance.state", node.uuid(name));
-        let is = &state.metadata;
-        assert_eq!(is["name"], "web-1", "{name}: {is:#}");
-        assert_eq!(is["project"], nova().project_id, "{name}");
+        let state_metadata = &state.metadata;
+        assert_eq!(
+            state_metadata["name"], "web-1",
+            "{name}: {state_metadata:#}"
+        );
+        assert_eq!(state_metadata["project"], nova().project_id, "{name}");
         let instance = node.current(&site, "instance", node.uuid(name));
-        let says = &instance.metadata;
-        assert_eq!(says["display_name"], "web-1", "{name}: {says:#}");
-        assert_eq!(says["name"], **name);
-        assert_eq!(says["flavor"]["name"], "m1.tiny", "{name}: {says:#}");
-        assert_eq!(says["instance_type"], "m1.tiny");
-        assert_eq!(says["status"], "active", "{name}: {says:#}");
-        assert_eq!(says["image"]["id"], nova().image.unwrap());
-        for metadata in [is, says] {
+        let instance_metadata = &instance.metadata;
+        assert_eq!(
+            instance_metadata["display_name"], "web-1",
+            "{name}: {instance_metadata:#}"
+        );
+        assert_eq!(instance_metadata["name"], **name);
+        assert_eq!(
+            instance_metadata["flavor"]["name"], "m1.tiny",
+            "{name}: {instance_metadata:#}"
+        );
+        assert_eq!(instance_metadata["instance_type"], "m1.tiny");
+        assert_eq!(
+            instance_metadata["status"], "active",
+            "{name}: {instance_metadata:#}"
+        );
+        assert_eq!(instance_metadata["image"]["id"], nova().image.unwrap());
+        for metadata in [state_metadata, instance_metadata] {
             assert_eq!(metadata["cluster"], "rack-7", "{name}: {metadata:#}");
             assert_eq!(metadata["user_metadata"]["cluster"], "rack-7");
             assert_eq!(metadata["user_metadata"]["zone"], "north");
         }
-        // As an existing decider finds it.
+        // Query by owner and cluster tag, as an existing external decider would.
         let owned = format!(
             "SELECT count(DISTINCT m.name) FROM sample s JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id JOIN metadata_text t ON t.id = r.internal_id WHERE r.resource_id = '{}' AND r.project_id = '{}' AND r.user_id = '{}' AND t.meta_key = 'user_metadata.cluster' AND t.value = 'rack-7'",
             node.uuid(name),
@@ -558,13 +578,13 @@ fn an_instance_is_stored_with_its_owner_and_the_tags_of_its_node() {
 }
 
 #[test]
-fn whatever_happens_at_once_the_newest_reading_is_libvirts_last_word() {
+fn latest_reading_matches_libvirt_after_concurrent_changes() {
     let site = Site::new();
     let _collector = site.collector();
     let names: Vec<String> = (1..=20).map(|number| format!("guest-{number}")).collect();
     let guests: Vec<Guest> = names.iter().map(|name| Guest::idle(name)).collect();
     let mut node = Node::new(&site, HOST, &guests, &[]);
-    // Three clients at once, each through all guests.
+    // Run three virsh clients concurrently, each acting on all guests.
     let mut clients: Vec<Process> = ["suspend", "resume", "reset"]
         .iter()
         .map(|what| {
@@ -578,7 +598,7 @@ fn whatever_happens_at_once_the_newest_reading_is_libvirts_last_word() {
         node.libvirt.kill_qemu(name);
     }
     for client in &mut clients {
-        // It fails where it came too late.
+        // Ignore the exit status: commands fail for guests that were already killed.
         client.wait();
     }
     for name in &names[7..10] {

@@ -26,7 +26,7 @@ fn write(node: &Hypervisor, name: &str, text: &str, mode: u32) {
     fs::set_permissions(node.path(name), Permissions::from_mode(mode)).unwrap();
 }
 
-/// The agent's program, run by this user in the namespaces of libvirtd.
+/// Returns a command that runs the agent as `user` in libvirtd's namespaces.
 fn agent(node: &Hypervisor, user: u32, uri: &str) -> Command {
     let (mut command, user) = (node.enter(), user.to_string());
     command
@@ -70,7 +70,7 @@ fn an_unprivileged_agent_connects_with_sasl_and_check_explains_each_refusal() {
         body.contains("hypervisor_denied").then_some(()).ok_or(body)
     });
 
-    // Root runs the check, and must get the result of the running agent's user.
+    // The check runs as root, but must report the result for the running agent's user.
     let check = |uri: &str| Told::by(agent(&node, 0, uri).arg("--check"));
     let libvirt = ("libvirt", "");
     check(&sasl).expect(libvirt, "pass", "1 instance; connected as the agent", "");

@@ -1,4 +1,4 @@
-//! Instance sampling through libvirt.
+//! Tests instance polling through libvirt.
 
 mod ceilometer;
 mod disks;

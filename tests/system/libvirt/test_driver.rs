@@ -1,5 +1,4 @@
-//! The instances of libvirt's own test driver, which lives in the process that asks: many of them,
-//! for many rounds.
+//! Tests the pollsters with many instances and many polls, using libvirt's in-process test driver.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -15,7 +14,7 @@ use ceilometer_ha::pollsters::libvirt::instances::Instances;
 use ceilometer_ha::pollsters::storage::SharedMemory;
 use ceilometer_ha::pollsters::{Context, Pollster};
 
-/// A file for the test driver with so many domains, which it starts.
+/// Writes a file with `count` running domains for the test driver, and returns its URI.
 fn domains(path: &Path, count: u32) -> String {
     let mut xml = "<node>\n".to_owned();
     for number in 0..count {
@@ -53,7 +52,7 @@ fn poll(pollster: &mut dyn Pollster) -> Vec<Sample> {
     pollster.poll(clock::now())
 }
 
-/// Memory of this process that is in use, in bytes.
+/// Returns this process's resident memory in bytes.
 fn resident() -> u64 {
     let status = fs::read_to_string("/proc/self/statm").unwrap();
     let pages: u64 = status.split(' ').nth(1).unwrap().parse().unwrap();
@@ -61,9 +60,9 @@ fn resident() -> u64 {
 }
 
 #[test]
-fn five_hundred_domains_are_one_complete_round() {
-    let folder = tempfile::tempdir().unwrap();
-    let uri = domains(&folder.path().join("node.xml"), 500);
+fn one_poll_reports_all_500_domains() {
+    let directory = tempfile::tempdir().unwrap();
+    let uri = domains(&directory.path().join("node.xml"), 500);
     let mut instances = Instances::new(&context(&uri));
     let samples = poll(&mut instances);
     let of = |meter| samples.iter().filter(move |sample| sample.meter == meter);
@@ -81,9 +80,9 @@ fn five_hundred_domains_are_one_complete_round() {
 }
 
 #[test]
-fn ten_thousand_rounds_leave_memory_as_it_was() {
-    let folder = tempfile::tempdir().unwrap();
-    let uri = domains(&folder.path().join("node.xml"), 20);
+fn ten_thousand_polls_leak_no_memory() {
+    let directory = tempfile::tempdir().unwrap();
+    let uri = domains(&directory.path().join("node.xml"), 20);
     let mut instances = Instances::new(&context(&uri));
     let mut hypervisor = Hypervisor::new(&context(&uri));
     let mut rounds = |count: u32| {
@@ -92,11 +91,11 @@ fn ten_thousand_rounds_leave_memory_as_it_was() {
             assert_eq!(poll(&mut hypervisor)[0].volume, Volume::Int(1));
         }
     };
-    // What is allocated once is allocated by then.
+    // Warm up, so that one-off allocations are not counted.
     rounds(1000);
     let before = resident();
     rounds(10_000);
     let grown = resident().saturating_sub(before);
-    // A leak of one record a domain and round would be over 60 MB.
+    // Leaking one record per domain and poll would add over 60 MB.
     assert!(grown < 2 << 20, "{grown} bytes more than before");
 }

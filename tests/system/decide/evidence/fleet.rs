@@ -17,7 +17,7 @@ pub(crate) const GATEWAY: &str = "10.1.0.250";
 
 const START: i64 = 1_800_000_000;
 
-/// What an agent reports each second: value and metadata by meter and resource.
+/// A scripted agent. Each second it reports a value and metadata for each meter and resource.
 #[derive(Default)]
 pub(crate) struct Agent {
     pub(crate) epoch: u64,
@@ -133,7 +133,8 @@ impl Fleet {
         self.agents.entry(name.to_owned()).or_insert_with(new)
     }
 
-    /// Lets seconds pass, with one pass of the reader after each. Returns how many hosts the last pass read.
+    /// Advances the clock by `seconds`, with one evidence pass after each second. Returns the number of hosts that the
+    /// last pass read.
     pub(crate) async fn run(&mut self, seconds: i64) -> usize {
         let mut hosts_read = 0;
         for _ in 0..seconds {
@@ -171,7 +172,7 @@ impl Fleet {
     }
 }
 
-/// The virtual time after so many seconds.
+/// Returns the virtual time at `second` seconds after the start.
 pub(crate) fn at(second: i64) -> UtcTime {
     UtcTime::from_unix_micros((START + second) * 1_000_000)
 }

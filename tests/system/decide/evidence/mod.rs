@@ -1,4 +1,4 @@
-//! How stored readings become the decider's evidence, on each engine.
+//! Tests how stored readings become the decider's evidence, on each database engine.
 
 pub(crate) mod fleet;
 mod storage_probes;
@@ -28,15 +28,15 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
-    only_proven_silence_of_a_current_agent_is_silence,
+    host_is_silent_only_with_a_current_agent_and_a_listening_collector,
     storage_loss_is_doubtful_while_readings_arrive_over_the_storage_network,
-    probes_follow_aliases_subnets_and_whether_the_host_ignores_pings,
-    excuses_end_and_silence_counts_from_their_end,
-    identity_comes_from_the_current_run_and_similar_names_conflict,
-    a_pass_reads_what_changed_and_the_rest_within_a_minute,
-    guests_are_the_hosts_own_and_other_reports_of_its_instances,
+    probe_results_account_for_aliases_subnets_and_ignored_pings,
+    silence_counts_from_the_end_of_maintenance_or_an_announced_reboot,
+    identity_uses_the_current_epoch_and_similar_host_names_conflict,
+    pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute,
+    guest_list_includes_other_hosts_reports_of_the_same_instances,
     a_reboot_interrupts_only_the_guests_that_were_running,
-    an_observer_may_reach_a_host_that_has_lost_its_storage,
+    probes_record_whether_a_host_answers_on_the_storage_network,
 );
 
 fn unusable(reason: &str) -> Heartbeat {
@@ -48,7 +48,7 @@ fn probes(fleet: &Fleet, host: &str) -> Vec<ProbeResult> {
     Vec::from_iter(fleet.hosts[host].probes.iter().map(|probe| probe.result))
 }
 
-/// Compares the hosts with `ha_host`, whose rules the reader applies by itself.
+/// Compares the evidence with the view `ha_host`, whose rules the evidence reader reimplements.
 async fn assert_agrees_with_ha_host(fleet: &Fleet) {
     let text =
         "SELECT host, excuse, CASE WHEN state = 'dead' THEN 'dead' END FROM ha_host ORDER BY host";
@@ -70,7 +70,7 @@ async fn assert_agrees_with_ha_host(fleet: &Fleet) {
     assert_eq!(fleet.scratch.cells(text).await, Vec::from_iter(expected));
 }
 
-async fn only_proven_silence_of_a_current_agent_is_silence(scratch: Scratch) {
+async fn host_is_silent_only_with_a_current_agent_and_a_listening_collector(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     fleet.node("dies");
     fleet.node("legacy").proof = Proof::HostKey(0);
@@ -149,7 +149,7 @@ async fn storage_loss_is_doubtful_while_readings_arrive_over_the_storage_network
     }
 }
 
-async fn probes_follow_aliases_subnets_and_whether_the_host_ignores_pings(scratch: Scratch) {
+async fn probe_results_account_for_aliases_subnets_and_ignored_pings(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "storage_networks = 10.9.0.0/16").await;
     let targets = [
         ("ctl-1", "DIES.example", "10.1.0.7"),
@@ -190,7 +190,7 @@ async fn probes_follow_aliases_subnets_and_whether_the_host_ignores_pings(scratc
     assert_agrees_with_ha_host(&fleet).await;
 }
 
-async fn excuses_end_and_silence_counts_from_their_end(scratch: Scratch) {
+async fn silence_counts_from_the_end_of_maintenance_or_an_announced_reboot(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     let endings = [
         ("stop", 1.0, 0),
@@ -256,7 +256,7 @@ async fn excuses_end_and_silence_counts_from_their_end(scratch: Scratch) {
     assert_agrees_with_ha_host(&fleet).await;
 }
 
-async fn identity_comes_from_the_current_run_and_similar_names_conflict(scratch: Scratch) {
+async fn identity_uses_the_current_epoch_and_similar_host_names_conflict(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     for name in ["twin", "other", "restarts"] {
         fleet.node(name);
@@ -307,7 +307,7 @@ async fn identity_comes_from_the_current_run_and_similar_names_conflict(scratch:
     }
 }
 
-async fn a_pass_reads_what_changed_and_the_rest_within_a_minute(scratch: Scratch) {
+async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     for number in 0..300 {
         let name = format!("node-{number}");
@@ -343,7 +343,7 @@ async fn a_pass_reads_what_changed_and_the_rest_within_a_minute(scratch: Scratch
     ));
     assert_eq!(fleet.hosts["node-2"].domains, [""; 0]);
 
-    // Nothing becomes overdue, and nothing is written to ha_change.
+    // Extend the validity so that no reading expires and nothing is written to `ha_change`.
     let extend = "UPDATE ha_round SET believed_for = 100000000; UPDATE ha_observer SET believed_for = 100000000";
     fleet.scratch.run(extend).await;
     fleet.has_collector = false;
@@ -355,7 +355,7 @@ async fn a_pass_reads_what_changed_and_the_rest_within_a_minute(scratch: Scratch
     assert_eq!(fleet.hosts["node-2"].roles, ["storage"]);
 }
 
-async fn guests_are_the_hosts_own_and_other_reports_of_its_instances(scratch: Scratch) {
+async fn guest_list_includes_other_hosts_reports_of_the_same_instances(scratch: Scratch) {
     use GuestState::{IoError, Paused, Running, Stopped};
     let mut fleet = Fleet::new(scratch, "").await;
     let reports = [
@@ -431,7 +431,7 @@ async fn a_reboot_interrupts_only_the_guests_that_were_running(scratch: Scratch)
     );
 }
 
-async fn an_observer_may_reach_a_host_that_has_lost_its_storage(scratch: Scratch) {
+async fn probes_record_whether_a_host_answers_on_the_storage_network(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     for (host, addresses) in [
         ("filtered", ["10.1.0.7", "10.2.0.7"].as_slice()),

@@ -6,7 +6,7 @@ use crate::failover::region::{Region, Setup};
 use crate::support::fence_devices::Behaviour;
 
 #[test]
-fn a_host_whose_bmc_died_with_its_power_is_blocklisted_evacuated_and_recovered() {
+fn host_with_a_dead_bmc_is_blocklisted_evacuated_and_recovered() {
     let region = Region::start(Setup {
         options: "fence_timeout = 20",
         has_ceph: true,

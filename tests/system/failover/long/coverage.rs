@@ -12,7 +12,7 @@ use crate::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::wait_within;
 
 #[test]
-fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instances() {
+fn coverage_report_predicts_which_instances_a_failover_recovers() {
     let region = Region::start(Setup::default());
     let lab = &region.lab;
     let report = region.compute_ha(&["coverage"]);
@@ -22,7 +22,7 @@ fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instance
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
-    // Every directory of its path must be on a local disk, which rules out /dev/shm.
+    // The file's whole path must be on a local disk, which rules out /dev/shm.
     let disk = NamedTempFile::new().unwrap();
     let mut expected = plant_gaps(&region, disk.path());
     expected.extend(region.instances.clone().map(|id| (id, "")));
@@ -69,12 +69,13 @@ fn planted_gaps_are_named_and_a_failover_recovers_exactly_the_protected_instance
     region.assert_evacuated("node-1", &region.instances);
 }
 
-/// Plants four gaps in instances of `node-1`, and a fifth by disabling `node-3`. Returns the reason for each instance.
+/// Creates coverage gaps in four instances of `node-1`, and a fifth gap by disabling `node-3`. Returns each instance's
+/// expected reason.
 fn plant_gaps(region: &Region, disk: &Path) -> BTreeMap<String, &'static str> {
     let lab = &region.lab;
     let flavor = json!({"id": "huge", "name": "huge", "ram": 500_000, "vcpus": 1, "disk": 1});
     lab.nova("POST /flavors", &json!({"flavor": flavor}));
-    let [homeless, _] = lab.create_servers("huge", ["node-1", "node-2"]);
+    let [oversized, _] = lab.create_servers("huge", ["node-1", "node-2"]);
     let [opted_out, paused, local] = lab.create_servers("small", ["node-1"; 3]);
 
     let metadata = json!({"metadata": {"HA_Enabled": "False"}});
@@ -90,19 +91,19 @@ fn plant_gaps(region: &Region, disk: &Path) -> BTreeMap<String, &'static str> {
     );
     lab.nova(&service, &json!({"status": "disabled"}));
 
-    for id in [&homeless, &opted_out, &local] {
+    for id in [&oversized, &opted_out, &local] {
         region.wait_until_reported(id);
     }
     add_disk(region, &local, disk);
     BTreeMap::from([
-        (homeless, "no_capacity_estimated"),
+        (oversized, "no_capacity_estimated"),
         (opted_out, "opted_out"),
         (paused, "instance_state"),
         (local, "local_disk"),
     ])
 }
 
-/// Adds a disk to a domain. It lasts until the guests of `node-1` change.
+/// Adds a disk to a domain. The change lasts until the guests of `node-1` change.
 fn add_disk(region: &Region, id: &str, file: &Path) {
     let file = file.display();
     let disk = format!(

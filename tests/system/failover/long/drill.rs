@@ -36,7 +36,7 @@ fn assert_refused(region: &Region, instances: &[String], check: &str, words: &st
 }
 
 #[test]
-fn a_drill_is_refused_until_it_is_safe_and_then_fails_the_host_over_and_back() {
+fn drill_is_refused_until_safe_then_fails_over_and_restores_the_host() {
     let region = Region::start(Setup::default());
     let instances = &region.instances;
     let (is_success, _, errors) = drill(&region, instances, None);

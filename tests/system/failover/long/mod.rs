@@ -1,4 +1,4 @@
-//! Failovers with further faults. Each takes one to three minutes.
+//! Tests failovers with additional faults. Each takes one to three minutes.
 
 mod blocklist;
 mod coverage;
@@ -26,7 +26,7 @@ fn assert_nothing_was_released(region: &Region, node: &str) {
 }
 
 #[test]
-fn a_host_without_storage_is_fenced_through_redfish_and_evacuated() {
+fn host_that_lost_storage_is_fenced_through_redfish_and_evacuated() {
     let region = Region::start(Setup {
         protocol: Protocol::Redfish,
         ..Setup::default()
@@ -54,7 +54,7 @@ fn a_dead_but_powered_host_is_fenced_and_a_stopped_instance_stays_stopped() {
 }
 
 #[test]
-fn a_bmc_that_only_claims_to_be_off_releases_no_instance() {
+fn bmc_that_falsely_reports_off_causes_no_evacuation() {
     let region = Region::start(Setup::default());
     region.bmcs["node-1"].behave(Behaviour::FakesOff);
     region.cut_storage("node-1");

@@ -12,26 +12,27 @@ use crate::support::{wait_within, wall_clock};
 /// How many clouds run at once. Each takes about 1 GB of memory and mostly waits.
 const PARALLEL_RUNS: usize = 5;
 
-/// Spreads ten failures over Nova's report interval of 10 s, and over the agents' period of 1 s.
+/// The offset between failure times, which spreads ten failures over Nova's 10 s report interval and the agents' 1 s
+/// polling interval.
 const PHASE_STEP: Duration = Duration::from_millis(1090);
 
 #[test]
-fn power_loss() {
+fn time_to_evacuation_after_power_loss() {
     measure(10, Setup::default(), |region| region.lose_power("node-1"));
 }
 
 #[test]
-fn storage_cut() {
+fn time_to_evacuation_after_storage_cut() {
     measure(10, Setup::default(), |region| region.cut_storage("node-1"));
 }
 
 #[test]
-fn dead_but_powered() {
+fn time_to_evacuation_after_host_crash() {
     measure(10, Setup::default(), |region| region.crash("node-1"));
 }
 
 #[test]
-fn dead_but_powered_with_one_observer() {
+fn time_to_evacuation_after_host_crash_with_one_observer() {
     let setup = Setup {
         controllers: 1,
         ..Setup::default()
@@ -40,7 +41,7 @@ fn dead_but_powered_with_one_observer() {
 }
 
 #[test]
-fn power_loss_while_the_leader_dies() {
+fn time_to_evacuation_after_power_loss_and_leader_crash() {
     let setup = Setup {
         deciders: 2,
         ..Setup::default()
@@ -77,7 +78,8 @@ fn measure(runs: u32, setup: Setup, fail: fn(&mut Region)) {
     println!("worst: {worst:.1}\n{journal}");
 }
 
-/// Fails `node-1` this long after one of its reports to Nova. Returns the seconds to the request, and the journal.
+/// Fails `node-1` at `phase` after one of its reports to Nova. Returns the seconds until the first evacuation request,
+/// and the journal.
 fn run(region: &mut Region, phase: Duration, fail: fn(&mut Region)) -> (f64, String) {
     let reported_at = || region.lab.service("node-1")["updated_at"].take();
     let before = reported_at();
