@@ -28,6 +28,7 @@ mod migrate;
 mod ordinary_input;
 mod packaging;
 mod pipeline;
+mod released_api;
 mod spool;
 mod status;
 mod wire_body;
