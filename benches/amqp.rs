@@ -99,7 +99,7 @@ fn time_publisher(server: &Server) -> Duration {
         }
         publishing.queue.push(round);
     }
-    while publishing.told().confirmed < all {
+    while publishing.events_so_far().confirmed < all {
         std::thread::sleep(Duration::from_micros(200));
     }
     let took = start.elapsed();

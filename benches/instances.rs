@@ -98,7 +98,8 @@ fn test_domains(path: &Path, count: u32) -> String {
 
 fn compare(what: &str, uri: &str) {
     let mut link = LibvirtLink::new(uri, Duration::from_secs(30), SharedMemory::default());
-    link.ask(LibvirtConnection::ping).expect("libvirt answers");
+    link.run_client(LibvirtConnection::ping)
+        .expect("libvirt answers");
     let bare = Connect::open_read_only(Some(uri)).expect("libvirt answers");
     let mut took = [const { Vec::new() }; 3];
     for _ in 0..CALLS {
@@ -108,7 +109,7 @@ fn compare(what: &str, uri: &str) {
                 0 => drop(black_box(bare_call(&bare, false))),
                 1 => drop(black_box(bare_call(&bare, true))),
                 _ => drop(black_box(
-                    link.ask(LibvirtConnection::states)
+                    link.run_client(LibvirtConnection::states)
                         .expect("libvirt answers"),
                 )),
             }

@@ -18,7 +18,7 @@ use crate::log::Chain;
 use crate::program::format::table_options;
 use crate::program::instance_lock::Role;
 use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{End, Hangups};
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::systemd::Service;
 use crate::program::{
     ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
@@ -58,12 +58,12 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         check_config::print_connection(&settings.database)?;
         return check_config::print_daemon(&settings, &configuration.options);
     }
-    let end = End::listen(&runtime)?;
+    let end = ShutdownSignals::listen(&runtime)?;
     // On a terminal, log to a file so that log lines do not disturb the status table.
     let log = settings.state_path.join(LOG);
     let log = is_terminal.then_some(log.as_path());
     let log = process::begin(&settings, log, &[Role::Agent, Role::Collector])?;
-    raw_sockets.tell();
+    raw_sockets.log_outcome();
     let log = Arc::new(log);
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {

@@ -52,7 +52,7 @@ use crate::pollsters::{
 };
 use crate::program::instance_lock;
 use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{End, Hangups};
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::stop::Woken;
 use crate::program::systemd::Service;
 use crate::program::workers::Workers;
@@ -97,13 +97,13 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
-    let end = End::listen(&runtime)?;
+    let end = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(
         &settings,
         None,
         &[instance_lock::Role::Agent],
     )?);
-    raw_sockets.tell();
+    raw_sockets.log_outcome();
     let secret = secret::telemetry_secret(&settings)?;
     let agent = Arc::new(Agent::start(&configuration, &secret)?);
     let parts: Vec<Arc<dyn Part>> = vec![agent.clone()];

@@ -16,9 +16,9 @@ use crate::config::{Purpose, Settings};
 use crate::model::{Sample, Value, meters};
 use crate::pipeline::{Emitter, tags};
 use crate::pollsters::storage::{SharedMemory, StoragePollster, VERDICT, names};
-use crate::program::format::{Format, answer};
+use crate::program::format::{Format, print_result};
 use crate::program::reload::Reader;
-use crate::program::sender::Sending;
+use crate::program::sender::CommandPublishers;
 use crate::program::workers::{begin, within};
 use crate::program::{
     ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
@@ -124,7 +124,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
         ),
     };
     let runtime = signals::runtime()?;
-    let stop = signals::stop_at_end(&runtime)?;
+    let stop = signals::stop_on_signal(&runtime)?;
     resolve(&settings, &memory);
     let rounds = poll_all(&configuration, &memory, &stop)?;
     let mut report = Report {
@@ -136,7 +136,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
         report.published = publish(&configuration, epoch, &report.rounds, &stop)?;
     }
     runtime.shutdown_background();
-    answer(format, &report, |_| report.table())?;
+    print_result(format, &report, |_| report.table())?;
     report.verdict()
 }
 
@@ -170,7 +170,7 @@ fn poll_all(
         let meters = source.meters.clone();
         let answer = begin("poll", move || {
             let begun = clock::now();
-            let (mut samples, log) = logging::listen(|| built.poll(begun));
+            let (mut samples, log) = logging::capture_logs(|| built.poll(begun));
             let took = clock::now() - begun;
             samples.retain(|sample| wants(&meters, sample));
             RoundReport::of(samples, took, log)
@@ -255,10 +255,10 @@ fn publish(
     let settings = &configuration.settings;
     let secret = secret::telemetry_secret(settings)?;
     let emitter = Emitter::new(&settings.host, epoch, tags(&settings.compute));
-    let mut senders: Vec<(&String, Sending)> = Vec::new();
+    let mut senders: Vec<(&String, CommandPublishers)> = Vec::new();
     for sink in &configuration.pipeline.sinks {
         for publisher in &sink.publishers {
-            let sending = Sending::start(
+            let sending = CommandPublishers::start(
                 std::slice::from_ref(publisher),
                 settings,
                 signing(configuration, &secret),
@@ -271,7 +271,8 @@ fn publish(
         let Some(source) = sources.iter().find(|source| source.name == round.source) else {
             continue;
         };
-        let serves_source = |sender: &&mut (&String, Sending)| source.sinks.contains(sender.0);
+        let serves_source =
+            |sender: &&mut (&String, CommandPublishers)| source.sinks.contains(sender.0);
         emitter.emit(round.interval, round.samples.clone(), |readings| {
             let batch = Batch::from(readings);
             for (_, sender) in senders.iter_mut().filter(serves_source) {
@@ -286,7 +287,7 @@ fn publish(
             path,
             sent: sent.sent,
             failed: sent.failed(),
-            trouble: sent.trouble,
+            trouble: sent.last_error,
         }
     });
     Ok(finished.collect())

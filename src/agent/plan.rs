@@ -23,14 +23,14 @@ pub(crate) fn print(
 pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), DaemonError> {
     let compute = &settings.compute;
     let (host, state_path) = (&settings.host, settings.state_path.display());
-    output::say!("host {host}, state in {state_path}")?;
+    output::print_line!("host {host}, state in {state_path}")?;
     match compute.storage_server_address.as_slice() {
-        [] => output::say!("gateways none")?,
-        gateways => output::say!("gateways {}", gateways.join(", "))?,
+        [] => output::print_line!("gateways none")?,
+        gateways => output::print_line!("gateways {}", gateways.join(", "))?,
     }
     for source in &pipeline.sources {
         let (name, interval, sinks) = (&source.name, source.interval, source.sinks.join(", "));
-        output::say!("source {name} every {interval:?} to {sinks}")?;
+        output::print_line!("source {name} every {interval:?} to {sinks}")?;
         let pollsters: Vec<_> = active(source, pipeline, settings).collect();
         let runs = |names: &[&str]| {
             pollsters
@@ -38,30 +38,30 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
                 .any(|pollster| names.contains(&pollster.name()))
         };
         for pollster in &pollsters {
-            output::say!("  pollster {}", pollster.name())?;
+            output::print_line!("  pollster {}", pollster.name())?;
             print_command(*pollster, settings, source.interval)?;
         }
         pipeline_file::print_hosts(source, settings)?;
         if runs(&[VERDICT, crate::pollsters::hosts::NAME]) {
             let timeout = config::effective_timeout(source.interval, compute);
             let (count, apart) = (compute.ping_count, compute.ping_interval);
-            output::say!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;
+            output::print_line!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;
         }
         if runs(&libvirt::POLLSTERS) {
             let (uri, timeout) = (settings.libvirt.uri(), settings.libvirt.libvirt_timeout);
-            output::say!("  queries libvirt at {uri}, timeout {timeout:?}")?;
+            output::print_line!("  queries libvirt at {uri}, timeout {timeout:?}")?;
         }
     }
     for sink in &pipeline.sinks {
         for publisher in &sink.publishers {
-            output::say!("sink {} publishes to {}", sink.name, publisher.url())?;
+            output::print_line!("sink {} publishes to {}", sink.name, publisher.url())?;
         }
     }
     if let Some(plan) = self_fencing::plan(pipeline, settings) {
-        output::say!("{}", plan.unwrap_or_else(|why_not| why_not))?;
+        output::print_line!("{}", plan.unwrap_or_else(|why_not| why_not))?;
     }
     if let Some(address) = settings.agent.http_listen {
-        output::say!("serves /healthz, /readyz and /metrics on {address}")?;
+        output::print_line!("serves /healthz, /readyz and /metrics on {address}")?;
     }
     Ok(())
 }
@@ -85,9 +85,13 @@ fn print_command(
     };
     let effective = configured.min(interval);
     let (program, arguments) = (&command.program, command.arguments.len());
-    output::say!("    runs {program} with {arguments} arguments, killed after {effective:?}")?;
+    output::print_line!(
+        "    runs {program} with {arguments} arguments, killed after {effective:?}"
+    )?;
     if effective < configured {
-        output::say!("    timeout limited to the source's interval; {option} is {configured:?}")?;
+        output::print_line!(
+            "    timeout limited to the source's interval; {option} is {configured:?}"
+        )?;
     }
     Ok(())
 }

@@ -25,7 +25,7 @@ impl RawSockets {
     }
 
     /// Logs the outcome. Call this once logging is initialized.
-    pub(crate) fn tell(self) {
+    pub(crate) fn log_outcome(self) {
         match self.0 {
             Ok(None) => {}
             Ok(Some(message)) => tracing::info!("{message}"),

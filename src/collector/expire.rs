@@ -47,7 +47,7 @@ pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
         return Err(DaemonError::Config(Problems::new(vec![problem])));
     };
     let would = if is_dry { "would delete" } else { "deleted" };
-    output::say!(
+    output::print_line!(
         "{would} data older than {} s: {}",
         keep.as_secs(),
         summary(swept, is_dry)
@@ -73,7 +73,7 @@ fn report_progress(last_report: &mut Instant, expired: Expired, is_dry: bool) {
     let now = clock::now();
     if now.saturating_duration_since(*last_report) >= PROGRESS_EVERY {
         *last_report = now;
-        output::complain(format_args!("so far: {}", summary(expired, is_dry)));
+        output::print_to_stderr(format_args!("so far: {}", summary(expired, is_dry)));
     }
 }
 

@@ -38,7 +38,7 @@ use crate::metrics::{self, Metrics};
 use crate::model::{NovaNotification, Secret, Shared};
 use crate::program::instance_lock::Role;
 use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{End, Hangups};
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::systemd::{self, Service};
 use crate::program::workers::Workers;
 use crate::program::{
@@ -86,7 +86,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     if args.check_config {
         return plan::print(&settings, &configuration.options);
     }
-    let end = End::listen(&runtime)?;
+    let end = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(&settings, None, &[Role::Collector])?);
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
@@ -126,17 +126,18 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
     let done = runtime
         .block_on(Database::dbsync(connection))
         .map_err(failed)?;
-    done.iter().try_for_each(|line| output::say!("{line}"))?;
+    done.iter()
+        .try_for_each(|line| output::print_line!("{line}"))?;
     if !widen {
         return Ok(());
     }
     let began = clock::now();
     // Ignore output errors, so that a closed stdout doesn't abort the migration.
-    let print_progress = |line: String| drop(output::say!("{line}"));
+    let print_progress = |line: String| drop(output::print_line!("{line}"));
     runtime
         .block_on(Database::widen(connection, &print_progress))
         .map_err(failed)?;
-    output::say!(
+    output::print_line!(
         "finished in {:.1} s",
         clock::now().duration_since(began).as_secs_f64()
     )

@@ -15,14 +15,16 @@ pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), Da
 /// Prints the collector's own settings: transports, authentication, batching and HTTP endpoints.
 pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError> {
     match settings.udp_address {
-        Some(ip) => output::say!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?,
-        None if settings.topics.is_empty() => output::say!(
+        Some(ip) => {
+            output::print_line!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?
+        }
+        None if settings.topics.is_empty() => output::print_line!(
             "receives nothing: [collector] udp_address is empty, and no topic is consumed"
         )?,
-        None => output::say!("UDP receiver is disabled")?,
+        None => output::print_line!("UDP receiver is disabled")?,
     }
     if !settings.topics.is_empty() {
-        output::say!(
+        output::print_line!(
             "consumes {} from the message broker, prefetch {}",
             settings.topics.join(", "),
             settings.prefetch
@@ -30,16 +32,16 @@ pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError
     }
     if !settings.notification_topics.is_empty() {
         let topics = settings.notification_topics.join(", ");
-        output::say!("listens to Nova's notifications on {topics}")?;
+        output::print_line!("listens to Nova's notifications on {topics}")?;
     }
     print_trust(&settings.trust)?;
-    output::say!(
+    output::print_line!(
         "stores up to {} messages per batch, batch timeout {:?}",
         settings.batch_size,
         settings.batch_timeout
     )?;
     if let Some(address) = settings.http_listen {
-        output::say!("serves /healthz, /readyz and /metrics on {address}")?;
+        output::print_line!("serves /healthz, /readyz and /metrics on {address}")?;
     }
     Ok(())
 }
@@ -52,29 +54,29 @@ fn print_trust(settings: &TrustSettings) -> Result<(), DaemonError> {
             } else {
                 "verifies"
             };
-            output::say!(
+            output::print_line!(
                 "{demand} authentication with the host keys in {}",
                 file.display()
             )?;
         }
-        None => output::say!(
+        None => output::print_line!(
             "uses no host keys: any sender with the shared secret can report on any host"
         )?,
     }
     if !settings.observers.is_empty() {
-        output::say!(
+        output::print_line!(
             "allows {} to report on other hosts",
             settings.observers.join(", ")
         )?;
     }
     if !settings.accept_paths.is_empty() {
-        output::say!(
+        output::print_line!(
             "also accepts messages published to {}",
             settings.accept_paths.join(", ")
         )?;
     }
     if let Some(tolerance) = settings.clock_tolerance {
-        output::say!(
+        output::print_line!(
             "stores readings as history only if their timestamp is off by more than {tolerance:?}"
         )?;
     }

@@ -128,12 +128,12 @@ impl AuthenticationPoller {
 fn log_legacy_hosts(hosts: &[String]) {
     const NAMED: usize = 10;
     if hosts.is_empty() {
-        return tracing::info!("all agents of release 3bc7489 have been upgraded");
+        return tracing::info!("all agents of release 0.1 have been upgraded");
     }
     tracing::warn!(
         count = hosts.len(),
         hosts = hosts.get(..NAMED).unwrap_or(hosts).join(", "),
-        "agents of release 3bc7489 need upgrading: until then their readings are unfit for fencing, \
+        "agents of release 0.1 need upgrading: until then their readings are unfit for fencing, \
          and are accepted unless [collector] accept_legacy_agents is false"
     );
 }

@@ -27,11 +27,11 @@ pub(super) fn create(directory: &Path, files: &[(&str, String)]) -> Result<(), D
         return Err(failed(&path, io::Error::other(why)));
     }
     for (path, text) in paths.clone() {
-        key_files::write_own(&path, text).map_err(|error| failed(&path, error))?;
+        key_files::write_private_file(&path, text).map_err(|error| failed(&path, error))?;
     }
     // Report afterwards, so that a closed stdout can't leave the set incomplete.
     for (path, _) in paths {
-        output::say!("wrote {}", path.display())?;
+        output::print_line!("wrote {}", path.display())?;
     }
     Ok(())
 }

@@ -54,12 +54,12 @@ pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
             age(forgotten.last_heard_seconds)
         );
         if args.dry_run {
-            return output::say!("would remove {shown}: {summary}");
+            return output::print_line!("would remove {shown}: {summary}");
         }
         log(settings, || {
             tracing::warn!(host, "host removed: {summary}");
         })?;
-        output::say!("removed {shown}: {summary}")
+        output::print_line!("removed {shown}: {summary}")
     })
 }
 

@@ -19,7 +19,7 @@ pub struct InitArgs {
 pub fn run(config: &ConfigArgs, args: &InitArgs) -> Result<(), DaemonError> {
     if config.check_config {
         let directory = args.output.display();
-        return output::say!("would write {CONFIGURATION} and {PIPELINE} to {directory}");
+        return output::print_line!("would write {CONFIGURATION} and {PIPELINE} to {directory}");
     }
     let secret =
         secret::generate().map_err(|error| DaemonError::failed("generating a secret", error))?;
@@ -35,7 +35,7 @@ pub fn run(config: &ConfigArgs, args: &InitArgs) -> Result<(), DaemonError> {
         (PIPELINE, defaults::PIPELINE.to_owned()),
     ];
     config_files::create(&args.output, &files)?;
-    output::say!(
+    output::print_line!(
         "Next, set [compute] storage_server_address and [publisher] collectors, and use the same\n\
          telemetry_secret on every host. The files are readable only by their owner. To try them, run:\n  \
          ceilometer-ha-standalone --config-file {}",

@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{log, with_database};
 use crate::config::Settings;
 use crate::model::is_host_name;
-use crate::program::format::{Format, answer};
+use crate::program::format::{Format, print_result};
 use crate::program::{ConfigArgs, DaemonError, key_files, keys, output, secret};
 use crate::status::text::{age, printable};
 use crate::storage::{Database, HostKeyUse, key_users};
@@ -68,14 +68,14 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                     return Ok(());
                 }
                 let users = users.join(", ");
-                output::say!(
+                output::print_line!(
                     "issue new keys before reloading, or the collectors will reject readings from {users}"
                 )
             }
             Command::List { format } => {
                 let ring = keys::ring(path)?;
                 let listed = KeyListing::of(&ring, &uses(settings).await?);
-                answer(*format, &listed, |_| listed.table())
+                print_result(*format, &listed, |_| listed.table())
             }
         }
     })
@@ -102,7 +102,7 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
     };
     key_files::write_host_key(file, &key).map_err(|error| write_error(file, error))?;
     let (number, host, file) = (key.number(), printable(host), file.display());
-    output::say!("wrote key {number} for {host} to {file}")
+    output::print_line!("wrote key {number} for {host} to {file}")
 }
 
 fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
@@ -119,7 +119,7 @@ fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
     log(settings, || {
         tracing::warn!("host keys changed: master key {number} added");
     })?;
-    output::say!(
+    output::print_line!(
         "added master key {number}; reload every collector, then issue a new key to each host"
     )
 }
@@ -155,7 +155,9 @@ fn retire(
     log(settings, || {
         tracing::warn!("host keys changed: key {number}{of} retired");
     })?;
-    output::say!("retired key {number}{of}; it stays valid until every collector has reloaded")
+    output::print_line!(
+        "retired key {number}{of}; it stays valid until every collector has reloaded"
+    )
 }
 
 fn write_error(path: &Path, error: io::Error) -> DaemonError {

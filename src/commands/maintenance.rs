@@ -88,7 +88,7 @@ async fn change(
     let host = match change {
         MaintenanceChange::Done(host) => printable(&host),
         MaintenanceChange::NotActive(host) => {
-            return output::say!("{} is not in maintenance", printable(&host));
+            return output::print_line!("{} is not in maintenance", printable(&host));
         }
         MaintenanceChange::Ambiguous(hosts) => {
             return Err(DaemonError::failed(what, ambiguous_words(name, &hosts)));
@@ -105,7 +105,7 @@ async fn change(
     log(settings, || {
         tracing::warn!(host, user = operator(settings), "{message}");
     })?;
-    output::say!("{message}")
+    output::print_line!("{message}")
 }
 
 /// Returns the period to store, or `None` to end maintenance. `now` is the database's time, which determines expiry.
@@ -157,7 +157,7 @@ async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
         let maintenance = details.maintenance.as_ref()?;
         Some(Entry { host, maintenance })
     });
-    format::answer(format, &Vec::from_iter(entries), |_| {
+    format::print_result(format, &Vec::from_iter(entries), |_| {
         let lines = hosts().filter_map(|(host, details)| {
             Some(format!("{host}: {}\n", details.maintenance_words(English)?))
         });

@@ -186,7 +186,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
             config_files::create(directory, &written)?;
             print_next_steps(directory, &daemons, args)
         }
-        _ => output::say!(
+        _ => output::print_line!(
             "nothing was written; use --output DIR to write the files and list the next steps"
         ),
     }

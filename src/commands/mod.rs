@@ -22,7 +22,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 
 use crate::config::{Loaded, Purpose, Settings};
 use crate::pipeline::Publisher;
-use crate::program::sender::{Sending, Sent};
+use crate::program::sender::{CommandPublishers, Sent};
 use crate::program::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
@@ -59,7 +59,12 @@ pub(crate) async fn with_database<T>(
 fn send(
     config: &ConfigArgs,
     (urls, default_options): (&[String], &str),
-    readings: impl FnOnce(&Settings, &Signing, Sending, &Stop) -> Result<(String, Sent), DaemonError>,
+    readings: impl FnOnce(
+        &Settings,
+        &Signing,
+        CommandPublishers,
+        &Stop,
+    ) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
     let Loaded { settings, .. } = files::load_settings(config, Purpose::Wire)?;
     let local_url = || {
@@ -80,21 +85,21 @@ fn send(
         publishers.map_err(|error| DaemonError::failed("parsing --publisher", error))?;
     if config.check_config {
         let paths = publishers.iter().map(Publisher::path);
-        return output::say!("sends to {}", Vec::from_iter(paths).join(" and "));
+        return output::print_line!("sends to {}", Vec::from_iter(paths).join(" and "));
     }
     let runtime = signals::runtime()?;
-    let stop = signals::stop_at_end(&runtime)?;
+    let stop = signals::stop_on_signal(&runtime)?;
     let signing = Signing::new(&settings.sample_source, secret::known_secret(&settings)?);
-    let sending = Sending::start(&publishers, &settings, signing.clone())?;
+    let sending = CommandPublishers::start(&publishers, &settings, signing.clone())?;
     let sent = readings(&settings, &signing, sending, &stop);
     runtime.shutdown_background();
     let (what, outcome) = sent?;
-    output::say!("{what}")?;
+    output::print_line!("{what}")?;
     match outcome.failed() {
         0 => Ok(()),
         failed => {
             let why = outcome
-                .trouble
+                .last_error
                 .unwrap_or("timed out waiting for confirmation".to_owned());
             let what = format!("sending {failed} of {} readings", outcome.given);
             Err(DaemonError::failed(what, why))
@@ -104,7 +109,7 @@ fn send(
 
 /// Logs an operator's change, if a log destination other than the terminal is configured.
 fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
-    let _log = logging::start_beside_a_terminal(&settings.log)?;
+    let _log = logging::start_for_command(&settings.log)?;
     event();
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `compute-ha quarantine`: lists, shows and deletes messages that could not be stored.
 
 use super::{log, with_database};
-use crate::program::format::{Format, answer};
+use crate::program::format::{Format, print_result};
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::quarantine::{list_table, message_text};
 use crate::status::text::counted;
@@ -51,14 +51,14 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                     database.quarantined().await
                 });
                 let rows = rows.await?;
-                answer(*format, &rows, |options| list_table(&rows, options))
+                print_result(*format, &rows, |options| list_table(&rows, options))
             }
             Command::Show { id, format } => {
                 let message = with_database(OPERATION, readable, async |database| {
                     database.quarantined_message(*id).await
                 });
                 let message = message.await?.ok_or_else(|| not_found(&[*id]))?;
-                answer(*format, &message, |_| message_text(&message))
+                print_result(*format, &message, |_| message_text(&message))
             }
             Command::Purge { ids, .. } => {
                 let wanted = (!ids.is_empty()).then(|| ids.clone());
@@ -72,7 +72,7 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                         tracing::warn!(messages = purged.len(), "quarantined messages deleted");
                     })?;
                 }
-                output::say!("purged {}", counted(purged.len(), "message"))?;
+                output::print_line!("purged {}", counted(purged.len(), "message"))?;
                 let mut missing = ids.clone();
                 missing.retain(|id| !purged.contains(id));
                 match missing.is_empty() {

@@ -30,7 +30,7 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
         let reset = match outcome.await? {
             Resetting::Reset(reset) => reset,
             Resetting::NotNeeded { epoch, age_seconds } => {
-                return output::say!(
+                return output::print_line!(
                     "nothing to reset for {shown}: its highest epoch {epoch} is also the most recently seen, \
                      {} ago",
                     age(age_seconds)
@@ -56,11 +56,11 @@ pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
             reset.states
         );
         if !yes {
-            return output::say!("would reset {shown}: {summary}. Use --yes to apply");
+            return output::print_line!("would reset {shown}: {summary}. Use --yes to apply");
         }
         log(settings, || {
             tracing::warn!(host, "host identity reset: {summary}");
         })?;
-        output::say!("reset {shown}: {summary}")
+        output::print_line!("reset {shown}: {summary}")
     })
 }

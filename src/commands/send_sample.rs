@@ -6,7 +6,7 @@ use crate::clock;
 use crate::config::Settings;
 use crate::model::{Metadata, Meter, MeterType, Sample, Volume};
 use crate::pipeline::Emitter;
-use crate::program::sender::{Sending, Sent};
+use crate::program::sender::{CommandPublishers, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 
@@ -65,7 +65,7 @@ pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
 fn send_all(
     send: &SendArgs,
     settings: &Settings,
-    mut sending: Sending,
+    mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (String, Sent) {
     let observer = format!("{OBSERVER}{}", settings.host);

@@ -10,7 +10,7 @@ use crate::decider::Incident;
 use crate::log::Chain;
 use crate::model::Secret;
 use crate::program::format::{self, Format};
-use crate::program::signals::End;
+use crate::program::signals::ShutdownSignals;
 use crate::program::{ConfigArgs, DaemonError, output};
 use crate::status::FleetStatus;
 use crate::status::stories::{FleetWithIncidents, stories};
@@ -40,7 +40,7 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let connection = &settings.database.connection;
         if let Some(seconds) = args.watch {
-            let end = End::here()?;
+            let end = ShutdownSignals::here()?;
             return tokio::select! {
                 () = end.wait() => Ok(()),
                 failed = watch(connection, args, seconds) => failed,

@@ -26,7 +26,7 @@ mod tls;
 mod tracker;
 
 use crate::config::{Loaded, Purpose};
-use crate::program::signals::{End, Hangups};
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::systemd::Service;
 use crate::program::{ConfigArgs, DaemonError, check_config, process, signals};
 
@@ -42,7 +42,7 @@ pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
         return Err(DaemonError::failed("serving the dashboard", why));
     };
     let runtime = signals::runtime()?;
-    let end = End::listen(&runtime)?;
+    let end = ShutdownSignals::listen(&runtime)?;
     // Ignore SIGHUP, so that a reload request does not disconnect clients. Reloading is unsupported, since a restart
     // takes only a second.
     let _hangups = Hangups::listen(&runtime)?;

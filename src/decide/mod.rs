@@ -50,7 +50,7 @@ use crate::config::DeciderSettings;
 use crate::metrics::{self, Metrics};
 use crate::model::{Secret, Shared};
 use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{End, Hangups};
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::systemd::Service;
 use crate::program::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
@@ -83,7 +83,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         return check_config::print_options(&configuration.options);
     }
     let address = DeciderSettings::from_draft(&configuration.texts).http_listen;
-    let end = End::listen(&runtime)?;
+    let end = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(&settings, None, &[])?);
     runtime.block_on(async {
         let decider = Decider::start(&configuration)?;

@@ -47,23 +47,23 @@ impl Setup {
 pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
     let settings = DeciderSettings::from_draft(&configuration.texts);
     let files = &configuration.decider;
-    output::say!("decider in {} mode", settings.mode)?;
+    output::print_line!("decider in {} mode", settings.mode)?;
     for entry in &settings.cluster_modes {
-        output::say!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
+        output::print_line!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
     }
     match settings.clouds_file.filter(|_| files.nova.is_some()) {
-        Some(path) => output::say!("  OpenStack credentials from {}", path.display())?,
-        None => output::say!("  no OpenStack credentials")?,
+        Some(path) => output::print_line!("  OpenStack credentials from {}", path.display())?,
+        None => output::print_line!("  no OpenStack credentials")?,
     }
     match files.devices.as_ref().zip(settings.fence_devices_file) {
         Some((file, path)) => {
             let (path, hosts) = (path.display(), file.host_names().count());
-            output::say!("  fence devices from {path}; hosts: {hosts}")?;
+            output::print_line!("  fence devices from {path}; hosts: {hosts}")?;
         }
-        None => output::say!("  no fence devices")?,
+        None => output::print_line!("  no fence devices")?,
     }
     for channel in &files.channels {
-        output::say!("  notifications to {}", channel.name())?;
+        output::print_line!("  notifications to {}", channel.name())?;
     }
-    output::say!("  stop file {}", settings.stop_file.display())
+    output::print_line!("  stop file {}", settings.stop_file.display())
 }

@@ -33,8 +33,8 @@ use crate::decide::Decider;
 use crate::model::Secret;
 use crate::pipeline::{Emitter, Publisher};
 use crate::program::reload::Reader;
-use crate::program::sender::Sending;
-use crate::program::signals::{End, Hangups};
+use crate::program::sender::CommandPublishers;
+use crate::program::signals::{Hangups, ShutdownSignals};
 use crate::program::workers::Workers;
 use crate::program::{
     Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals,
@@ -62,7 +62,10 @@ impl SharedCloud {
 /// Runs the demo, with its dashboard at `listen`, until SIGTERM, SIGINT or SIGHUP.
 pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
-    let (end, mut hangups) = (End::listen(&runtime)?, Hangups::listen(&runtime)?);
+    let (end, mut hangups) = (
+        ShutdownSignals::listen(&runtime)?,
+        Hangups::listen(&runtime)?,
+    );
     let cloud = SharedCloud::new(scenario::cloud(clock::utc()));
     let clouds_yaml = runtime
         .block_on(nova::serve(cloud.clone()))
@@ -114,7 +117,7 @@ fn start_hosts(
     let publisher = Publisher::read(&url, &settings.publisher_notifier.metering_topic)
         .map_err(|error| DaemonError::failed("starting the simulated hosts", error))?;
     let signing = Signing::new(&settings.sample_source, secret);
-    let mut sending = Sending::start(&[publisher], settings, signing.clone())?;
+    let mut sending = CommandPublishers::start(&[publisher], settings, signing.clone())?;
     let (mut workers, stop) = (Workers::default(), Stop::default());
     let (cloud, stopped) = (cloud.clone(), stop.clone());
     workers.spawn("simulated hosts".to_owned(), move || {
@@ -149,7 +152,7 @@ fn start_hosts(
 
 fn print_hints(listen: SocketAddr, directory: &Directory) -> Result<(), DaemonError> {
     let (host, seconds) = (scenario::FAILING_HOST, scenario::FAIL_AFTER.as_secs());
-    output::say!(
+    output::print_line!(
         "Demo: the hosts, their power and Nova are simulated. {host} will lose its storage in {seconds} s.\n\
          dashboard http://{listen}/\n\
          CLI       compute-ha --config-file '{}' incidents\n\

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::{Check, Finding, Report, Subject, Verdict};
 use crate::clock;
-use crate::program::format::{Format, answer};
+use crate::program::format::{Format, print_result};
 use crate::program::workers::{begin, within};
 use crate::program::{DaemonError, output};
 
@@ -51,7 +51,7 @@ pub(super) fn examine<C: Send + Sync + 'static>(
     output::progress("");
     let seconds = (clock::now() - started).as_secs_f64();
     let report = Report::new(host, subject, seconds, findings);
-    answer(format, &report, |options| report.table(options))?;
+    print_result(format, &report, |options| report.table(options))?;
     let failed = report.names(Verdict::Fail).join(", ");
     match failed.is_empty() {
         true => Ok(()),

@@ -5,7 +5,7 @@
 use serde::Serialize;
 
 use super::Check;
-use crate::status::text::{self, harmless};
+use crate::status::text::{self, sanitize};
 
 /// Maximum number of hosts that a finding names; the rest are only counted. An operator starts with the first ones, and
 /// a fault on more hosts than this has a common cause.
@@ -111,10 +111,10 @@ impl About<'_> {
     fn found(self, verdict: Verdict, found: &str, advice: Option<&str>) -> Finding {
         Finding {
             check: self.check,
-            subject: harmless(self.subject),
+            subject: sanitize(self.subject),
             verdict,
-            found: harmless(found),
-            advice: advice.map(harmless),
+            found: sanitize(found),
+            advice: advice.map(sanitize),
             hosts: None,
         }
     }
@@ -128,7 +128,7 @@ impl Finding {
         Finding {
             hosts: Some(Hosts {
                 count: hosts.len(),
-                named: named.map(|host| harmless(host)).collect(),
+                named: named.map(|host| sanitize(host)).collect(),
             }),
             ..self
         }

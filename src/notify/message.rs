@@ -8,7 +8,7 @@ use serde::Serialize;
 
 use crate::decider::{Mode, Verdict};
 use crate::model::{UtcTime, as_text};
-use crate::status::text::harmless;
+use crate::status::text::sanitize;
 
 /// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
 const NAME_CHARS_MAX: usize = 100;
@@ -187,7 +187,7 @@ fn name(text: &str) -> String {
 /// Replaces line breaks and other control characters, so that a name cannot forge a line.
 fn one_line(text: &str, chars_max: usize) -> String {
     match text.chars().nth(chars_max) {
-        Some(_) => harmless(&format!("{text:.chars_max$}…")),
-        None => harmless(text),
+        Some(_) => sanitize(&format!("{text:.chars_max$}…")),
+        None => sanitize(text),
     }
 }

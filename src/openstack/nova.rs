@@ -18,7 +18,7 @@ use super::records::{self, RecordError};
 use crate::clock;
 use crate::decider::{CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service};
 use crate::log::Chain;
-use crate::status::text::harmless;
+use crate::status::text::sanitize;
 
 /// Queens, the first release that pages migrations. From 2.95 on, an evacuated instance would stay stopped.
 const MICROVERSION: &str = "compute 2.59";
@@ -158,7 +158,7 @@ impl Nova {
     ///
     /// If the host is dead but still counts as up, Nova applies the change and then blocks until the client's timeout.
     pub async fn disable(&self, service: &str, reason: &str) -> Result<(), Failure> {
-        let reason = format!("{:.REASON_CHARS_MAX$}", harmless(reason));
+        let reason = format!("{:.REASON_CHARS_MAX$}", sanitize(reason));
         let change = json!({"status": "disabled", "disabled_reason": reason});
         self.update_service(service, &change).await
     }
@@ -346,7 +346,7 @@ impl From<Error> for Failure {
             } => FailureKind::Refused,
             Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
         };
-        let mut message = harmless(&Chain(&error).to_string());
+        let mut message = sanitize(&Chain(&error).to_string());
         let is_about_a_server =
             matches!(&error, Error::Status { url, .. } if url.contains("/servers/"));
         if is_not_found(&error) && is_about_a_server {
@@ -362,7 +362,7 @@ impl From<RecordError> for Failure {
             RecordError::Malformed(..) => FailureKind::Unknown,
             RecordError::MissingRight(..) => FailureKind::Refused,
         };
-        let message = harmless(&error.to_string());
+        let message = sanitize(&error.to_string());
         Failure { kind, message }
     }
 }

@@ -57,6 +57,6 @@ pub fn exit(result: Result<(), DaemonError>) -> std::process::ExitCode {
         Err(error @ (DaemonError::Config(_) | DaemonError::Read { .. })) => (error, 2),
         Err(error @ DaemonError::Failed { .. }) => (error, 1),
     };
-    output::complain(format_args!("error: {}", crate::log::Chain(&error)));
+    output::print_to_stderr(format_args!("error: {}", crate::log::Chain(&error)));
     code.into()
 }

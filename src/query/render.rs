@@ -7,7 +7,7 @@
 use serde_json::Value;
 
 use super::{Column, Row};
-use crate::status::text::{columns as width_of, escaped, harmless, pad_right, printable};
+use crate::status::text::{columns as width_of, escaped, pad_right, printable, sanitize};
 
 /// The output format of a history query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -133,7 +133,7 @@ impl Answer {
     fn csv_row(&self, row: &Row) -> String {
         let cells = row.iter().map(|value| match value {
             Value::Null => String::new(),
-            Value::String(text) if self.is_terminal => quoted(&harmless(text)),
+            Value::String(text) if self.is_terminal => quoted(&sanitize(text)),
             Value::String(text) => quoted(text),
             other => quoted(&escaped(&other.to_string())),
         });
@@ -295,7 +295,7 @@ mod tests {
             for format in [Format::Table, Format::Json, Format::Csv] {
                 let text = all(format, true, std::slice::from_ref(&row));
                 let shown = text.replace('\n', "");
-                prop_assert_eq!(harmless(&shown), shown);
+                prop_assert_eq!(sanitize(&shown), shown);
             }
         }
     }

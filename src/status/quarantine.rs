@@ -3,7 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use super::printer::{Printer, TableOptions};
-use super::text::{age, harmless, json, printable};
+use super::text::{age, json, printable, sanitize};
 use crate::model::{Quarantined, QuarantinedMessage};
 
 /// Renders one line per message: ID, age, reason, sender, meter and resource.
@@ -41,11 +41,11 @@ pub fn message_text(message: &QuarantinedMessage) -> String {
         ("resource", about.resource_id.clone()),
         ("message id", about.message_id.clone()),
     ] {
-        text += &format!("{name:<12}{}\n", harmless(&value));
+        text += &format!("{name:<12}{}\n", sanitize(&value));
     }
     let body = serde_json::from_str::<serde_json::Value>(&message.message);
     let body = body.and_then(|body| json(&body));
-    text + &body.unwrap_or_else(|_| format!("{}\n", harmless(&message.message)))
+    text + &body.unwrap_or_else(|_| format!("{}\n", sanitize(&message.message)))
 }
 
 #[cfg(test)]

@@ -19,14 +19,14 @@ pub(super) const TEXT_CHARS_MAX: usize = 256;
 /// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
 pub(crate) fn printable(text: &str) -> String {
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
-        return harmless(text);
+        return sanitize(text);
     }
     let start: String = text.chars().take(TEXT_CHARS_MAX - 1).collect();
-    harmless(&start) + "…"
+    sanitize(&start) + "…"
 }
 
 /// Like [`printable`], without truncation.
-pub(crate) fn harmless(text: &str) -> String {
+pub(crate) fn sanitize(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
 

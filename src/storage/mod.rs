@@ -48,7 +48,7 @@ pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
 #[cfg(feature = "decider")]
-pub(crate) use self::schema::conditions::SIGN_MICROS_MAX;
+pub(crate) use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
 pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;
 

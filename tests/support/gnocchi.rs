@@ -111,7 +111,7 @@ impl Gnocchi {
     }
 
     /// Runs the `gnocchi` command-line client and returns its JSON output.
-    pub fn ask(&self, words: &[&str]) -> Json {
+    pub fn run_client(&self, words: &[&str]) -> Json {
         let [user, password] = USER;
         let text = run(python("gnocchi", self.folder.path())
             .env("OS_AUTH_TYPE", "password")

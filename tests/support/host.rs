@@ -85,7 +85,7 @@ impl Host {
         let root = Root::mount(&folder);
         fs::write(root.0.join("etc/hostname"), format!("{name}\n")).expect("name the host");
         let container = Container {
-            group: lab.full(namespace),
+            group: lab.namespace_name(namespace),
             arguments: vec![
                 format!("--directory={}", root.0.display()),
                 format!("--machine={name}"),

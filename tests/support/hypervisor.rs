@@ -464,7 +464,7 @@ impl Hypervisor {
     }
 
     /// Restricts the read-only socket to root, or opens it to all users again.
-    pub fn forbid(&self, forbidden: bool) {
+    pub fn restrict_socket(&self, forbidden: bool) {
         let mode = if forbidden { 0o700 } else { 0o777 };
         fs::set_permissions(
             self.path("run/libvirt-sock-ro"),

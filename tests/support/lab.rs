@@ -183,38 +183,52 @@ impl Lab {
     /// Runs a shell line inside a namespace.
     #[track_caller]
     pub fn inside(&self, namespace: &str, line: &str) -> String {
-        run(Command::new("ip").args(["netns", "exec", &self.full(namespace), "sh", "-ec", line]))
+        run(Command::new("ip").args([
+            "netns",
+            "exec",
+            &self.namespace_name(namespace),
+            "sh",
+            "-ec",
+            line,
+        ]))
     }
 
     /// Whether a shell line inside a namespace succeeds.
     pub fn succeeds(&self, namespace: &str, line: &str) -> bool {
         let mut command = Command::new("ip");
-        run_unchecked(command.args(["netns", "exec", &self.full(namespace), "sh", "-ec", line]))
-            .status
-            .success()
+        run_unchecked(command.args([
+            "netns",
+            "exec",
+            &self.namespace_name(namespace),
+            "sh",
+            "-ec",
+            line,
+        ]))
+        .status
+        .success()
     }
 
     /// Returns a command that runs inside a namespace. `ip` execs the program, so the pid is the program's.
     pub fn command(&self, namespace: &str, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command
-            .args(["netns", "exec", &self.full(namespace)])
+            .args(["netns", "exec", &self.namespace_name(namespace)])
             .arg(program);
         command
     }
 
     /// Returns the path of a network namespace, for callers that enter it themselves.
     pub fn network(&self, namespace: &str) -> PathBuf {
-        Path::new("/run/netns").join(self.full(namespace))
+        Path::new("/run/netns").join(self.namespace_name(namespace))
     }
 
     /// Returns a namespace's machine-wide name, which is unique to this lab.
-    pub fn full(&self, namespace: &str) -> String {
+    pub fn namespace_name(&self, namespace: &str) -> String {
         format!("{}-{namespace}", self.name)
     }
 
     fn add(&mut self, namespace: &str) {
-        let full = self.full(namespace);
+        let full = self.namespace_name(namespace);
         run(Command::new("ip").args(["netns", "add", &full]));
         self.namespaces.push(full);
         self.inside(namespace, "ip link set lo up");
@@ -230,7 +244,10 @@ impl Lab {
 
     /// Connects a namespace to the storage network. The switch port is named after the namespace.
     fn plug(&self, namespace: &str, interface: &str, last: &str) {
-        let (at, switch) = (self.full(namespace), self.full("switch"));
+        let (at, switch) = (
+            self.namespace_name(namespace),
+            self.namespace_name("switch"),
+        );
         run(Command::new("ip").args([
             "link", "add", interface, "netns", &at, "type", "veth", "peer", "name", namespace,
             "netns", &switch,
@@ -243,7 +260,7 @@ impl Lab {
     }
 
     fn link_management(&self) {
-        let (node, ctl) = (self.full("node"), self.full("ctl"));
+        let (node, ctl) = (self.namespace_name("node"), self.namespace_name("ctl"));
         run(Command::new("ip").args([
             "link", "add", "mg0", "netns", &node, "type", "veth", "peer", "name", "mg0", "netns",
             &ctl,
@@ -276,7 +293,7 @@ impl Lab {
 
     /// Returns a directory whose files override those in `/etc` inside the namespace.
     pub fn private_etc(&self, namespace: &str) -> PathBuf {
-        let folder = Path::new("/etc/netns").join(self.full(namespace));
+        let folder = Path::new("/etc/netns").join(self.namespace_name(namespace));
         fs::create_dir_all(&folder).expect("create a directory");
         folder
     }

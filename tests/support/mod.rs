@@ -12,6 +12,7 @@ pub mod bmc;
 pub mod broker;
 pub mod ceph;
 pub mod cloud;
+pub mod diagnostics;
 pub mod disk;
 pub mod fence_devices;
 pub mod gnocchi;
@@ -31,7 +32,6 @@ pub mod relay;
 pub mod site;
 pub mod storage_servers;
 pub mod store;
-pub mod told;
 
 use std::fmt::Debug;
 use std::fs;

@@ -103,7 +103,7 @@ impl Publishing {
         self.seq
     }
 
-    pub fn told(&self) -> PublisherEvents {
+    pub fn events_so_far(&self) -> PublisherEvents {
         self.events.lock().unwrap().clone()
     }
 
@@ -113,7 +113,7 @@ impl Publishing {
         what: &str,
         condition: impl Fn(&PublisherEvents) -> bool,
     ) -> PublisherEvents {
-        wait_until(what, || match self.told() {
+        wait_until(what, || match self.events_so_far() {
             events if condition(&events) => Ok(events),
             events => Err(format!("{events:?}")),
         })
@@ -124,7 +124,7 @@ impl Publishing {
         let begin = clock::now();
         self.queue.close();
         self.thread.take().unwrap().join().expect("no panic");
-        (self.told(), begin.elapsed())
+        (self.events_so_far(), begin.elapsed())
     }
 }
 

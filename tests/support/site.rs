@@ -178,7 +178,7 @@ impl Site {
 
     /// Starts an agent for `host` with custom pipeline sources and configuration lines. HTTP is disabled so that
     /// several agents can run; wait for the agent's readings instead of its health endpoint.
-    pub fn agent_of(&self, host: &str, sources: &str, lines: &str) -> Process {
+    pub fn custom_agent(&self, host: &str, sources: &str, lines: &str) -> Process {
         let folder = self.path(host);
         fs::create_dir_all(&folder).expect("create a directory");
         let (config, pipeline) = (folder.join("agent.conf"), folder.join("pipeline_ha.yaml"));
@@ -380,7 +380,7 @@ impl Site {
 
     /// Asserts that history is not empty and has no duplicate messages.
     #[track_caller]
-    pub fn assert_nothing_twice(&self) {
+    pub fn assert_no_duplicate_samples(&self) {
         assert!(self.number("SELECT count(*) FROM sample") > 0, "no history");
         // Use a single query, because the collector may store more samples at any moment.
         let duplicates = "SELECT count(*) - count(DISTINCT message_id) FROM sample";

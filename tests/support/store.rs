@@ -158,7 +158,7 @@ impl Scratch {
     }
 
     /// The rows of a query as text, columns joined by `|`.
-    pub async fn look(&self, text: &str) -> Vec<String> {
+    pub async fn query_lines(&self, text: &str) -> Vec<String> {
         let line = |cells: Cells| -> String {
             let cells: Vec<String> = cells
                 .into_iter()
@@ -342,7 +342,7 @@ pub fn reading_of(observer: &str, epoch: u64, seq: u64) -> Received {
 }
 
 /// Converts a reading to the message that a plain Ceilometer sender would send.
-pub fn unnumbered(received: Received) -> Received {
+pub fn as_plain_sample(received: Received) -> Received {
     Received {
         identity: None,
         path: None,

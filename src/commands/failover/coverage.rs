@@ -18,9 +18,9 @@ use crate::decider::coverage::{
 use crate::decider::{Access, Order, Response};
 use crate::model::UtcTime;
 use crate::program::format::{self, Format};
-use crate::program::signals::End;
+use crate::program::signals::ShutdownSignals;
 use crate::program::{ConfigArgs, DaemonError};
-use crate::status::text::{columns, counted, harmless, pad_right, printable, some_of};
+use crate::status::text::{columns, counted, pad_right, printable, sanitize, some_of};
 use crate::storage::journal::Journal;
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
@@ -75,13 +75,13 @@ pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonEr
     };
     let is_full = args.all || args.host.is_some();
     run(config, "reporting coverage", read, |_, report| {
-        format::answer(args.format, &report, |it| report.render(is_full, it.width))
+        format::print_result(args.format, &report, |it| report.render(is_full, it.width))
     })
 }
 
 /// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
 async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
-    let (asked_at, end) = (journal.now().await?, End::here()?);
+    let (asked_at, end) = (journal.now().await?, ShutdownSignals::here()?);
     match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
         Ok(Response::Refused(why)) => return Ok(Some(why)),
         Ok(_) => {}
@@ -127,7 +127,7 @@ async fn read(
     let warning = warning.or(error.map(|error| format!("the latest attempt failed: {error}")));
     let Some(mut summary) = summary else {
         let why = warning.as_deref().unwrap_or("run it without --cached");
-        return Err(format!("there is no report yet; {}", harmless(why)).into());
+        return Err(format!("there is no report yet; {}", sanitize(why)).into());
     };
     let rows = journal.published(HOST_KIND).await?.into_iter();
     let mut hosts: Vec<HostRow> = rows.map(|(_, _, row)| row).collect();

@@ -13,9 +13,9 @@ use crate::config::Settings;
 use crate::decider::{DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response};
 use crate::log::Chain;
 use crate::program::format::{self, Format};
-use crate::program::signals::End;
+use crate::program::signals::ShutdownSignals;
 use crate::program::{ConfigArgs, DaemonError, output};
-use crate::status::text::{harmless, printable};
+use crate::status::text::{printable, sanitize};
 use crate::storage::journal::{Entry, Journal, JournalError};
 
 /// Interval for polling the result of the checks and the journal.
@@ -68,7 +68,7 @@ pub fn drill(config: &ConfigArgs, args: &DrillArgs) -> Result<(), DaemonError> {
         async |settings: &Settings, journal: &Journal| conduct(settings, journal, args).await;
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
-        format::answer(args.format, &outcome.to_json(), |_| {
+        format::print_result(args.format, &outcome.to_json(), |_| {
             match (&problem, &outcome.run) {
                 (Some(_), _) => String::new(),
                 (None, None) => "\nAll checks passed. Nothing was changed.\n".to_owned(),
@@ -120,7 +120,7 @@ async fn conduct(
     };
     tokio::select! {
         run = follow(journal, id, is_shown) => Ok(Outcome { report, run: Some(run?) }),
-        () = End::here()?.wait() => {
+        () = ShutdownSignals::here()?.wait() => {
             Err(format!("interrupted; the decider continues the drill, see compute-ha incidents {id}").into())
         }
     }
@@ -133,7 +133,7 @@ async fn send(
     order: &DrillOrder,
 ) -> Result<DrillReport, Failure> {
     let deadline = crate::clock::now() + CHECKS_TIMEOUT;
-    let end = End::here()?.wait();
+    let end = ShutdownSignals::here()?.wait();
     tokio::pin!(end);
     loop {
         let why = match leader::send(journal, by, reason, Order::Drill(order.clone())).await? {
@@ -144,7 +144,7 @@ async fn send(
                 () = tokio::time::sleep(POLL_INTERVAL) => continue,
             },
             Ok(Response::Pending) => "the checks timed out".to_owned(),
-            Ok(Response::Refused(why)) => harmless(&why),
+            Ok(Response::Refused(why)) => sanitize(&why),
             Ok(_) => return Err("the decider sent an unexpected answer".into()),
             Err(why @ NoAnswer::OutcomeUnknown(_)) => {
                 return Err(format!("{why}; check compute-ha incidents").into());
@@ -192,7 +192,7 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
     std::thread::spawn(move || sender.send(io::stdin().lines().next()));
     let typed = tokio::select! {
         line = line => line.ok().flatten().and_then(Result::ok),
-        () = End::here()?.wait() => None,
+        () = ShutdownSignals::here()?.wait() => None,
     };
     match typed.is_some_and(|typed| typed.trim() == report.host) {
         true => Ok(()),
@@ -233,7 +233,7 @@ async fn follow(
             }
             Err(error) if error.is_transient() => {
                 if !std::mem::replace(&mut is_failing, true) {
-                    output::complain(format_args!("{}; retrying", Chain(&error)));
+                    output::print_to_stderr(format_args!("{}; retrying", Chain(&error)));
                 }
             }
             Err(error) => return Err(error.into()),
@@ -274,14 +274,14 @@ impl Outcome {
             Some(format!(
                 "{}: {}",
                 closure.ending,
-                harmless(&closure.message)
+                sanitize(&closure.message)
             ))
         } else if incident.drill.is_none() {
             Some("the host really failed during the drill".to_owned())
         } else if let Some(instance) = left {
             Some(format!("{} was not recovered", printable(&instance.name)))
         } else {
-            incident.drill.as_ref()?.failure.as_deref().map(harmless)
+            incident.drill.as_ref()?.failure.as_deref().map(sanitize)
         }
     }
 

@@ -10,7 +10,7 @@ use crate::decider::{Assessment, GateReport, Grace, HostReport, Mode, Order, Res
 use crate::model::{Direction, UtcTime, parse_time};
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError};
-use crate::status::text::{age, harmless, printable};
+use crate::status::text::{age, printable, sanitize};
 use crate::storage::journal::Journal;
 
 /// The arguments of `compute-ha explain`.
@@ -62,7 +62,7 @@ pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonErro
     };
     let what = format!("explaining {}", printable(&args.host));
     run(config, &what, read, |_, found| {
-        format::answer(args.format, &found.to_json(), |it| found.render(it.width))
+        format::print_result(args.format, &found.to_json(), |it| found.render(it.width))
     })
 }
 
@@ -74,7 +74,7 @@ async fn current(
     let order = Order::Explain { host: host.clone() };
     let why = match leader::send(journal, &operator(settings), "", order).await? {
         Ok(Response::Explanation(report)) => return Ok((*report, Source::Leader)),
-        Ok(Response::Refused(why)) => return Err(harmless(&why).into()),
+        Ok(Response::Refused(why)) => return Err(sanitize(&why).into()),
         Ok(_) => return Err("the decider sent an unexpected answer".into()),
         Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
         Err(why) => why.to_string(),

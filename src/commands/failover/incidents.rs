@@ -56,13 +56,15 @@ pub fn incidents(config: &ConfigArgs, args: &IncidentsArgs) -> Result<(), Daemon
             config,
             "listing incidents",
             async |_, journal| List::read(journal, args).await,
-            |_, list| format::answer(args.format, &list.to_json(), |it| list.render(it.width)),
+            |_, list| {
+                format::print_result(args.format, &list.to_json(), |it| list.render(it.width))
+            },
         ),
         Some(id) => run(
             config,
             &format!("reading incident {id}"),
             async |_, journal| Details::read(journal, id).await,
-            |_, one| format::answer(args.format, &one.to_json(), |it| one.render(it.width)),
+            |_, one| format::print_result(args.format, &one.to_json(), |it| one.render(it.width)),
         ),
     }
 }

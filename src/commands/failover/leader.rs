@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Failure;
 use crate::decider::{Order, Response};
 use crate::log::Chain;
-use crate::program::signals::End;
+use crate::program::signals::ShutdownSignals;
 use crate::storage::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
 
 /// Interval for polling the leader's response.
@@ -41,7 +41,7 @@ pub(super) async fn send(
     if journal.deciders().await?.is_empty() {
         return Ok(Err(NoAnswer::NoDecider));
     }
-    let (ticket, end) = (Ticket::random(), End::here()?);
+    let (ticket, end) = (Ticket::random(), ShutdownSignals::here()?);
     let why = match journal.submit(ticket, by, reason, order).await {
         Ok(()) => tokio::select! {
             response = poll(journal, ticket) => return Ok(Ok(response)),

@@ -12,7 +12,7 @@ use crate::decider::{NeedCode, Order, Response};
 use crate::model::{Direction, UtcTime, parse_time};
 use crate::program::format::{self, Format};
 use crate::program::{ConfigArgs, DaemonError};
-use crate::status::text::{harmless, printable};
+use crate::status::text::{printable, sanitize};
 use crate::storage::journal::{IncidentFilter, Journal};
 
 /// Maximum validity of an approval, in hours, so that a forgotten one cannot permit a fence days later.
@@ -196,7 +196,7 @@ async fn execute(
                 message,
             });
         }
-        Ok(Response::Refused(why)) => harmless(&why),
+        Ok(Response::Refused(why)) => sanitize(&why),
         Ok(_) => "the decider sent an unexpected answer".to_owned(),
         Err(why @ NoAnswer::OutcomeUnknown(_)) => {
             format!("{why}; it may have taken effect, so check compute-ha incidents")
@@ -236,11 +236,11 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
             // The journal has the record. An unwritable log must not make a command that took effect look failed.
             let _ = log(settings, || {
                 for line in outcome.message.lines() {
-                    tracing::warn!(user = operator(settings), "{}", harmless(line));
+                    tracing::warn!(user = operator(settings), "{}", sanitize(line));
                 }
             });
         }
-        format::answer(format, &to_json(&outcome), |options| {
+        format::print_result(format, &to_json(&outcome), |options| {
             let mut page = Page::new(options.width);
             outcome.message.lines().for_each(|line| page.line(line));
             page.finish()

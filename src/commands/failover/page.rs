@@ -3,7 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use crate::model::UtcTime;
-use crate::status::text::{age, columns, harmless, pad_right, wrap};
+use crate::status::text::{age, columns, pad_right, sanitize, wrap};
 
 /// Minimum width of the text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;
@@ -42,10 +42,10 @@ impl Page {
 
     /// Adds a label, and text that starts in column `indent` on every line.
     pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
-        let mut margin = pad_right(&harmless(label), indent);
+        let mut margin = pad_right(&sanitize(label), indent);
         let indent = columns(&margin);
         let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
-        for line in wrap(&make_commands_unbreakable(&harmless(text)), width) {
+        for line in wrap(&make_commands_unbreakable(&sanitize(text)), width) {
             self.text += (margin + &line.replace(NO_BREAK_SPACE, " ")).trim_end();
             self.text.push('\n');
             margin = " ".repeat(indent);

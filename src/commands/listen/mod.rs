@@ -71,10 +71,10 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
         settings, texts, ..
     } = files::load_settings(args, Purpose::Wire)?;
     if args.check_config {
-        return output::say!("the configuration is valid");
+        return output::print_line!("the configuration is valid");
     }
     let runtime = signals::runtime()?;
-    let stop = signals::stop_at_end(&runtime)?;
+    let stop = signals::stop_on_signal(&runtime)?;
     if let Some(seconds) = listen.seconds {
         let timer_stop = stop.clone();
         runtime.spawn(async move {
@@ -117,7 +117,7 @@ fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
 impl Listener<'_> {
     /// Reports on stderr that the listener is ready to receive.
     fn ready(&self, place: &str) {
-        output::complain(format_args!("listening on {place}"));
+        output::print_to_stderr(format_args!("listening on {place}"));
     }
 
     /// Verifies a message and prints it.
@@ -146,11 +146,11 @@ impl Listener<'_> {
     fn print(&mut self, inspected: &InspectedMessage) -> Result<(), DaemonError> {
         self.tally.add(inspected);
         match self.args.format {
-            Format::Text => output::say!("{inspected}"),
+            Format::Text => output::print_line!("{inspected}"),
             Format::Json => {
                 let line = serde_json::to_string(inspected)
                     .map_err(|error| DaemonError::failed("writing JSON", error))?;
-                output::say!("{line}")
+                output::print_line!("{line}")
             }
         }
     }
@@ -162,7 +162,7 @@ impl Listener<'_> {
     }
 
     fn conclude(self) -> Result<(), DaemonError> {
-        output::complain(format_args!("{}", self.tally));
+        output::print_to_stderr(format_args!("{}", self.tally));
         let why = match (self.tally.all(), self.tally.refused()) {
             (0, _) => "no messages received".to_owned(),
             (_, 0) => return Ok(()),

@@ -18,7 +18,7 @@ use crate::model::{
     GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
 };
 use crate::pipeline::Emitter;
-use crate::program::sender::{Sending, Sent};
+use crate::program::sender::{CommandPublishers, Sent};
 use crate::program::{ConfigArgs, DaemonError, Stop, output};
 use crate::publisher::queue::Batch;
 use crate::wire::Signing;
@@ -223,7 +223,7 @@ fn stable_hash(host: &str, number: u32) -> u128 {
 fn send_all(
     fleet: &FleetArgs,
     hosts: &mut [SimulatedHost],
-    mut sending: Sending,
+    mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (Sent, Duration) {
     let started = clock::now();
@@ -287,7 +287,7 @@ impl SimulatedHost {
         &mut self,
         fleet: &FleetArgs,
         has_failed: bool,
-        sending: &mut Sending,
+        sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
         let (now, template) = (clock::utc(), self.template.as_ref());

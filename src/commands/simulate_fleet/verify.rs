@@ -29,10 +29,10 @@ pub(super) async fn verify(settings: &Settings, file: &Path) -> Result<(), Daemo
         wrong = differences(settings, &manifest).await?;
     }
     for line in wrong.iter().take(20) {
-        output::say!("{line}")?;
+        output::print_line!("{line}")?;
     }
     match wrong.len() {
-        0 => output::say!(
+        0 => output::print_line!(
             "the database matches the manifest for all {} hosts",
             manifest.len()
         ),

@@ -15,7 +15,7 @@ use crate::dashboard::fleet::choice;
 use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
 use crate::decider::coverage::{Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED};
 use crate::status::i18n::tr;
-use crate::status::text::{harmless, printable};
+use crate::status::text::{printable, sanitize};
 
 /// Maximum number of rows in the host table and in the instance table. Filters give access to the rest.
 const LISTED_MAX: usize = 200;
@@ -37,7 +37,7 @@ pub(super) fn page(
             (form(cx, filter))
             @match filter.apply(&report.hosts) {
                 Ok(matches) => { (instances(cx, filter, &matches)) (hosts(cx, &matches)) },
-                Err(error) => p .lost { (harmless(&error)) },
+                Err(error) => p .lost { (sanitize(&error)) },
             }
             p .faint { (tr!(cx.language, "coverage-unchecked", items = UNCHECKED.join("; "))) }
         } @else {
@@ -70,10 +70,10 @@ fn notices(cx: Context, report: &Report) -> Markup {
         @if report.error().is_some() || !findings.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @if let Some(error) = report.error() {
-                    li .urgent { span { (tr!(cx.language, "coverage-failed", error = harmless(error))) } }
+                    li .urgent { span { (tr!(cx.language, "coverage-failed", error = sanitize(error))) } }
                 }
                 @for finding in findings {
-                    li { span { (harmless(&finding.message)) } p { (harmless(&finding.remedy)) } }
+                    li { span { (sanitize(&finding.message)) } p { (sanitize(&finding.remedy)) } }
                 }
             }
         }
@@ -112,7 +112,7 @@ fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
                 }
                 td { (hosts) }
                 td { (instances) }
-                td .wide { (harmless(&example.remedy)) }
+                td .wide { (sanitize(&example.remedy)) }
             }
         }
     };
@@ -232,7 +232,7 @@ fn host_filter(host: &str) -> Markup {
 }
 
 fn findings(findings: &[Finding]) -> Markup {
-    html! { @for finding in findings { p title=(finding.reason) { (harmless(&finding.message)) } } }
+    html! { @for finding in findings { p title=(finding.reason) { (sanitize(&finding.message)) } } }
 }
 
 fn badge(cx: Context, protection: Protection) -> Markup {

@@ -15,7 +15,7 @@ use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
 use crate::decider::{Assessment, EventKind, Incident, InstanceState, Phase};
 use crate::model::UtcTime;
 use crate::status::i18n::tr;
-use crate::status::text::{harmless, printable};
+use crate::status::text::{printable, sanitize};
 use crate::storage::journal::Entry;
 
 /// Maximum number of instances in the table. The API returns all of them.
@@ -72,7 +72,7 @@ fn facts(cx: Context, details: &Details) -> Markup {
         .map(|(_, assessment)| assessment);
     let grace = assessment.and_then(|assessment| assessment.grace.as_ref());
     html! {
-        @if let Some(assessment) = assessment { p { (tr!(cx.language, "incident-evidence", evidence = harmless(&assessment.evidence))) } }
+        @if let Some(assessment) = assessment { p { (tr!(cx.language, "incident-evidence", evidence = sanitize(&assessment.evidence))) } }
         ul .facts {
             li { (cx.text("incident-host")) " " (host_link(cx, &printable(&incident.host))) }
             @if !incident.cluster.is_empty() { li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) } }
@@ -80,7 +80,7 @@ fn facts(cx: Context, details: &Details) -> Markup {
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
-                    @if !grace.detail.is_empty() { " (" (harmless(&grace.detail)) ")" }
+                    @if !grace.detail.is_empty() { " (" (sanitize(&grace.detail)) ")" }
                 }
             }
             @if let Some(approval) = &incident.approval {
@@ -152,7 +152,7 @@ fn decisions(cx: Context, incident: &Incident) -> Markup {
             section .decisions {
                 h2 { (cx.text(if incident.needs.is_empty() { "incident-next" } else { "incident-needs" })) }
                 @for need in &incident.needs {
-                    p { strong { (label(cx, "need", need.code.as_str())) } " " (harmless(&need.message)) }
+                    p { strong { (label(cx, "need", need.code.as_str())) } " " (sanitize(&need.message)) }
                 }
                 dl {
                     @for command in &commands {
@@ -177,7 +177,7 @@ fn instances(cx: Context, details: &Details) -> Markup {
                     (printable(&instance.name)) " " code .faint { (printable(short(&instance.id))) }
                 }
                 td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
-                td .text { (harmless(&instance.detail)) }
+                td .text { (sanitize(&instance.detail)) }
                 td { @if let Some(since) = instance.since { (elapsed(&details.incident, since)) } }
             }
         }
@@ -223,8 +223,8 @@ fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -
                     @else { span .badge.lost { (cx.text("incident-gate-closed")) } }
                 }
                 td .text {
-                    (harmless(&gate.detail))
-                    @if !gate.is_open { br; span .faint { (tr!(cx.language, "incident-gate-remedy", remedy = harmless(&gate.remedy))) } }
+                    (sanitize(&gate.detail))
+                    @if !gate.is_open { br; span .faint { (tr!(cx.language, "incident-gate-remedy", remedy = sanitize(&gate.remedy))) } }
                 }
             }
         }
@@ -241,7 +241,7 @@ fn gates(cx: Context, details: &Details, at: UtcTime, assessment: &Assessment) -
     html! {
         div #gates { (table(cx, &caption, &["column-gate", "column-state", "column-detail"], &rows)) }
         @if !assessment.missing.is_empty() {
-            p .faint { (tr!(cx.language, "decider-missing", facts = harmless(&assessment.missing.join("; ")))) }
+            p .faint { (tr!(cx.language, "decider-missing", facts = sanitize(&assessment.missing.join("; ")))) }
         }
     }
 }
@@ -278,7 +278,7 @@ fn entry_class(entry: &Entry) -> &'static str {
 
 /// An entry's message, with the UUIDs of the incident's instances abbreviated as in the table.
 fn message(incident: &Incident, entry: &Entry) -> String {
-    let mut message = harmless(&entry.message);
+    let mut message = sanitize(&entry.message);
     let words = entry.message.split(['(', ')']);
     for id in words.filter(|word| incident.instances.contains_key(*word)) {
         message = message.replace(id, short(id));

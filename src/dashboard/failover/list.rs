@@ -11,7 +11,7 @@ use crate::dashboard::context::Context;
 use crate::dashboard::layout::{self, host_link, table, timestamp};
 use crate::decider::Incident;
 use crate::status::i18n::tr;
-use crate::status::text::{harmless, printable};
+use crate::status::text::{printable, sanitize};
 
 /// Maximum number of open incidents in the table. The API returns all of them.
 const OPEN_MAX: usize = 200;
@@ -27,7 +27,7 @@ pub(super) fn page(
         h1 { (tr!(cx.language, "incident-count", count = failover.open.len())) }
         (decider_status(cx, failover))
         @if let Some(missing) = missing.filter(|it| !it.is_empty()) {
-            p .decider.faint { (tr!(cx.language, "decider-missing", facts = harmless(&missing))) }
+            p .decider.faint { (tr!(cx.language, "decider-missing", facts = sanitize(&missing))) }
         }
         form {
             label { (cx.text("incident-closed-since")) " " input name="since" value=(query.since) placeholder="7d"; }
@@ -36,7 +36,7 @@ pub(super) fn page(
         }
         @match listing {
             Ok(listing) => (tables(cx, failover, listing)),
-            Err(error) => p .lost { (harmless(error)) },
+            Err(error) => p .lost { (sanitize(error)) },
         }
     };
     let title = cx.text("page-incidents");

@@ -11,7 +11,7 @@ use crate::decider::coverage::Reason;
 use crate::decider::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
 use crate::model::UtcTime;
 use crate::status::i18n::tr;
-use crate::status::text::{age, harmless, printable};
+use crate::status::text::{age, printable, sanitize};
 use crate::status::{HostView, Problem, stories};
 use crate::storage::journal::DeciderStatus;
 
@@ -126,8 +126,8 @@ fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
         @for blocker in blockers {
             ul .failovers { li .card.urgent {
                 strong { (cx.text("decider-blocked")) }
-                p lang="en" { (harmless(&blocker.message)) }
-                p .faint lang="en" { (harmless(&blocker.remedy)) }
+                p lang="en" { (sanitize(&blocker.message)) }
+                p .faint lang="en" { (sanitize(&blocker.remedy)) }
             } }
         }
     }

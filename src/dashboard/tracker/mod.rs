@@ -15,7 +15,7 @@ use self::schedule::{Priority, REFRESH_PERIOD_MAX, Schedule};
 use crate::clock;
 use crate::model::CollectorRow;
 use crate::status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
-use crate::storage::{ChangeFeed, Database, Roster, SIGN_MICROS_MAX, StoreError};
+use crate::storage::{ChangeFeed, Database, HEARTBEAT_AGE_MICROS_MAX, Roster, StoreError};
 
 /// Hosts per read transaction, which then takes about 50 ms and does not hold up SQLite's checkpoints.
 pub(super) const CHUNK_HOSTS: usize = 64;
@@ -196,7 +196,7 @@ impl Tracker {
 
 fn silent_among(collectors: &[CollectorRow]) -> BTreeSet<String> {
     let silent = collectors.iter();
-    let silent = silent.filter(|it| it.age_seconds * 1e6 > SIGN_MICROS_MAX as f64);
+    let silent = silent.filter(|it| it.age_seconds * 1e6 > HEARTBEAT_AGE_MICROS_MAX as f64);
     silent.map(|it| it.collector.clone()).collect()
 }
 

@@ -24,9 +24,9 @@ pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
     for channel in channels {
         let name = channel.name();
         match runtime.block_on(channel.send(&notification)) {
-            Ok(()) => output::say!("{name}: delivered")?,
+            Ok(()) => output::print_line!("{name}: delivered")?,
             Err(error) => {
-                output::say!("{name}: {error}")?;
+                output::print_line!("{name}: {error}")?;
                 failed.push(name);
             }
         }

@@ -22,7 +22,7 @@ pub enum Format {
 }
 
 /// Prints a command's result to stdout in the chosen format.
-pub(crate) fn answer(
+pub(crate) fn print_result(
     format: Format,
     value: &impl Serialize,
     table: impl FnOnce(&TableOptions) -> String,

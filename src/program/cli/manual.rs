@@ -35,7 +35,7 @@ pub fn arguments<Arguments: Parser>() -> Arguments {
     {
         if let Err(error) = generate(Arguments::command(), Path::new(directory)) {
             let directory = directory.display();
-            output::complain(format_args!(
+            output::print_to_stderr(format_args!(
                 "error: failed to write manual pages and completions to {directory}: {error}"
             ));
             std::process::exit(1);

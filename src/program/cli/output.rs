@@ -24,12 +24,12 @@ pub(crate) fn write(text: &str) -> Result<(), DaemonError> {
 }
 
 /// Writes a line to stdout. Unlike `println!`, it does not panic on a closed pipe.
-macro_rules! say {
+macro_rules! print_line {
     ($($text:tt)+) => {
         $crate::program::output::write(&(format!($($text)+) + "\n"))
     };
 }
-pub(crate) use say;
+pub(crate) use print_line;
 
 /// Shows a progress line on stderr if that is a terminal. Each call replaces the previous line, and an empty text
 /// clears it.
@@ -42,7 +42,7 @@ pub(crate) fn progress(text: &str) {
 
 /// Writes a line to stderr. Errors are ignored because there is nowhere to report them, and the write has a timeout so
 /// that a stalled reader cannot stop monitoring.
-pub(crate) fn complain(text: fmt::Arguments<'_>) {
+pub(crate) fn print_to_stderr(text: fmt::Arguments<'_>) {
     let line = format!("{text}\n");
     if io::stderr().is_terminal() {
         let _ = io::stderr().write_all(line.as_bytes());

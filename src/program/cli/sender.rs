@@ -27,7 +27,7 @@ const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FINISH_LIMIT: Duration = Duration::from_secs(10);
 
 /// A set of running publishers, each of which receives every reading.
-pub(crate) struct Sending {
+pub(crate) struct CommandPublishers {
     path: String,
     signing: Shared<Signing>,
     sent: Arc<Mutex<Sent>>,
@@ -51,10 +51,10 @@ pub(crate) struct Sent {
     /// The total size of the datagrams and messages, in bytes.
     pub(crate) bytes: u64,
     /// The most recent error, if any.
-    pub(crate) trouble: Option<String>,
+    pub(crate) last_error: Option<String>,
 }
 
-impl Sending {
+impl CommandPublishers {
     /// Starts the publishers. Each broker publisher connects in a thread of its own.
     pub(crate) fn start(
         publishers: &[Publisher],
@@ -82,7 +82,7 @@ impl Sending {
         let transports: Result<_, DaemonError> = publishers.iter().map(transport).collect();
         let transports = transports?;
         let paths = publishers.iter().map(Publisher::path);
-        Ok(Sending {
+        Ok(CommandPublishers {
             path: Vec::from_iter(paths).join(" and "),
             signing,
             sent,
@@ -167,8 +167,10 @@ impl Sent {
         self.sent += outcome.sent;
         self.messages += outcome.datagrams;
         self.bytes += outcome.bytes;
-        let trouble = outcome.error.or(outcome.refused);
-        self.trouble = trouble.map(|it| it.to_string()).or(self.trouble.take());
+        let last_error = outcome.error.or(outcome.refused);
+        self.last_error = last_error
+            .map(|it| it.to_string())
+            .or(self.last_error.take());
     }
 
     fn note(&mut self, delivery: &Delivery<'_>) {
@@ -182,12 +184,12 @@ impl Sent {
                 self.messages += messages;
                 self.bytes += bytes;
             }
-            Delivery::Disconnected { why } => self.trouble = Some((*why).to_owned()),
+            Delivery::Disconnected { why } => self.last_error = Some((*why).to_owned()),
             Delivery::Blocked { why } => {
-                self.trouble = Some(format!("the broker is blocking publishers: {why}"));
+                self.last_error = Some(format!("the broker is blocking publishers: {why}"));
             }
             Delivery::Undelivered { reason, .. } => {
-                self.trouble.get_or_insert_with(|| {
+                self.last_error.get_or_insert_with(|| {
                     format!("reading not delivered to the broker: {}", reason.as_str())
                 });
             }

@@ -50,11 +50,11 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
 
 /// Writes a host's key to a new file.
 pub(crate) fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
-    write_own(path, &with_version(&key.issued()))
+    write_private_file(path, &with_version(&key.issued()))
 }
 
 /// Creates a file that only its owner can access. Fails if the file exists.
-pub(crate) fn write_own(path: &Path, text: &str) -> io::Result<()> {
+pub(crate) fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     write_new(path, text, OWNER_ONLY, None)
 }
 

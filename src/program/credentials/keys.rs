@@ -124,7 +124,7 @@ fn config_error(problem: Problem) -> DaemonError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::program::key_files::{append, write_host_key, write_own};
+    use crate::program::key_files::{append, write_host_key, write_private_file};
     use crate::wire::keys::{master_line, retired_line};
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
     fn host_key_issued_for_another_host_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
-        write_own(&path, &HostKey::new("node-1", 3, [5; 32]).issued()).unwrap();
+        write_private_file(&path, &HostKey::new("node-1", 3, [5; 32]).issued()).unwrap();
         assert_eq!(load_host_key(&path, "node-1").unwrap().number(), 3);
         let error = load_host_key(&path, "node-2").unwrap_err().to_string();
         assert!(
@@ -180,7 +180,7 @@ mod tests {
             "{error}"
         );
         assert!(
-            write_own(&path, "").is_err(),
+            write_private_file(&path, "").is_err(),
             "an existing file is not overwritten"
         );
     }

@@ -52,7 +52,7 @@ fn allow_dumps(is_allowed: bool) {
         setrlimit(Resource::RLIMIT_CORE, 0, 0)
     };
     if let Err(error) = prctl::set_dumpable(is_allowed).and(limited) {
-        output::complain(format_args!(
+        output::print_to_stderr(format_args!(
             "warning: failed to apply [DEFAULT] core_dumps: {error}"
         ));
     }

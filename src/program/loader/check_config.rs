@@ -29,15 +29,15 @@ pub(crate) fn print_daemon(settings: &Settings, options: &[SetOption]) -> Result
 
 /// Prints the database URL, without the password.
 pub(crate) fn print_connection(settings: &DatabaseSettings) -> Result<(), DaemonError> {
-    output::say!("database {}", settings.shown())
+    output::print_line!("database {}", settings.shown())
 }
 
 /// Prints the source of the telemetry secret.
 fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
     let path = settings.state_path.display();
     match settings.publisher.telemetry_secret {
-        Some(_) => output::say!("secret from [publisher] telemetry_secret"),
-        None => output::say!(
+        Some(_) => output::print_line!("secret from [publisher] telemetry_secret"),
+        None => output::print_line!(
             "secret generated locally in {path}: [publisher] telemetry_secret is not set"
         ),
     }
@@ -65,7 +65,7 @@ pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
     if settings.use_stderr || destinations.is_empty() {
         destinations.push(format!("standard error{form}"));
     }
-    output::say!("log at level {level} to {}", destinations.join(", "))
+    output::print_line!("log at level {level} to {}", destinations.join(", "))
 }
 
 /// Prints the options that differ from their default.
@@ -75,15 +75,15 @@ pub(crate) fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
         .filter(|option| !option.is_default)
         .peekable();
     if changed.peek().is_none() {
-        return output::say!("every option has its default");
+        return output::print_line!("every option has its default");
     }
-    output::say!("options that differ from their default")?;
+    output::print_line!("options that differ from their default")?;
     for option in changed {
         let default = match option.spec.default {
             "" => "unset",
             text => text,
         };
-        output::say!(
+        output::print_line!(
             "  {} = {}\n    default {default}, set in {}",
             option.spec.title(),
             option.shown,

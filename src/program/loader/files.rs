@@ -97,7 +97,7 @@ pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, 
 pub(crate) fn make_state_path(settings: &Settings) {
     if let Err(error) = fs::create_dir_all(&settings.state_path) {
         let path = settings.state_path.display();
-        output::complain(format_args!("warning: failed to create {path}: {error}"));
+        output::print_to_stderr(format_args!("warning: failed to create {path}: {error}"));
     }
 }
 
@@ -189,7 +189,7 @@ fn secret(path: &Path) -> SecretText {
 /// Prints configuration warnings and notes to stderr.
 pub(super) fn print<'p>(problems: impl IntoIterator<Item = &'p Problem>) {
     for problem in problems {
-        output::complain(format_args!("{}: {problem}", problem.severity));
+        output::print_to_stderr(format_args!("{}: {problem}", problem.severity));
     }
 }
 

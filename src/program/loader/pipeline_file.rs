@@ -105,7 +105,7 @@ pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), Da
         address,
     } in targets.flatten()
     {
-        output::say!("  probes {host} on {network}: {address}")?;
+        output::print_line!("  probes {host} on {network}: {address}")?;
     }
     Ok(())
 }

@@ -15,7 +15,7 @@ use crate::clock;
 const LINES_MAX: usize = 100;
 
 /// Runs `work` on this thread, and returns its result and the lines that it logged.
-pub(crate) fn listen<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
+pub(crate) fn capture_logs<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
     let captured = CapturedLines::default();
     let subscriber = Registry::default()
         .with(LevelFilter::DEBUG)

@@ -25,7 +25,7 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
-pub(crate) use self::capture::listen;
+pub(crate) use self::capture::capture_logs;
 use self::file::LogFile;
 pub(crate) use self::queue::METRICS;
 use self::queue::Queue;
@@ -92,9 +92,7 @@ pub(super) fn start(
 
 /// Starts logging for an interactive command, which prints its own output. Logs only to a configured file, syslog or
 /// journal.
-pub(crate) fn start_beside_a_terminal(
-    settings: &LogSettings,
-) -> Result<Option<LogGuard>, DaemonError> {
+pub(crate) fn start_for_command(settings: &LogSettings) -> Result<Option<LogGuard>, DaemonError> {
     let settings = LogSettings {
         use_stderr: false,
         use_journal: settings.use_journal && journal::is_available(),
@@ -135,7 +133,7 @@ fn add_syslog_and_journal(
     if has_journal {
         add(queues, "journal", journal::write)?;
     } else if settings.use_journal {
-        output::complain(format_args!(
+        output::print_to_stderr(format_args!(
             "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
             journal::SOCKET
         ));
@@ -199,7 +197,7 @@ fn report_open_failure(path: &Path, why: &str, has_stderr: bool) {
     let path = path.display();
     tracing::error!("failed to open log file {path}: {why}; retrying");
     if !has_stderr {
-        output::complain(format_args!(
+        output::print_to_stderr(format_args!(
             "error: failed to open log file {path}: {why}; retrying"
         ));
     }
@@ -215,7 +213,7 @@ fn abort_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
         tracing::error!("thread {name} panicked, exiting: {info}");
         tracing::debug!("{backtrace}");
         if !has_stderr {
-            output::complain(format_args!("thread {name} panicked: {info}"));
+            output::print_to_stderr(format_args!("thread {name} panicked: {info}"));
         }
         flush(&queues);
         std::process::abort();

@@ -7,16 +7,16 @@ use crate::program::DaemonError;
 use crate::program::Stop;
 
 /// Handlers for SIGTERM and SIGINT. They are installed on creation, so a signal during startup is not lost.
-pub(crate) struct End {
+pub(crate) struct ShutdownSignals {
     term: Signal,
     interrupt: Signal,
 }
 
-impl End {
+impl ShutdownSignals {
     /// Installs the handlers on `runtime`. Until then, the signals terminate the process by default.
     pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
         let _inside = runtime.enter();
-        End::here()
+        ShutdownSignals::here()
     }
 
     /// Installs the handlers on the current runtime.
@@ -24,7 +24,7 @@ impl End {
         let listen = |kind| {
             signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
         };
-        Ok(End {
+        Ok(ShutdownSignals {
             term: listen(SignalKind::terminate())?,
             interrupt: listen(SignalKind::interrupt())?,
         })
@@ -40,8 +40,8 @@ impl End {
 }
 
 /// Returns a [`Stop`] that SIGTERM or SIGINT sets, for programs that work on threads.
-pub(crate) fn stop_at_end(runtime: &Runtime) -> Result<Stop, DaemonError> {
-    let (end, stop) = (End::listen(runtime)?, Stop::default());
+pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
+    let (end, stop) = (ShutdownSignals::listen(runtime)?, Stop::default());
     let on_signal = stop.clone();
     runtime.spawn(async move {
         end.wait().await;

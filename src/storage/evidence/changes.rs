@@ -89,9 +89,9 @@ pub(super) async fn overdue_or_excused(
 ) -> Result<Vec<String>, StoreError> {
     // The first filter uses the shortest timeout, and spares the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
-        "SELECT who.observer FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS who {JOINS} \
-         WHERE (who.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
-         AND (who.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
+        "SELECT agent.observer FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
+         WHERE (agent.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
+         AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
          UNION ALL SELECT observer FROM ha_maintenance WHERE expires_at > ?",
         shared = is_shared()
     ));

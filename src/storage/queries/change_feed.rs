@@ -157,15 +157,15 @@ impl ChangeFeed {
 fn conditions() -> AssertSqlSafe<String> {
     let is_shared = is_shared();
     AssertSqlSafe(format!(
-        "SELECT observer, kind FROM (SELECT who.observer AS observer, CASE WHEN {is_shared} THEN 1 \
-         WHEN who.received_at > clock.now THEN 2 WHEN who.received_at >= clock.now - {TIMEOUT} THEN 0 \
-         WHEN live.silent_until >= clock.now AND live.silent_since >= who.received_at THEN 3 \
-         WHEN collector.listened_until > who.received_at + {TIMEOUT} \
+        "SELECT observer, kind FROM (SELECT agent.observer AS observer, CASE WHEN {is_shared} THEN 1 \
+         WHEN agent.received_at > clock.now THEN 2 WHEN agent.received_at >= clock.now - {TIMEOUT} THEN 0 \
+         WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN 3 \
+         WHEN collector.listened_until > agent.received_at + {TIMEOUT} \
          AND collector.listened_until > collector.listened_since + {TIMEOUT} \
          THEN 4 ELSE 0 END AS kind \
-         FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS who {JOINS} \
-         LEFT JOIN ha_collector AS collector ON collector.collector = who.collector \
-         WHERE who.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
+         FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
+         LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector \
+         WHERE agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
          OR {is_shared}) AS classified WHERE kind <> 0"
     ))
 }

@@ -184,7 +184,7 @@ fn of_names() -> [String; 4] {
     [
         format!("{} WHERE path.observer IN (*)", paths().as_str()),
         format!("{ROUNDS} WHERE round.observer IN (*)"),
-        format!("{} WHERE who.observer IN (*)", observers().as_str()),
+        format!("{} WHERE agent.observer IN (*)", observers().as_str()),
         states.as_str().to_owned(),
     ]
 }
@@ -320,10 +320,10 @@ impl FromRow for RoundRow {
 fn observers() -> SqlStr {
     let is_shared = is_shared();
     AssertSqlSafe(format!(
-        "SELECT who.observer, who.epoch, who.seq, (clock.now - who.received_at) / 1e6, \
-         (who.received_at - who.observed_at) / 1e6, CASE WHEN {is_shared} THEN who.rival_epoch END, \
-         (clock.now - who.rival_at) / 1e6, who.collector \
-         FROM ha_clock AS clock CROSS JOIN ha_observer AS who"
+        "SELECT agent.observer, agent.epoch, agent.seq, (clock.now - agent.received_at) / 1e6, \
+         (agent.received_at - agent.observed_at) / 1e6, CASE WHEN {is_shared} THEN agent.rival_epoch END, \
+         (clock.now - agent.rival_at) / 1e6, agent.collector \
+         FROM ha_clock AS clock CROSS JOIN ha_observer AS agent"
     ))
     .into_sql_str()
 }

@@ -1,8 +1,7 @@
 //! Defines the SQL conditions on hosts and collectors that the views and queries share.
 //!
-//! They use the aliases `clock` for `ha_clock`, `who` for `ha_observer`, `beat` for the heartbeat's row in `ha_round`,
-//! `live` for `ha_liveness` and `ear` for `ha_collector`. The aliases are part of the stored view definitions, so
-//! renaming one needs a migration.
+//! They use the aliases `clock` for `ha_clock`, `agent` for `ha_observer`, `heartbeat` for the heartbeat's row in
+//! `ha_round`, `liveness` for `ha_liveness` and `collector` for `ha_collector`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,54 +16,54 @@ pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
 const CONFLICT_MICROS: i64 = 60_000_000;
 
 /// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
-pub(crate) const SIGN_MICROS_MAX: i64 = VALID_MICROS;
+pub(crate) const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;
 
 /// Joins a host's heartbeat (round 0) and what the collectors concluded about it.
 pub(crate) const JOINS: &str =
-    "LEFT JOIN ha_round AS beat ON beat.observer = who.observer AND beat.round = 0
-        AND beat.epoch = who.epoch
-    LEFT JOIN ha_liveness AS live ON live.observer = who.observer";
+    "LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
+        AND heartbeat.epoch = agent.epoch
+    LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
 
 /// Joins the host's collector. `own` is null for a release that does not write `ha_liveness`.
 pub(super) const COLLECTOR_JOINS: &str =
-    "LEFT JOIN ha_collector AS ear ON ear.collector = who.collector
-    LEFT JOIN ha_listener AS own ON own.collector = ear.collector AND own.path = ''
-        AND own.listened_until >= ear.sent_at";
+    "LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
+    LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
+        AND listener.listened_until >= collector.sent_at";
 
 /// How long after its last reading a host is overdue.
-pub(crate) const TIMEOUT: &str = "coalesce(beat.believed_for, who.believed_for)";
+pub(crate) const TIMEOUT: &str = "coalesce(heartbeat.believed_for, agent.believed_for)";
 
 /// Whether two agents currently use the host name.
 pub(crate) fn is_shared() -> String {
     format!(
-        "who.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
+        "agent.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
     )
 }
 
 /// Whether no reading of any meter has arrived within the host's timeout.
 pub(super) fn is_overdue() -> String {
-    format!("who.received_at < clock.now - {TIMEOUT}")
+    format!("agent.received_at < clock.now - {TIMEOUT}")
 }
 
 /// Whether a collector's proof of silence is still valid and no message has arrived since it began.
 pub(super) fn is_proven() -> String {
     format!(
-        "live.silent_until BETWEEN clock.now AND clock.now + {SIGN_MICROS_MAX} + {FUTURE_MICROS_MAX}
-                AND live.silent_since >= who.received_at AND live.silent_since >= coalesce(live.unusable_at, 0)
-                AND live.silent_since >= coalesce(who.clock_off_at, 0)"
+        "liveness.silent_until BETWEEN clock.now AND clock.now + {HEARTBEAT_AGE_MICROS_MAX} + {FUTURE_MICROS_MAX}
+                AND liveness.silent_since >= agent.received_at AND liveness.silent_since >= coalesce(liveness.unusable_at, 0)
+                AND liveness.silent_since >= coalesce(agent.clock_off_at, 0)"
     )
 }
 
 /// Whether the host's collector has stopped sending heartbeats.
 pub(super) fn is_collector_silent() -> String {
-    format!("ear.sent_at < clock.now - {SIGN_MICROS_MAX}")
+    format!("collector.sent_at < clock.now - {HEARTBEAT_AGE_MICROS_MAX}")
 }
 
 /// Whether the host's collector has been receiving for less than `timeout` since `last`.
 pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
     format!(
-        "ear.listened_until <= {timeout} + {}",
-        later("ear.listened_since", last)
+        "collector.listened_until <= {timeout} + {}",
+        later("collector.listened_since", last)
     )
 }
 
@@ -73,23 +72,23 @@ pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
 pub(super) fn overdue_reason(silent: &str) -> String {
     let (is_proven, is_collector_silent) = (is_proven(), is_collector_silent());
     let (is_listening_too_briefly, is_unusable) = (
-        is_listening_too_briefly("who.received_at", TIMEOUT),
+        is_listening_too_briefly("agent.received_at", TIMEOUT),
         is_unusable(),
     );
     format!(
         "CASE WHEN {is_proven} THEN {silent}
                 WHEN {is_collector_silent} THEN 'collector_silent'
                 WHEN {is_listening_too_briefly} THEN 'collector_deaf'
-                WHEN who.clock_off_at >= clock.now - {TIMEOUT} THEN 'clock_off'
+                WHEN agent.clock_off_at >= clock.now - {TIMEOUT} THEN 'clock_off'
                 WHEN {is_unusable} THEN 'stale'
-                WHEN own.collector IS NOT NULL THEN 'collector_deaf'
+                WHEN listener.collector IS NOT NULL THEN 'collector_deaf'
                 ELSE {silent} END"
     )
 }
 
 /// Whether the host recently sent messages that were refused or delayed.
 pub(super) fn is_unusable() -> String {
-    format!("live.unusable_at >= clock.now - {TIMEOUT} - {SIGN_MICROS_MAX}")
+    format!("liveness.unusable_at >= clock.now - {TIMEOUT} - {HEARTBEAT_AGE_MICROS_MAX}")
 }
 
 /// The later of two times, or the second if the first is null.

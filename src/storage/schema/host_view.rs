@@ -22,7 +22,7 @@ pub(in crate::storage) const FAILED_PROBE_SECONDS: i64 = 3;
 pub(super) fn definition(engine: Engine) -> String {
     let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
     let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
-    let unproven_since = later("ear.listened_since", "who.received_at");
+    let unproven_since = later("collector.listened_since", "agent.received_at");
     // A host is not dead before its last ping reply, nor before an excuse ended.
     let dead_since = [
         "down_since",
@@ -43,8 +43,8 @@ pub(super) fn definition(engine: Engine) -> String {
                 AND (probe.value = 1 OR probe.fit_for_fencing = 1)"
     );
     let running = engine.choose(
-        "json_extract(ending.metadata, '$.running_instances')",
-        "(JSON_EXTRACT(ending.metadata, '$.running_instances') + 0)",
+        "json_extract(shutdown_state.metadata, '$.running_instances')",
+        "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
     );
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
@@ -57,40 +57,40 @@ SELECT host,
     age, reason, unusable, ignores_pings, announced, excuse,
     maintenance_until, maintenance_reason, maintenance_by
 FROM (
-    SELECT who.observer AS host,
-        (clock.now - who.received_at) / 1e6 AS age,
+    SELECT agent.observer AS host,
+        (clock.now - agent.received_at) / 1e6 AS age,
         CASE WHEN {is_shared} THEN 'identity_conflict'
-            WHEN who.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
-            WHEN {is_overdue} AND ear.collector IS NULL AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
+            WHEN agent.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {is_overdue} AND collector.collector IS NULL AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
             WHEN {is_overdue} THEN {overdue_reason} END AS reason,
         CASE WHEN {is_proven} THEN 1 ELSE 0 END AS is_proven,
-        CASE WHEN {is_proven} THEN live.silent_since ELSE {unproven_since} END AS silent_since,
-        CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN live.unusable_reason END AS unusable,
-        CASE WHEN who.received_at > live.ping_failed_at + {IGNORING_MICROS}
-            OR probes.answers = 0 AND who.received_at > probes.since + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
-        CASE WHEN pulse.quality = 'legacy' OR pulse.quality IS NOT NULL AND pulse.tags IS NULL THEN 1 ELSE 0 END AS is_legacy,
+        CASE WHEN {is_proven} THEN liveness.silent_since ELSE {unproven_since} END AS silent_since,
+        CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN liveness.unusable_reason END AS unusable,
+        CASE WHEN agent.received_at > liveness.ping_failed_at + {IGNORING_MICROS}
+            OR probes.answers = 0 AND agent.received_at > probes.since + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
+        CASE WHEN heartbeat_state.quality = 'legacy' OR heartbeat_state.quality IS NOT NULL AND heartbeat_state.tags IS NULL THEN 1 ELSE 0 END AS is_legacy,
         probes.answers AS answers,
         probes.since AS down_since,
         CAST(clock.now - probes.answered_age * 1e6 AS {integer}) AS answered_at,
-        ended.expires_at AS maintenance_ended_at,
-        CASE WHEN ending.volume = 2 THEN who.received_at + {REBOOT_MICROS_MAX} END AS reboot_ended_at,
-        CASE ending.volume WHEN 1 THEN 'stop' WHEN 2 THEN 'reboot' WHEN 3 THEN 'poweroff' END AS announced,
-        CASE WHEN planned.observer IS NOT NULL THEN 'maintenance'
-            WHEN ending.volume = 2 AND who.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
-            WHEN ending.volume = 3 AND {running} = 0 THEN 'poweroff' END AS excuse,
-        planned.expires_at AS maintenance_until,
-        planned.reason AS maintenance_reason,
-        planned.set_by AS maintenance_by
+        ended_maintenance.expires_at AS maintenance_ended_at,
+        CASE WHEN shutdown_state.volume = 2 THEN agent.received_at + {REBOOT_MICROS_MAX} END AS reboot_ended_at,
+        CASE shutdown_state.volume WHEN 1 THEN 'stop' WHEN 2 THEN 'reboot' WHEN 3 THEN 'poweroff' END AS announced,
+        CASE WHEN maintenance.observer IS NOT NULL THEN 'maintenance'
+            WHEN shutdown_state.volume = 2 AND agent.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
+            WHEN shutdown_state.volume = 3 AND {running} = 0 THEN 'poweroff' END AS excuse,
+        maintenance.expires_at AS maintenance_until,
+        maintenance.reason AS maintenance_reason,
+        maintenance.set_by AS maintenance_by
     FROM ha_clock AS clock
-    CROSS JOIN ha_observer AS who
+    CROSS JOIN ha_observer AS agent
     {JOINS}
     {COLLECTOR_JOINS}
-    LEFT JOIN ha_state AS pulse ON pulse.observer = who.observer AND pulse.meter = 'compute.heartbeat'
-        AND pulse.resource_id = who.observer
-    LEFT JOIN ha_state AS ending ON ending.observer = who.observer AND ending.meter = 'compute.shutdown'
-        AND ending.resource_id = who.observer AND ending.epoch = who.epoch
-    LEFT JOIN ha_maintenance AS planned ON planned.observer = who.observer AND planned.expires_at > clock.now
-    LEFT JOIN ha_maintenance AS ended ON ended.observer = who.observer AND ended.expires_at <= clock.now
+    LEFT JOIN ha_state AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
+        AND heartbeat_state.resource_id = agent.observer
+    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
+        AND shutdown_state.resource_id = agent.observer AND shutdown_state.epoch = agent.epoch
+    LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer AND maintenance.expires_at > clock.now
+    LEFT JOIN ha_maintenance AS ended_maintenance ON ended_maintenance.observer = agent.observer AND ended_maintenance.expires_at <= clock.now
     LEFT JOIN (
         SELECT coalesce(alias.observer, probe.host) AS host,
             max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
@@ -99,9 +99,9 @@ FROM (
         FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
         WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
         GROUP BY coalesce(alias.observer, probe.host)
-    ) AS probes ON probes.host = who.observer
-    WHERE instr(who.observer, '@') = 0
-) AS judged;
+    ) AS probes ON probes.host = agent.observer
+    WHERE instr(agent.observer, '@') = 0
+) AS classified;
 "
     )
 }

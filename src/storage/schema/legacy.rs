@@ -1,4 +1,4 @@
-//! Migrates a database of release 0.1, which table names and messages identify by its commit, `3bc7489`.
+//! Migrates a database of release 0.1, whose commit, `3bc7489`, appears in table names.
 //!
 //! 1. Tables whose layout has changed are renamed to `NAME_3bc7489`.
 //! 2. The current tables are created as in a new database.
@@ -17,7 +17,7 @@ use crate::storage::json;
 use crate::storage::plan::rows::MAX_TEXT;
 use crate::storage::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, table};
 
-const OPERATION: &str = "failed to migrate the schema of release 3bc7489";
+const OPERATION: &str = "failed to migrate the schema of release 0.1";
 
 /// The tables whose layout has changed.
 const REBUILT: [&str; 5] = [
@@ -56,7 +56,7 @@ pub(super) async fn migrate(
     copy_rows(session).await?;
     clean_up(session).await?;
     Ok(format!(
-        "migrated the database of release 3bc7489 to schema version {SCHEMA_VERSION}"
+        "migrated the database of release 0.1 to schema version {SCHEMA_VERSION}"
     ))
 }
 
@@ -100,7 +100,7 @@ fn renamed(table: &str) -> String {
 async fn complete_old_schema(session: &mut DbSession, version: i64) -> Result<(), StoreError> {
     let found = columns(session, "ha_state").await?;
     if found.is_empty() || found.iter().any(|column| column == "since") {
-        let why = "ha_schema is that of release 3bc7489 but ha_state is not; restore all tables from the same backup";
+        let why = "ha_schema is that of release 0.1 but ha_state is not; restore all tables from the same backup";
         return Err(StoreError::Foreign(why.to_owned()));
     }
     for (to, sqlite, mysql) in OLD_MIGRATIONS {
@@ -139,7 +139,7 @@ async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
     derive_columns(session).await?;
     session.run_all(OPERATION, "DELETE FROM ha_schema").await?;
     // Release 0.1 kept all history by default. Without this row, the default retention would delete most of it.
-    let origin = "migrated from release 3bc7489 with its history";
+    let origin = "migrated from release 0.1 with its history";
     SCHEMA_LOG.record(session, TAKEN_OVER, origin).await?;
     let baseline = migrations::BASELINE.description;
     SCHEMA_LOG.record(session, SCHEMA_VERSION, baseline).await?;

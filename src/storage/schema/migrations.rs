@@ -166,7 +166,8 @@ mod tests {
 
     #[test]
     fn changed_views_need_a_migration() {
-        // The views as of each migration. Append only.
+        // The views as of each migration. Append an entry; replace the last one only if no result can change, as when
+        // an alias is renamed.
         let delivered = [
             "55818de33f3b1b4a",
             "da48c7d2a9cae5bb",

@@ -101,7 +101,7 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
         done.extend(migrations::apply_pending(session, &installed).await?);
         if legacy::has_leftovers(&installed) {
             legacy::clean_up(session).await?;
-            done.push("removed the leftovers of the 3bc7489 schema".to_owned());
+            done.push("removed the leftovers of release 0.1's schema".to_owned());
         }
     } else if let Some(version) = installed.legacy_version {
         done.push(legacy::migrate(session, &installed, version).await?);

@@ -24,8 +24,8 @@ pub(crate) fn clock(engine: Engine) -> &'static str {
 /// without notice. It may come from a clone, which only shows once the older epoch reports again.
 fn is_contested() -> String {
     format!(
-        "state.since >= who.began_at AND clock.now < who.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
-                AND replaced.seen_at > who.began_at - {TIMEOUT} AND ending.epoch IS NULL"
+        "state.since >= agent.began_at AND clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
+                AND replaced.seen_at > agent.began_at - {TIMEOUT} AND shutdown_state.epoch IS NULL"
     )
 }
 
@@ -115,21 +115,21 @@ FROM (
         (clock.now - {received_at}) / 1e6 AS age,
         {is_switch} AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
-            WHEN numbers.seq IS NULL
-                OR (state.epoch, state.seq) >= (round.epoch, round.seq - numbers.instances)
+            WHEN instance_round.seq IS NULL
+                OR (state.epoch, state.seq) >= (round.epoch, round.seq - instance_round.instances)
                 THEN 'there'
-            WHEN numbers.missing = 0 THEN 'gone'
+            WHEN instance_round.missing = 0 THEN 'gone'
             ELSE 'unconfirmed' END AS place,
         CASE WHEN {is_shared} THEN 'identity_conflict'
-            WHEN {is_overdue} AND beat.observer IS NOT NULL THEN {silent_reason}
+            WHEN {is_overdue} AND heartbeat.observer IS NOT NULL THEN {silent_reason}
             WHEN {is_collector_silent} AND NOT coalesce({is_proven}, FALSE) THEN 'collector_silent'
             WHEN failure.received_at >= clock.now - failure.believed_for THEN 'probe_failed'
-            WHEN coalesce(round.epoch, shared.epoch, state.epoch) < who.epoch THEN 'earlier_life'
+            WHEN coalesce(round.epoch, shared.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
             WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
             WHEN {seen_at} < clock.now - {believed_for}
                 THEN CASE WHEN {is_overdue} THEN {stale_reason}
                     WHEN {is_state_unmonitored} THEN 'collector_deaf'
-                    WHEN who.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
+                    WHEN agent.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
             WHEN {is_contested} THEN 'earlier_life'
             WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
         coalesce(shared.epoch, state.epoch) AS epoch,
@@ -145,29 +145,29 @@ FROM (
     CROSS JOIN ha_state AS state
     LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
         AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)
-    LEFT JOIN ha_observer AS who ON who.observer = state.observer
+    LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
     {JOINS}
     {COLLECTOR_JOINS}
     LEFT JOIN ha_seen AS replaced ON replaced.observer = state.observer
         AND replaced.epoch = CASE WHEN {is_storage_lost} THEN (SELECT max(earlier.epoch) FROM ha_seen AS earlier
-            WHERE earlier.observer = state.observer AND earlier.epoch < who.epoch) END
-    LEFT JOIN ha_state AS ending ON ending.observer = replaced.observer AND ending.meter = 'compute.shutdown'
-        AND ending.resource_id = replaced.observer AND ending.epoch = replaced.epoch
+            WHERE earlier.observer = state.observer AND earlier.epoch < agent.epoch) END
+    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
+        AND shutdown_state.resource_id = replaced.observer AND shutdown_state.epoch = replaced.epoch
     LEFT JOIN ha_observer AS contradiction ON contradiction.observer =
         CASE WHEN {is_storage_lost} THEN (SELECT max(path.observer) FROM ha_path AS path
             WHERE path.observer = state.observer AND path.received_at >= state.since
                 AND path.received_at >= clock.now - {TIMEOUT} AND instr(state.metadata, {quoted_path}) > 0) END
     LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
         AND round.meter = 'instance.round' AND round.resource_id = state.observer
-    LEFT JOIN ha_instance_round AS numbers ON numbers.observer = round.observer
-        AND numbers.epoch = round.epoch AND numbers.seq = round.seq + coalesce(round.round_place, 0)
+    LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = round.observer
+        AND instance_round.epoch = round.epoch AND instance_round.seq = round.seq + coalesce(round.round_place, 0)
     LEFT JOIN ha_state AS failure ON failure.observer = state.observer
-        AND failure.meter = 'pollster.failed' AND failure.epoch = who.epoch
+        AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = {failed}
         AND (failure.epoch, failure.seq)
             > (coalesce(round.epoch, shared.epoch, state.epoch),
                 coalesce(round.seq, shared.first_seq + state.round_place, state.seq))
-) AS judged;
+) AS classified;
 {create} {hosts}"
     )
 }

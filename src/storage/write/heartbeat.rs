@@ -10,7 +10,7 @@ use super::transaction::Transaction;
 use crate::model::{ClockOff, is_same_host};
 use crate::storage::error::StoreError;
 use crate::storage::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
-use crate::storage::schema::{self, conditions::SIGN_MICROS_MAX};
+use crate::storage::schema::{self, conditions::HEARTBEAT_AGE_MICROS_MAX};
 use crate::storage::session::{
     DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values,
 };
@@ -135,7 +135,7 @@ struct LivenessTables {
 impl Reception {
     /// Whether the database holds what the collector last wrote.
     pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
-        let is_stored = |written| self.previous >= Some(written - SIGN_MICROS_MAX);
+        let is_stored = |written| self.previous >= Some(written - HEARTBEAT_AGE_MICROS_MAX);
         listener.written.is_none_or(is_stored)
     }
 }

@@ -52,11 +52,11 @@ pub(super) async fn overdue_hosts(
 ) -> Result<Vec<Overdue>, StoreError> {
     // The first condition is the shortest timeout. It spares the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
-        "SELECT who.observer, path.path, path.received_at, {TIMEOUT}, who.received_at, who.clock_off_at, \
-         live.unusable_at, live.silent_since, live.silent_until FROM ha_observer AS who {JOINS} \
-         LEFT JOIN ha_path AS path ON path.observer = who.observer \
-         WHERE who.received_at < ? - 3000000 AND who.received_at + {TIMEOUT} < ? \
-         AND path.received_at >= who.received_at - {TIMEOUT} ORDER BY who.observer"
+        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, agent.clock_off_at, \
+         liveness.unusable_at, liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
+         LEFT JOIN ha_path AS path ON path.observer = agent.observer \
+         WHERE agent.received_at < ? - 3000000 AND agent.received_at + {TIMEOUT} < ? \
+         AND path.received_at >= agent.received_at - {TIMEOUT} ORDER BY agent.observer"
     ));
     let operation = "failed to list hosts with overdue readings";
     session.fetch_all(operation, text, values![now, now]).await

@@ -5,11 +5,11 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::disk::Disk;
 use crate::support::hypervisor::Hypervisor;
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
-use crate::support::told::Told;
 use crate::support::{program, run, run_unchecked, wait_for};
 use ceilometer_ha::publisher::spool::disk::folder_of;
 use ceilometer_ha::wire::keys::HostKey;
@@ -18,13 +18,13 @@ use ceilometer_ha::wire::keys::HostKey;
 const NOBODY: u32 = 65534;
 
 /// Runs `--check` on the lab's node.
-fn check(lab: &Lab, config: &Path) -> Told {
+fn check(lab: &Lab, config: &Path) -> DiagnosticReport {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
-    Told::by(command.arg("--check").arg("--config-file").arg(config))
+    DiagnosticReport::by(command.arg("--check").arg("--config-file").arg(config))
 }
 
 /// Runs `--check` with the wall clock shifted by `offset`.
-fn check_at(lab: &Lab, config: &Path, offset: &str) -> Told {
+fn check_at(lab: &Lab, config: &Path, offset: &str) -> DiagnosticReport {
     let library = run(Command::new("sh").args(["-c", "ls /usr/lib/*/faketime/libfaketimeMT.so.1"]));
     let mut command = lab.command("node", "env".as_ref());
     command
@@ -32,7 +32,7 @@ fn check_at(lab: &Lab, config: &Path, offset: &str) -> Told {
         .arg(format!("FAKETIME={offset}"))
         .arg("DONT_FAKE_MONOTONIC=1")
         .arg(program("ceilometer-polling-ha"));
-    Told::by(command.arg("--check").arg("--config-file").arg(config))
+    DiagnosticReport::by(command.arg("--check").arg("--config-file").arg(config))
 }
 
 /// Lists a directory recursively, with sizes and modification times.
@@ -118,7 +118,7 @@ fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])
         .args(["--bounding-set=-all", "--inh-caps=-all"])
         .arg(program("ceilometer-polling-ha"));
-    let report = Told::by(command.arg("--check").arg("--config-file").arg(&open));
+    let report = DiagnosticReport::by(command.arg("--check").arg("--config-file").arg(&open));
     assert_eq!(report.with("fail"), [""; 0], "{:#}", report.json);
     report.expect(("agent", ""), "pass", "an agent is ready", "");
     for check in ["icmp", "gateway", "mtu", "publisher", "state"] {
@@ -436,7 +436,8 @@ fn check_distinguishes_missing_hung_and_denied_libvirt() {
         path
     };
     let as_user = |command: &mut Command, uri: &str| {
-        let report = Told::by(command.arg("--check").arg("--config-file").arg(config(uri)));
+        let report =
+            DiagnosticReport::by(command.arg("--check").arg("--config-file").arg(config(uri)));
         assert!(report.with("pass").iter().all(|name| *name != "gateway"));
         report
     };
@@ -457,7 +458,7 @@ fn check_distinguishes_missing_hung_and_denied_libvirt() {
         "libvirt_uri",
     );
 
-    hypervisor.forbid(true);
+    hypervisor.restrict_socket(true);
     let mut command = Command::new("setpriv");
     command
         .args(["--reuid=65534", "--regid=65534", "--clear-groups"])

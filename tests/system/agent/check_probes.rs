@@ -2,15 +2,15 @@
 
 use std::fs;
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::lab::{AgentConfig, Lab};
 use crate::support::storage_servers::Iscsi;
-use crate::support::told::Told;
 use crate::support::{program, run_unchecked};
 
-fn check(lab: &Lab, config: &AgentConfig) -> Told {
+fn check(lab: &Lab, config: &AgentConfig) -> DiagnosticReport {
     let mut command = lab.command("node", &program("ceilometer-polling-ha"));
     command.arg("--check").arg("--config-file");
-    Told::by(command.arg(lab.agent_config(config)))
+    DiagnosticReport::by(command.arg(lab.agent_config(config)))
 }
 
 #[test]

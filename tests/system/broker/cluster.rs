@@ -42,5 +42,5 @@ fn killing_a_cluster_node_loses_no_readings() {
         let stored = site.number("SELECT count(*) FROM sample");
         (stored == 100).then_some(()).ok_or(stored.to_string())
     });
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
 }

@@ -116,7 +116,7 @@ fn recorded_ceilometer_messages_are_stored_or_quarantined() {
         (count == good).then_some(()).ok_or(count.to_string())
     });
     assert_eq!(server.queue_length(&quarantine()), Some(bad_count));
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
     // Ceilometer publishes every sample twice if per-meter topics are enabled.
     let stored = samples(&site);
     client.publish(&golden);
@@ -193,7 +193,7 @@ fn acks_wait_for_the_commit_and_prefetch_is_respected() {
     lock.release();
     wait_until_acknowledged(&server);
     wait_until_stored(&site, 61);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
     assert_eq!(of_topic(&site, "deliveries_redelivered_total"), 0);
 }
 
@@ -263,7 +263,7 @@ fn a_collector_that_is_killed_loses_nothing_and_stores_nothing_twice() {
     let _again = collector(&site, &server, "");
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
     site.assert_intact();
 }
 
@@ -285,7 +285,7 @@ fn two_collectors_share_the_work_and_store_everything_once() {
     client.publish(&bodies("node-1", COUNT, 5));
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
     wait_until_acks_counted(&site);
     wait_until_acks_counted(&other);
     let [one, two] = [&site, &other].map(|site| of_topic(site, "deliveries_acknowledged_total"));
@@ -329,7 +329,7 @@ fn shutdown_acknowledges_stored_deliveries_and_requeues_the_rest() {
     let _again = collector(&site, &server, "");
     wait_until_acknowledged(&server);
     wait_until_stored(&site, COUNT + 50);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
 }
 
 /// Whether `/readyz` reports the topic as not consumed, with this text.
@@ -474,7 +474,7 @@ fn history_backlog_does_not_delay_the_current_state() {
     assert!(stored < BACKLOG, "the backlog was done before");
     wait_until_acknowledged(&server);
     wait_until_stored(&site, BACKLOG + 1);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
 }
 
 #[test]

@@ -265,7 +265,7 @@ fn fresh_readings_precede_the_ordered_backlog_after_a_late_connect() {
         scope.spawn(|| server.start_again());
         wait_within(START_LIMIT, "a connection", || {
             let last = publishing.push(1);
-            let events = publishing.told();
+            let events = publishing.events_so_far();
             match events.confirmed {
                 0 => Err(format!("{events:?}")),
                 _ => Ok(last),
@@ -310,7 +310,7 @@ fn killing_the_broker_loses_no_readings() {
         events.backlog == 0 && events.confirmed >= usize::try_from(last).unwrap()
     });
     server.stop_app();
-    let disconnected = publishing.told().disconnected.len();
+    let disconnected = publishing.events_so_far().disconnected.len();
     publishing.wait("the disconnection to be reported", |events| {
         events.disconnected.len() > disconnected
     });
@@ -463,7 +463,7 @@ fn rejections_by_a_full_existing_queue_follow_the_policy() {
     let mut all = Vec::new();
     wait_until("the rest to be sent", || {
         all.extend(consume(&server.url()));
-        let events = keeping.told();
+        let events = keeping.events_so_far();
         (events.confirmed == 4 && events.backlog == 0)
             .then_some(())
             .ok_or(format!("{events:?}"))

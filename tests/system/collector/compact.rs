@@ -70,7 +70,7 @@ fn an_unchanged_host_stays_current_across_a_collector_restart_until_it_is_silent
     wait_for("newer polls", || {
         (site.number(newest) > before + 40).then_some(())
     });
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
 
     agent.signal(Signal::SIGSTOP);
     let silent = format!("SELECT count(*) FROM ha_host WHERE host = '{HOST}' AND state = 'silent'");

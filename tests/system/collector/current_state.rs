@@ -50,7 +50,7 @@ fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
     assert_eq!(conflicts(), 0);
 
     let name = format!("[DEFAULT]\nhost = {HOST}");
-    let twin = site.agent_of("twin", BEAT, &name);
+    let twin = site.custom_agent("twin", BEAT, &name);
     let host = site.wait_for_host(HOST, "a conflict of identity", |host| {
         host["storage"]["reason"] == "identity_conflict"
     });

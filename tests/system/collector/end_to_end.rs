@@ -453,7 +453,7 @@ mod intake {
         });
         assert_eq!(site.readings("refused"), 0);
         assert_eq!(site.number("SELECT count(*) FROM sample"), stored);
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
         if received == sent + 1 {
             assert_eq!(
                 (stored, duplicates),
@@ -542,7 +542,7 @@ mod lifecycle {
         }
         let epochs = format!("SELECT count(*) FROM ha_seen WHERE observer = '{HOST}'");
         assert_eq!(site.number(&epochs), 3);
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
         site.assert_intact();
     }
 
@@ -584,7 +584,7 @@ mod lifecycle {
                 && host["heartbeat"]["epoch"] == epoch
                 && host["storage"]["verdict"] == "reachable"
         });
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
         site.assert_intact();
     }
 
@@ -635,7 +635,7 @@ mod lifecycle {
         assert_eq!(collector.wait().code(), Some(0));
         assert_eq!(site.samples_of("queued"), QUEUED);
         assert_eq!(site.samples_of("in the socket"), IN_THE_SOCKET);
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
     }
 
     #[test]
@@ -739,7 +739,7 @@ mod lifecycle {
         collector.wait_for_log("database writes recovered");
         site.wait_for_health(Daemon::Collector);
         site.wait_for_agent(0);
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
         assert_no_gap(&site);
     }
 }
@@ -808,7 +808,7 @@ mod standalone {
             "{log}"
         );
         assert!(!log.contains('\x1b'), "no colours and no cursor in a log");
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
     }
 
     #[test]

@@ -9,7 +9,7 @@ use crate::support::{LIMIT, wait_within};
 fn samples_in(gnocchi: &Gnocchi) -> f64 {
     let arguments = "measures show --refresh --aggregation count --granularity 3600 --resource-id node-1 storage_connectivity";
     let arguments: Vec<&str> = arguments.split(' ').collect();
-    let hours = gnocchi.ask(&arguments);
+    let hours = gnocchi.run_client(&arguments);
     let hours = hours.as_array().unwrap().iter();
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
 }

@@ -93,7 +93,7 @@ fn host_keys_can_be_issued_rotated_and_retired() {
 
     let collector = site.collector_with(&format!("host_keys_file = {}", keys.display()));
     let agent = || {
-        site.agent_of(
+        site.custom_agent(
             HOST,
             BEAT,
             &format!("[publisher]\nhost_key_file = {own_text}"),

@@ -87,7 +87,7 @@ fn overload_stores_newest_states_first_and_counts_lost_history() {
     let samples = site.number("SELECT count(*) FROM sample");
     assert_eq!(samples, OBSERVERS * EACH - lost);
     assert_eq!(dropped(&site, "queue_full"), lost);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
     let ahead = site.metric(Daemon::Collector, "states_moved_ahead_total");
     // If the first batch fills slowly, some states are already in flight when the database stalls.
     assert!(

@@ -547,7 +547,7 @@ mod disk {
         wait_for("everything to be stored", || {
             (site.number(sql) == 0 && dropped == 0).then_some(())
         });
-        site.assert_nothing_twice();
+        site.assert_no_duplicate_samples();
         assert_shuts_down(collector);
     }
 }

@@ -11,14 +11,14 @@ use ceilometer_ha::model::Secret;
 use ceilometer_ha::storage::journal::{DeciderStatus, Journal};
 use serde_json::{from_value, json};
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::site::Site;
-use crate::support::told::Told;
 use crate::support::{program, write_private};
 
 const FILE: (&str, &str) = ("host", "fence devices file");
 const DECIDER: (&str, &str) = ("host", "decider");
 
-fn doctor(config: &Path, mode: &str) -> Told {
+fn doctor(config: &Path, mode: &str) -> DiagnosticReport {
     // Without these capabilities, root is subject to file modes like any other user.
     let mut command = Command::new("setpriv");
     command
@@ -26,7 +26,7 @@ fn doctor(config: &Path, mode: &str) -> Told {
         .arg("--inh-caps=-all")
         .arg(program("compute-ha"))
         .env("OS_DECIDER__MODE", mode);
-    Told::by(command.args(["doctor", "--config-file"]).arg(config))
+    DiagnosticReport::by(command.args(["doctor", "--config-file"]).arg(config))
 }
 
 #[test]

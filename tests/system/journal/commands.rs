@@ -173,8 +173,8 @@ on_each_engine! {
         ann.fails("explain node-3", 1, "no decider is running, and the journal has no assessment");
         ann.fails("abandon 1 --reason late", 1, "no decider is running; nothing was changed");
 
-        let bases = scratch.look("SELECT basis FROM ha_assessment").await;
-        let entries = scratch.look("SELECT id FROM ha_journal WHERE assessment IS NOT NULL").await;
+        let bases = scratch.query_lines("SELECT basis FROM ha_assessment").await;
+        let entries = scratch.query_lines("SELECT id FROM ha_journal WHERE assessment IS NOT NULL").await;
         assert!((1..entries.len()).contains(&bases.len()), "the entries of one step share a basis");
         for json in bases {
             let basis: Basis = serde_json::from_str(&json).unwrap();
@@ -211,7 +211,9 @@ async fn an_unanswered_or_interrupted_command_is_withdrawn() {
         1,
         "no decider answered within 10 s; nothing was changed",
     );
-    let expiries = scratch.look("SELECT expires_at FROM ha_command").await;
+    let expiries = scratch
+        .query_lines("SELECT expires_at FROM ha_command")
+        .await;
     assert_eq!(expiries, ["0", "0"]);
 }
 
@@ -245,5 +247,8 @@ async fn bad_input_is_refused_before_anything_is_queued() {
     ] {
         ann.fails(line, code, why);
     }
-    assert_eq!(scratch.look("SELECT count(*) FROM ha_command").await, ["0"]);
+    assert_eq!(
+        scratch.query_lines("SELECT count(*) FROM ha_command").await,
+        ["0"]
+    );
 }

@@ -42,7 +42,7 @@ on_each_engine! {
             assert_deposed(old.load(token).await);
             assert_deposed(old.release(token, true).await);
         }
-        assert_eq!(scratch.look("SELECT count(*) FROM ha_journal").await, ["0"]);
+        assert_eq!(scratch.query_lines("SELECT count(*) FROM ha_journal").await, ["0"]);
     }
 
     async fn successor_of_a_released_lease_waits_only_the_remaining_time(scratch: Scratch) {

@@ -76,7 +76,7 @@ on_each_engine! {
         let timeline = second.timeline(1).await.unwrap();
         assert!(timeline.iter().map(|entry| &entry.message).eq(&messages));
         let columns = "SELECT id, host, cluster, state, verdict FROM ha_incident WHERE closed_at IS NOT NULL";
-        assert_eq!(scratch.look(columns).await, ["2|b|west|cancelled|failed_dead"]);
+        assert_eq!(scratch.query_lines(columns).await, ["2|b|west|cancelled|failed_dead"]);
     }
 
     async fn journal_entries_are_read_in_pages(scratch: Scratch) {
@@ -192,16 +192,16 @@ on_each_engine! {
         }
         let forgotten = database.forget("node-1", ForgetOptions { force: true, dry_run: false }).await;
         assert!(matches!(forgotten.unwrap(), Forgetting::Forgotten(_)));
-        assert_eq!(scratch.look("SELECT count(*) FROM ha_journal").await, ["604"]);
+        assert_eq!(scratch.query_lines("SELECT count(*) FROM ha_journal").await, ["604"]);
 
         let week = Duration::from_secs((7 * DAY).into());
         assert!(leader.prune(1, week).await.unwrap() < 300, "one batch");
         while leader.prune(1, week).await.unwrap() > 0 {}
         for (table, kept) in [("ha_journal", "1 2 4 604"), ("ha_assessment", "1 2 4"), ("ha_incident", "1 2")] {
-            let ids = scratch.look(&format!("SELECT id FROM {table} ORDER BY id")).await;
+            let ids = scratch.query_lines(&format!("SELECT id FROM {table} ORDER BY id")).await;
             assert_eq!(ids.join(" "), kept, "{table}");
         }
-        assert_eq!(scratch.look("SELECT id FROM ha_command").await, [pending.id.to_string()]);
-        assert_eq!(scratch.look("SELECT count(*) FROM ha_decider").await, ["0"]);
+        assert_eq!(scratch.query_lines("SELECT id FROM ha_command").await, [pending.id.to_string()]);
+        assert_eq!(scratch.query_lines("SELECT count(*) FROM ha_decider").await, ["0"]);
     }
 }

@@ -5,11 +5,11 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::guest::Guest;
 use crate::support::hypervisor::Hypervisor;
 use crate::support::node::{HOUR, Node};
 use crate::support::site::HOST;
-use crate::support::told::Told;
 use crate::support::{program, query, wait_for_value};
 
 #[track_caller]
@@ -56,7 +56,7 @@ fn doctor_warns_about_guests_with_autostart() {
     let mut doctor = Command::new(program("compute-ha"));
     doctor.env("OS_DECIDER__MODE", "auto");
     let config = node.site.collector_config("");
-    let report = Told::by(doctor.args(["doctor", "--config-file"]).arg(config));
+    let report = DiagnosticReport::by(doctor.args(["doctor", "--config-file"]).arg(config));
     let uuid = hypervisor.virsh(&["domuuid", "automatic"]);
     let found = format!("libvirt starts {} on {HOST} at boot", uuid.trim());
     report.expect(("host", "autostart"), "warn", &found, "--disable");

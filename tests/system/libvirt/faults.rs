@@ -210,7 +210,7 @@ fn missing_libvirtd_is_unknown_if_never_seen_and_0_otherwise() {
 fn denied_socket_is_unknown_until_permission_is_granted() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
-    hypervisor.forbid(true);
+    hypervisor.restrict_socket(true);
     let node = Node::new(&hypervisor.read_only_uri(), DEFAULT_TIMEOUT, HOUR);
     let agent = node.unprivileged_agent();
     node.wait_for_failures(CONNECTIVITY, FailReason::HypervisorDenied, 3);
@@ -218,7 +218,7 @@ fn denied_socket_is_unknown_until_permission_is_granted() {
     node.assert_other_pollsters_unaffected();
     assert_unknown(&node);
 
-    hypervisor.forbid(false);
+    hypervisor.restrict_socket(false);
     node.wait_for_connectivity(1.0);
     assert_eq!(node.wait_for_rounds(1), [1.0]);
     assert!(!node.connectivity().contains(&0.0));

@@ -364,11 +364,11 @@ fn guest_states_and_reasons_survive_a_libvirtd_restart() {
 fn a_socket_without_permission_is_refused() {
     let node = Hypervisor::new();
     assert!(node.virsh_unprivileged(&["list"]).status.success());
-    node.forbid(true);
+    node.restrict_socket(true);
     let output = node.virsh_unprivileged(&["list"]);
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(error.contains("Permission denied"), "{error}");
-    node.forbid(false);
+    node.restrict_socket(false);
     assert!(node.virsh_unprivileged(&["list"]).status.success());
 }
 

@@ -68,7 +68,7 @@ impl Node {
         );
         let node = Node {
             host,
-            agent: site.agent_of(host, SOURCES, &lines),
+            agent: site.custom_agent(host, SOURCES, &lines),
             libvirt,
             checked: uuids.keys().map(|name| (name.clone(), 1)).collect(),
             uuids,
@@ -362,7 +362,7 @@ fn lifecycle_changes_are_stored_with_their_reasons() {
     );
     assert!(!node.is_present(&site, "undefined"));
     node.assert_all_agree(&site);
-    site.assert_nothing_twice();
+    site.assert_no_duplicate_samples();
 }
 
 #[test]

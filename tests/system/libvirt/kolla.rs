@@ -5,10 +5,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::process::Command;
 
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::guest::Guest;
 use crate::support::hypervisor::Hypervisor;
 use crate::support::process::Process;
-use crate::support::told::Told;
 use crate::support::{program, run, wait_until};
 
 const AUTH: &str = "[credentials-default]\nauthname=nova\npassword=sasl-secret\n\n\
@@ -71,12 +71,12 @@ fn an_unprivileged_agent_connects_with_sasl_and_check_explains_each_refusal() {
     });
 
     // The check runs as root, but must report the result for the running agent's user.
-    let check = |uri: &str| Told::by(agent(&node, 0, uri).arg("--check"));
+    let check = |uri: &str| DiagnosticReport::by(agent(&node, 0, uri).arg("--check"));
     let libvirt = ("libvirt", "");
     check(&sasl).expect(libvirt, "pass", "1 instance; connected as the agent", "");
     check(&socket).expect(libvirt, "fail", "polkit", "auth_unix_ro");
     check(TCP).expect(libvirt, "fail", "no credentials", "?authfile=");
-    Told::by(
+    DiagnosticReport::by(
         agent(&node, 0, &sasl)
             .arg("--check")
             .env("SASL_PATH", node.path("state")),

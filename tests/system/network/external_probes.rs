@@ -91,7 +91,7 @@ impl ProbeLab {
     }
 
     fn add(&mut self, namespace: &str) {
-        let full = self.full(namespace);
+        let full = self.namespace_name(namespace);
         run(Command::new("ip").args(["netns", "add", &full]));
         self.namespaces.push(full);
         // Keep addresses when a link goes down, so that a test can bring it up again.
@@ -99,7 +99,10 @@ impl ProbeLab {
     }
 
     fn plug(&self, namespace: &str, interface: &str, bridge: &str) {
-        let (at, switch) = (self.full(namespace), self.full("switch"));
+        let (at, switch) = (
+            self.namespace_name(namespace),
+            self.namespace_name("switch"),
+        );
         let port = format!("{namespace}-{bridge}");
         run(Command::new("ip").args([
             "link", "add", interface, "netns", &at, "type", "veth", "peer", "name", &port, "netns",
@@ -121,7 +124,7 @@ impl ProbeLab {
             let file = self.path(&format!("{namespace}.batch"));
             fs::write(&file, batch).expect("write a file");
             run(Command::new("ip")
-                .args(["-n", &self.full(namespace), "-batch"])
+                .args(["-n", &self.namespace_name(namespace), "-batch"])
                 .arg(file));
         }
     }
@@ -137,10 +140,17 @@ impl ProbeLab {
 
     #[track_caller]
     fn inside(&self, namespace: &str, line: &str) -> String {
-        run(Command::new("ip").args(["netns", "exec", &self.full(namespace), "sh", "-ec", line]))
+        run(Command::new("ip").args([
+            "netns",
+            "exec",
+            &self.namespace_name(namespace),
+            "sh",
+            "-ec",
+            line,
+        ]))
     }
 
-    fn full(&self, namespace: &str) -> String {
+    fn namespace_name(&self, namespace: &str) -> String {
         format!("{}-{namespace}", self.name)
     }
 
@@ -191,7 +201,7 @@ impl ProbeLab {
     fn process(&self, name: &str, config: &PathBuf) -> Process {
         let mut command = Command::new("ip");
         command
-            .args(["netns", "exec", &self.full("ctl")])
+            .args(["netns", "exec", &self.namespace_name("ctl")])
             .arg(program(name))
             .arg("--config-file")
             .arg(config)
@@ -626,7 +636,7 @@ impl ProbeLab {
     fn command(&self, namespace: &str, name: &str) -> Command {
         let mut command = Command::new("ip");
         command
-            .args(["netns", "exec", &self.full(namespace)])
+            .args(["netns", "exec", &self.namespace_name(namespace)])
             .arg(program(name))
             .arg("--config-file")
             .arg(self.path(&format!("{namespace}.conf")));

@@ -50,7 +50,7 @@ on_each_engine! {
         assert_eq!(posts[1]["id"], refused[0]["id"]);
         assert_ne!(posts[1]["id"], posts[2]["id"]);
         wait_for_failing(&standby_site, "mail", 0);
-        let cursors = scratch.look("SELECT name, body FROM ha_decider_data").await.concat();
+        let cursors = scratch.query_lines("SELECT name, body FROM ha_decider_data").await.concat();
         assert!(cursors.contains("webhook") && !(cursors + &second.log()).contains(SECRET));
     }
 }
@@ -131,7 +131,7 @@ async fn reload_starts_new_channel_at_journal_end_and_drops_removed_one() {
     decider.signal(Signal::SIGHUP);
     decider.wait_for_log("sending notifications to mail:ops@example.org");
     let names = "SELECT name FROM ha_decider_data WHERE kind = 'notification_cursor'";
-    assert_eq!(scratch.look(names).await, ["mail:ops@example.org"]);
+    assert_eq!(scratch.query_lines(names).await, ["mail:ops@example.org"]);
     let began = clock::now();
     close(&scratch, 2).await;
     smtp.accepted(1);

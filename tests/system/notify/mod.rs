@@ -80,7 +80,7 @@ fn literal(text: &str) -> String {
 
 /// Appends entries (incident, host, kind, message) in one statement, as a step of the leader does.
 async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
-    let last = scratch.look("SELECT coalesce(max(id), 0) FROM ha_journal");
+    let last = scratch.query_lines("SELECT coalesce(max(id), 0) FROM ha_journal");
     let first = last.await[0].parse::<u64>().unwrap() + 1;
     let now = clock::utc().unix_micros();
     let rows = (first..).zip(entries).map(|(id, entry)| {

@@ -382,7 +382,7 @@ fn prometheus_discovers_agents_and_fills_every_grafana_panel() {
     lost.sample.volume = ceilometer_ha::model::Volume::Int(0);
     site.send(&signed(&lost));
     let beats = "    - name: beats\n      interval: 0.5\n      meters: [compute.heartbeat]\n      sinks: [ha_sink]";
-    let silent = site.agent_of("node-3", beats, "");
+    let silent = site.custom_agent("node-3", beats, "");
     site.wait_for_host("node-3", "a heartbeat", |_| true);
     drop(silent);
 

@@ -7,18 +7,18 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::support::broker::{Client, TOPIC};
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::site::{Daemon, HOST, Lock, Site, reading, signed};
-use crate::support::told::Told;
 use crate::support::{mariadb, program, run, sqlite3, wait_for};
 use ceilometer_ha::model::{UtcTime, Volume};
 
 /// Runs `compute-ha doctor` with this configuration and environment.
-fn doctor(config: &Path, environment: &[(&str, &str)]) -> Told {
+fn doctor(config: &Path, environment: &[(&str, &str)]) -> DiagnosticReport {
     let mut command = Command::new(program("compute-ha"));
     command.envs(environment.iter().copied());
-    Told::by(command.arg("doctor").arg("--config-file").arg(config))
+    DiagnosticReport::by(command.arg("doctor").arg("--config-file").arg(config))
 }
 
 /// Runs statements on an SQLite database.
@@ -42,7 +42,7 @@ fn collector(site: &Site, config: &Path) -> Process {
 }
 
 /// Runs `--check` for a node that also publishes to the broker.
-fn node(site: &Site, transport: &str) -> Told {
+fn node(site: &Site, transport: &str) -> DiagnosticReport {
     let pipeline = site.path("pipeline_ha.yaml");
     let text = fs::read_to_string(&pipeline).unwrap();
     let url = site.url();
@@ -53,7 +53,7 @@ fn node(site: &Site, transport: &str) -> Told {
     command
         .env("OS_DEFAULT__TRANSPORT_URL", transport)
         .env("OS_DEFAULT__PIPELINE_CFG_FILE", &config);
-    Told::by(
+    DiagnosticReport::by(
         command
             .arg("--check")
             .arg("--config-file")

@@ -108,7 +108,7 @@ on_each_engine! {
         served.validate(&["200:/v1/incidents?since=1h", "200:/v1/incidents/1", "200:/v1/incidents/2"]);
         // The leader publishes its previews at most once a second.
         wait_until("the last preview to be withdrawn", || {
-            let names = scratch.look("SELECT name FROM ha_decider_data");
+            let names = scratch.query_lines("SELECT name FROM ha_decider_data");
             let names = block_in_place(|| Handle::current().block_on(names));
             names.is_empty().then_some(()).ok_or(names.concat())
         });

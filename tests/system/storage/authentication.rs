@@ -308,7 +308,7 @@ async fn current_state(scratch: &Scratch) -> Vec<String> {
         "SELECT observer, path, epoch, seq FROM ha_path",
         "SELECT observer, epoch, seq FROM ha_instance_round",
     ] {
-        all.extend(scratch.look(text).await);
+        all.extend(scratch.query_lines(text).await);
     }
     all
 }
@@ -378,14 +378,14 @@ on_each_engine! {
             }
             assert_eq!(db.store_states(&states).await.unwrap(), 3);
             if !history_first {
-                let round = scratch.look("SELECT seq, missing > 0 FROM ha_instance_round").await;
+                let round = scratch.query_lines("SELECT seq, missing > 0 FROM ha_instance_round").await;
                 assert_eq!(round, ["3|0"], "the round is complete");
                 db.store(&history).await.unwrap();
             }
-            let rounds = scratch.look("SELECT seq, missing > 0 FROM ha_instance_round").await;
+            let rounds = scratch.query_lines("SELECT seq, missing > 0 FROM ha_instance_round").await;
             assert_eq!(rounds, ["3|0"], "history first: {history_first}");
             let confirmed = "SELECT count(*) FROM ha_state WHERE confirmed_at IS NOT NULL";
-            assert_eq!(scratch.look(confirmed).await, ["2"]);
+            assert_eq!(scratch.query_lines(confirmed).await, ["2"]);
             let before = current_state(&scratch).await;
             assert_eq!(db.store_states(&states).await.unwrap(), 0, "the states are already current");
             assert_eq!(current_state(&scratch).await, before);
@@ -464,7 +464,7 @@ on_each_engine! {
         let tables = ["sample", "resource", "meter", "ha_seen_message", "ha_quarantine"];
         let mut before = Vec::new();
         for table in tables {
-            before.push(scratch.look(&format!("SELECT count(*) FROM {table}")).await);
+            before.push(scratch.query_lines(&format!("SELECT count(*) FROM {table}")).await);
         }
         let plain = |resource: &str, metadata: &[(&str, &str)]| {
             let metadata = metadata.iter().map(|(key, value)| ((*key).to_owned(), Value::from(*value)));
@@ -489,7 +489,7 @@ on_each_engine! {
         let report = db.store(&about).await.unwrap();
         assert_eq!((report.stored, report.refused.len()), (0, about.len()));
         for (table, before) in tables.iter().zip(before) {
-            let after = scratch.look(&format!("SELECT count(*) FROM {table}")).await;
+            let after = scratch.query_lines(&format!("SELECT count(*) FROM {table}")).await;
             assert_eq!(after, before, "{table}");
         }
         let others = [plain("node-11", &[]), plain("node", &[("node", "node-2")]), plain("\u{1f600}", &[])];
@@ -507,11 +507,11 @@ on_each_engine! {
             .await
             .unwrap();
         db.store(&[with_standing(proven("o", 1, 1), Standing::Backlog)]).await.unwrap();
-        assert_eq!(scratch.look(uses).await, ["m|0|0", "n|1|0", "n|2|0"]);
+        assert_eq!(scratch.query_lines(uses).await, ["m|0|0", "n|1|0", "n|2|0"]);
         // The rate limit holds even if another program writes in between.
         scratch.change("UPDATE ha_host_key SET last_used_at = first_used_at + 7").await;
         db.store(&[proven("n", 4, 1)]).await.unwrap();
-        assert_eq!(scratch.look(uses).await, ["m|0|7", "n|1|7", "n|2|7"]);
+        assert_eq!(scratch.query_lines(uses).await, ["m|0|7", "n|1|7", "n|2|7"]);
         let listed = db.host_key_uses().await.unwrap();
         let listed: Vec<_> = listed.iter().map(|one| (one.host.as_str(), one.number)).collect();
         assert_eq!(listed, [("n", 1), ("n", 2)]);

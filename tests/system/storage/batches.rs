@@ -330,7 +330,7 @@ mod dbsync {
                 "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE 'sqlite_%' \
                  AND tbl_name NOT LIKE '{excluded}' ORDER BY type, name"
             );
-            return scratch.look(&query).await;
+            return scratch.query_lines(&query).await;
         }
         let mut found = Vec::new();
         for query in [
@@ -352,7 +352,7 @@ mod dbsync {
             };
             let query =
                 format!("{query} WHERE {schema} = DATABASE() AND table_name NOT LIKE '{excluded}'");
-            found.extend(scratch.look(&query).await);
+            found.extend(scratch.query_lines(&query).await);
         }
         found.sort_unstable();
         found
@@ -407,7 +407,7 @@ mod dbsync {
             assert_eq!(done.len(), 1, "{done:?}");
             assert_eq!(tables(&scratch, true).await, before);
             assert_eq!(
-                scratch.look("SELECT version FROM migrate_version").await,
+                scratch.query_lines("SELECT version FROM migrate_version").await,
                 ["45"]
             );
         }
@@ -422,7 +422,7 @@ mod dbsync {
             let samples = "SELECT id, meter_id, resource_id, message_id FROM sample ORDER BY id";
             let expected = ["41|7|9|m-0".to_owned(), format!("42|7|9|node-1-{EPOCH}-1")];
             assert_eq!(
-                taken_over.look(samples).await,
+                taken_over.query_lines(samples).await,
                 expected,
                 "existing rows are reused"
             );
@@ -441,7 +441,7 @@ mod dbsync {
             let lines = lines.into_inner().unwrap();
             assert!(lines.last().unwrap().starts_with("nothing to do"), "{lines:?}");
             assert!(db.sample_id_headroom().await.unwrap() > 0.999_999_999_9);
-            assert_eq!(taken_over.look(samples).await, expected);
+            assert_eq!(taken_over.query_lines(samples).await, expected);
             db.store(&[reading(2)]).await.unwrap();
 
             let fresh = taken_over.another();
@@ -486,7 +486,7 @@ mod dbsync {
                 assert_eq!(error.kind(), StoreErrorKind::Lasting);
                 assert_eq!(tables(&scratch, true).await, before, "{alteration}");
                 if scratch.is_sqlite() {
-                    assert_eq!(scratch.look("PRAGMA journal_mode").await, ["delete"]);
+                    assert_eq!(scratch.query_lines("PRAGMA journal_mode").await, ["delete"]);
                 }
             }
         }
@@ -555,7 +555,7 @@ mod store {
 
     async fn samples(scratch: &Scratch) -> Vec<String> {
         scratch
-            .look("SELECT message_id FROM sample ORDER BY id")
+            .query_lines("SELECT message_id FROM sample ORDER BY id")
             .await
     }
 
@@ -607,7 +607,7 @@ mod store {
             ));
             if scratch.is_sqlite() {
                 assert_eq!(
-                    scratch.look("PRAGMA journal_mode").await,
+                    scratch.query_lines("PRAGMA journal_mode").await,
                     ["wal"],
                     "or readers and the writer would wait for each other"
                 );
@@ -693,15 +693,15 @@ mod store {
             assert_eq!(db.store_states(&waiting).await.unwrap(), 1);
             let state = "SELECT epoch, seq, paths FROM ha_present";
             let shown = [format!("{EPOCH}|4|[\"storage\"]")];
-            assert_eq!(scratch.look(state).await, shown);
+            assert_eq!(scratch.query_lines(state).await, shown);
             assert_eq!(samples(&scratch).await, ["node-1-1700000000000-1"]);
-            assert_eq!(scratch.look("SELECT seq FROM ha_path").await, ["4"]);
+            assert_eq!(scratch.query_lines("SELECT seq FROM ha_path").await, ["4"]);
 
             // Stored as history, the current reading is neither late nor a duplicate, and updates no state.
             let report = db.store(&[2, 4].map(reading)).await.unwrap();
             assert_eq!((report.stored, report.duplicates), (2, 0));
             assert_eq!((report.late, report.moved), (1, 0));
-            assert_eq!(scratch.look(state).await, shown);
+            assert_eq!(scratch.query_lines(state).await, shown);
             assert_eq!(samples(&scratch).await.len(), 3);
 
             let older = [Arc::new(reading(3))];
@@ -709,8 +709,8 @@ mod store {
             let other_path = [Arc::new(by_path("management", reading(4)))];
             assert_eq!(db.store_states(&other_path).await.unwrap(), 0);
             let both = [format!("{EPOCH}|4|[\"management\", \"storage\"]")];
-            assert_eq!(scratch.look(state).await, both);
-            let old_sender = [Arc::new(unnumbered(reading(9)))];
+            assert_eq!(scratch.query_lines(state).await, both);
+            let old_sender = [Arc::new(as_plain_sample(reading(9)))];
             assert_eq!(db.store_states(&old_sender).await.unwrap(), 0);
             assert_eq!(samples(&scratch).await.len(), 3);
         }
@@ -748,7 +748,7 @@ mod store {
         async fn storing_a_batch_twice_changes_nothing(scratch: Scratch) {
             let db = scratch.open().await;
             let mut batch: Vec<Received> = (1..=700).map(reading).collect();
-            batch.extend((1..=700).map(|seq| unnumbered(reading_of("old", EPOCH, seq))));
+            batch.extend((1..=700).map(|seq| as_plain_sample(reading_of("old", EPOCH, seq))));
             assert_eq!(db.store(&batch).await.unwrap().stored, 1400);
             let before = present(&db).await;
             let report = db.store(&batch).await.unwrap();
@@ -761,7 +761,7 @@ mod store {
     on_each_engine! {
         async fn plain_samples_are_deduplicated_for_a_day(scratch: Scratch) {
             let db = scratch.open().await;
-            let old = unnumbered(reading(1));
+            let old = as_plain_sample(reading(1));
             let nameless = Received {
                 message_id: String::new(),
                 ..old.clone()
@@ -781,7 +781,7 @@ mod store {
                 .await;
             assert_eq!(db.store(&[old]).await.unwrap().stored, 1);
             assert_eq!(
-                scratch.look("SELECT count(*) FROM ha_seen_message").await,
+                scratch.query_lines("SELECT count(*) FROM ha_seen_message").await,
                 ["1"],
                 "the expired message ID is replaced"
             );
@@ -921,7 +921,7 @@ mod store {
             }
             assert_eq!(
                 scratch
-                    .look(
+                    .query_lines(
                         "SELECT meter.name, resource.resource_id FROM sample
                          JOIN meter ON meter.id = meter_id
                          JOIN resource ON internal_id = sample.resource_id"
@@ -935,7 +935,7 @@ mod store {
     on_each_engine! {
         async fn each_distinct_resource_has_one_row_across_collectors(scratch: Scratch) {
             let variants = |seq: u64| -> Vec<Received> {
-                let base = unnumbered(reading(seq));
+                let base = as_plain_sample(reading(seq));
                 let entry = |key: &str| (key.to_owned(), Value::Null);
                 let list = |items| Value::Map(vec![("k".to_owned(), Value::List(items))]);
                 let changes: [&dyn Fn(&mut Received); 11] = [
@@ -975,12 +975,12 @@ mod store {
             let second = Database::open(&scratch.url).await.unwrap();
             assert_eq!(second.store(&variants(2)).await.unwrap().stored, 11);
             assert_eq!(
-                scratch.look("SELECT count(*) FROM resource").await,
+                scratch.query_lines("SELECT count(*) FROM resource").await,
                 ["10"],
                 "a writer with an empty cache finds the same rows"
             );
-            let seen = scratch.look(&resources_of(1)).await;
-            assert_eq!(scratch.look(&resources_of(2)).await, seen);
+            let seen = scratch.query_lines(&resources_of(1)).await;
+            assert_eq!(scratch.query_lines(&resources_of(2)).await, seen);
             assert_eq!(seen[4], "04|NULL|NULL|another|node-1|{\"node\": \"node-1\"}");
         }
     }
@@ -1022,7 +1022,7 @@ mod store {
             let report = db.store(&[reading(1)]).await.unwrap();
             assert_eq!((report.stored, report.moved), (1, 1));
             assert_eq!(
-                scratch.look("SELECT count(*) FROM resource").await,
+                scratch.query_lines("SELECT count(*) FROM resource").await,
                 ["1"],
                 "the resource was made again"
             );
@@ -1042,7 +1042,7 @@ mod store {
             assert_eq!(db.store(&[twins]).await.unwrap().stored, 1);
             assert_eq!(
                 scratch
-                    .look("SELECT meta_key, value FROM metadata_int")
+                    .query_lines("SELECT meta_key, value FROM metadata_int")
                     .await,
                 ["a.b|2"]
             );
@@ -1113,7 +1113,7 @@ mod order {
     fn message((observer, epoch, seq, first_path, numbered): Sent) -> Received {
         let received = reading_of(&format!("node-{observer}"), epoch, seq);
         if !numbered {
-            return unnumbered(received);
+            return as_plain_sample(received);
         }
         let mut received = by_path(if first_path { "storage" } else { "management" }, received);
         received.volume = Some(f64::from(u8::try_from(seq / 4 % 2).unwrap()));
@@ -1211,7 +1211,7 @@ mod order {
     }
 
     async fn outcome(scratch: &Scratch, db: &Database) -> Outcome {
-        let history = scratch.look("SELECT message_id FROM sample").await;
+        let history = scratch.query_lines("SELECT message_id FROM sample").await;
         let count = history.len();
         let history: BTreeSet<String> = history.into_iter().collect();
         assert_eq!(history.len(), count, "something was stored twice");
@@ -1389,7 +1389,7 @@ mod contract {
                 history(&scratch, &db, host, &readings).await;
             }
             assert_eq!(
-                scratch.look(query(&scratch, "last_six")).await,
+                scratch.query_lines(query(&scratch, "last_six")).await,
                 [
                     "all-down|6|0.0|down",
                     "all-up|6|1.0|up",
@@ -1420,7 +1420,7 @@ mod contract {
                 };
                 db.store(&[received]).await.unwrap();
             }
-            assert_eq!(scratch.look(query(&scratch, "last_six")).await, ["moved|6|0.0|down"]);
+            assert_eq!(scratch.query_lines(query(&scratch, "last_six")).await, ["moved|6|0.0|down"]);
         }
     }
 
@@ -1446,7 +1446,7 @@ mod contract {
             .await
             .unwrap();
             assert_eq!(
-                scratch.look(query(&scratch, "hosts_by_cluster")).await,
+                scratch.query_lines(query(&scratch, "hosts_by_cluster")).await,
                 ["a|blue", "b|green", "c|green"]
             );
         }
@@ -1485,7 +1485,7 @@ mod contract {
             let verdicts =
                 format!("SELECT host, value, cluster, rounds, verdict, reason FROM ({page}) AS page");
             assert_eq!(
-                scratch.look(&verdicts).await,
+                scratch.query_lines(&verdicts).await,
                 [
                     "ahead|1.0|blue|2|unknown|clock_went_back",
                     "down|0.0|blue|2|down|NULL",
@@ -1498,10 +1498,10 @@ mod contract {
                 "SELECT age BETWEEN 0 AND 60, (SELECT now FROM ha_clock) - since BETWEEN 0 AND 60000000 \
                  FROM ({page}) AS page WHERE host = 'up'"
             );
-            assert_eq!(scratch.look(&ages).await, ["1|1"]);
+            assert_eq!(scratch.query_lines(&ages).await, ["1|1"]);
             let paths = format!("SELECT observer, path FROM ({}) AS page", query(&scratch, "paths"));
             assert_eq!(
-                scratch.look(&paths).await,
+                scratch.query_lines(&paths).await,
                 [
                     "ahead|storage",
                     "down|storage",
@@ -1520,12 +1520,12 @@ mod contract {
             let old: Vec<Received> = (1..=6)
                 .map(|seq| Received {
                     timestamp: Some(now),
-                    ..unnumbered(reading(seq))
+                    ..as_plain_sample(reading(seq))
                 })
                 .collect();
             db.store(&old).await.unwrap();
-            assert_eq!(scratch.look(query(&scratch, "last_six")).await, ["node-1|6|1.0|up"]);
-            assert_eq!(scratch.look(query(&scratch, "present")).await, [""; 0]);
+            assert_eq!(scratch.query_lines(query(&scratch, "last_six")).await, ["node-1|6|1.0|up"]);
+            assert_eq!(scratch.query_lines(query(&scratch, "present")).await, [""; 0]);
         }
     }
 
@@ -1626,7 +1626,7 @@ mod contract {
             let all =
                 format!("SELECT host, instance, coalesce(reason, place), place FROM ({page}) AS page");
             assert_eq!(
-                scratch.look(&all).await,
+                scratch.query_lines(&all).await,
                 [
                     "complete|a|there|there",
                     "complete|b|gone|gone",
@@ -1676,7 +1676,7 @@ mod contract {
             }
             assert_eq!(db.fleet().await.unwrap().rounds, []);
             let places = "SELECT DISTINCT place FROM ha_present WHERE meter = 'instance.state'";
-            assert_eq!(scratch.look(places).await, ["there"]);
+            assert_eq!(scratch.query_lines(places).await, ["there"]);
         }
     }
 

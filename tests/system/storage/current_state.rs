@@ -59,7 +59,7 @@ mod identity {
             assert_eq!(rival.epoch, 1);
             assert!((2.0..60.0).contains(&rival.age_seconds), "{rival:?}");
             let verdicts = "SELECT verdict, reason FROM ha_present";
-            assert_eq!(scratch.look(verdicts).await, ["unknown|identity_conflict"]);
+            assert_eq!(scratch.query_lines(verdicts).await, ["unknown|identity_conflict"]);
 
             // A reading of the newest epoch does not end the conflict.
             db.store(&[arrived(0, reading_of("n", 2, 2))]).await.unwrap();
@@ -71,7 +71,7 @@ mod identity {
                 .unwrap();
             assert_eq!(report.conflicts.len(), 1);
             scratch.change("UPDATE ha_observer SET rival_at = rival_at - 60000000").await;
-            assert_eq!(scratch.look(verdicts).await, ["up|NULL"]);
+            assert_eq!(scratch.query_lines(verdicts).await, ["up|NULL"]);
         }
     }
 
@@ -212,12 +212,12 @@ mod rounds {
             one.store(&[instance("n", 1, 1, "a"), round("n", 1, 3, 2)])
                 .await
                 .unwrap();
-            assert_eq!(scratch.look(ROUNDS).await, ["n|1|3|2|1"]);
-            assert_eq!(scratch.look(CONFIRMED).await, [""; 0]);
+            assert_eq!(scratch.query_lines(ROUNDS).await, ["n|1|3|2|1"]);
+            assert_eq!(scratch.query_lines(CONFIRMED).await, [""; 0]);
 
             two.store(&[instance("n", 1, 2, "b")]).await.unwrap();
-            assert_eq!(scratch.look(ROUNDS).await, ["n|1|3|2|0"]);
-            assert_eq!(scratch.look(CONFIRMED).await, ["n|a|1|1", "n|b|1|2"]);
+            assert_eq!(scratch.query_lines(ROUNDS).await, ["n|1|3|2|0"]);
+            assert_eq!(scratch.query_lines(CONFIRMED).await, ["n|a|1|1", "n|b|1|2"]);
             let fleet = one.fleet().await.unwrap();
             let complete = &fleet.rounds[0];
             assert_eq!((complete.seq, complete.missing), (3, 0));
@@ -234,7 +234,7 @@ mod rounds {
             ])
             .await
             .unwrap();
-            assert_eq!(scratch.look(ROUNDS).await, ["m|1|3|2|2", "n|1|3|2|0"]);
+            assert_eq!(scratch.query_lines(ROUNDS).await, ["m|1|3|2|2", "n|1|3|2|0"]);
         }
     }
 
@@ -261,14 +261,14 @@ mod rounds {
             .unwrap();
             assert_eq!(
                 scratch
-                    .look(
+                    .query_lines(
                         "SELECT resource_id, seq, confirmed_at > 1000000 FROM ha_state \
                          WHERE meter = 'instance.state' ORDER BY resource_id"
                     )
                     .await,
                 ["a|5|1", "b|4|0"]
             );
-            assert_eq!(scratch.look(ROUNDS).await, ["n|1|6|1|0"], "older rounds are deleted");
+            assert_eq!(scratch.query_lines(ROUNDS).await, ["n|1|6|1|0"], "older rounds are deleted");
         }
     }
 
@@ -279,13 +279,13 @@ mod rounds {
                 db.store(&[round("n", 1, seq, 1)]).await.unwrap();
             }
             assert_eq!(
-                scratch.look(ROUNDS).await,
+                scratch.query_lines(ROUNDS).await,
                 ["n|1|10|1|1", "n|1|12|1|1", "n|1|14|1|1", "n|1|16|1|1"]
             );
             db.store(&[instance("n", 1, 15, "a"), round("n", 1, 17, 99)])
                 .await
                 .unwrap();
-            let kept = scratch.look(ROUNDS).await;
+            let kept = scratch.query_lines(ROUNDS).await;
             assert_eq!(
                 kept[3], "n|1|16|1|0",
                 "no round of 99 can end with 17: {kept:?}"
@@ -392,8 +392,8 @@ mod rounds {
             let arrived = &arriving[..arriving.len() - rest.len()];
             assert_places_match_arrivals(scratch, &messages, arrived).await;
         }
-        assert_eq!(scratch.look(ROUNDS).await, newest);
-        let found: BTreeSet<String> = scratch.look(CONFIRMED).await.into_iter().collect();
+        assert_eq!(scratch.query_lines(ROUNDS).await, newest);
+        let found: BTreeSet<String> = scratch.query_lines(CONFIRMED).await.into_iter().collect();
         assert_eq!(found, confirmed);
         let observers = dbs[0].fleet().await.unwrap().observers.into_iter();
         let greatest = observers.map(|row| (row.observer, row.epoch, row.seq));
@@ -518,7 +518,7 @@ mod forget {
             }
             let silences = "SELECT observer, round((since - before_until) / 60e6) FROM ha_change \
                             WHERE meter = 'compute.heartbeat' AND before_until IS NOT NULL";
-            assert_eq!(scratch.look(silences).await, ["n-1|10.0"]);
+            assert_eq!(scratch.query_lines(silences).await, ["n-1|10.0"]);
         }
     }
 
@@ -527,15 +527,15 @@ mod forget {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
             let kept: Vec<String> = scratch
-                .look(CURRENT_STATE)
+                .query_lines(CURRENT_STATE)
                 .await
                 .into_iter()
                 .filter(|row| row.contains("n-10") || row.starts_with("controller|observer"))
                 .chain(["controller|path|storage".to_owned()])
                 .collect();
-            let samples = scratch.look("SELECT count(*) FROM sample").await;
+            let samples = scratch.query_lines("SELECT count(*) FROM sample").await;
             let seen = scratch
-                .look("SELECT observer, hex(runs) FROM ha_seen")
+                .query_lines("SELECT observer, hex(runs) FROM ha_seen")
                 .await;
 
             // Another process removes the host while the collector still has it cached.
@@ -556,11 +556,11 @@ mod forget {
             assert_eq!(forgotten, expected);
             let mut kept = kept;
             kept.sort();
-            assert_eq!(scratch.look(CURRENT_STATE).await, kept);
-            assert_eq!(scratch.look("SELECT count(*) FROM sample").await, samples);
+            assert_eq!(scratch.query_lines(CURRENT_STATE).await, kept);
+            assert_eq!(scratch.query_lines("SELECT count(*) FROM sample").await, samples);
             assert_eq!(
                 scratch
-                    .look("SELECT observer, hex(runs) FROM ha_seen")
+                    .query_lines("SELECT observer, hex(runs) FROM ha_seen")
                     .await,
                 seen
             );
@@ -571,18 +571,18 @@ mod forget {
                 .collect();
             let ahead: Vec<Arc<Received>> = copies.iter().cloned().map(Arc::new).collect();
             assert_eq!(db.store_states(&ahead).await.unwrap(), 0);
-            assert_eq!(scratch.look(CURRENT_STATE).await, kept);
+            assert_eq!(scratch.query_lines(CURRENT_STATE).await, kept);
             let report = db.store(&copies).await.unwrap();
             assert_eq!((report.stored, report.duplicates), (0, 4));
             assert_eq!(
-                scratch.look(CURRENT_STATE).await,
+                scratch.query_lines(CURRENT_STATE).await,
                 kept,
                 "seen before, and so nothing new"
             );
 
             let report = db.store(&[reading_of("n-1", 1, 4)]).await.unwrap();
             assert_eq!((report.stored, report.moved), (1, 1));
-            let back: Vec<String> = scratch.look(CURRENT_STATE).await;
+            let back: Vec<String> = scratch.query_lines(CURRENT_STATE).await;
             let back: Vec<&String> = back.iter().filter(|row| row.starts_with("n-1|")).collect();
             assert_eq!(
                 back,
@@ -599,7 +599,7 @@ mod forget {
         async fn a_recently_seen_host_is_kept_unless_forced(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
-            let before = scratch.look(CURRENT_STATE).await;
+            let before = scratch.query_lines(CURRENT_STATE).await;
             // The recent reading comes from an external probe, and then from the host itself.
             for (message, by) in [
                 (probes("n-1", 9).remove(0), "controller"),
@@ -616,14 +616,14 @@ mod forget {
                 };
                 assert_eq!(observer, by);
                 assert!((0.0..60.0).contains(&age_seconds));
-                assert_eq!(scratch.look(CURRENT_STATE).await, before);
+                assert_eq!(scratch.query_lines(CURRENT_STATE).await, before);
             }
             let dry = ForgetOptions {
                 dry_run: true,
                 ..FORCE
             };
             let would = db.forget("n-1", dry).await.unwrap();
-            assert_eq!(scratch.look(CURRENT_STATE).await, before, "nothing is changed");
+            assert_eq!(scratch.query_lines(CURRENT_STATE).await, before, "nothing is changed");
             let Forgetting::Forgotten(would) = would else {
                 panic!("{would:?}");
             };
@@ -632,7 +632,7 @@ mod forget {
             };
             assert_eq!((would.states, would.states_of_others), (3, 4));
             assert_eq!((did.states, did.states_of_others), (3, 4));
-            assert!(scratch.look(CURRENT_STATE).await.len() < before.len());
+            assert!(scratch.query_lines(CURRENT_STATE).await.len() < before.len());
         }
     }
 
@@ -662,10 +662,10 @@ mod forget {
         async fn forget_is_atomic(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
-            let before = scratch.look(CURRENT_STATE).await;
+            let before = scratch.query_lines(CURRENT_STATE).await;
             scratch.refuse("DELETE", "ha_observer", "1 = 1").await;
             db.forget("n-1", OPTIONS).await.unwrap_err();
-            assert_eq!(scratch.look(CURRENT_STATE).await, before);
+            assert_eq!(scratch.query_lines(CURRENT_STATE).await, before);
             let reader = Database::open_read_only(&scratch.url).await.unwrap();
             let error = reader.forget("n-1", OPTIONS).await.unwrap_err();
             assert!(matches!(error, StoreError::ReadOnly));
@@ -703,12 +703,12 @@ mod contract {
             }
             let verdicts = format!("SELECT host, verdict FROM ({}) AS page ORDER BY host", query(&scratch, "present"));
             assert_eq!(
-                scratch.look(&verdicts).await,
+                scratch.query_lines(&verdicts).await,
                 ["free|down", "live|unknown", "over|down"]
             );
             let instances = format!("SELECT host, verdict FROM ({}) AS page ORDER BY host", query(&scratch, "instances"));
             assert_eq!(
-                scratch.look(&instances).await,
+                scratch.query_lines(&instances).await,
                 ["free|known", "live|unknown", "over|known"]
             );
         }

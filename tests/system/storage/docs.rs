@@ -93,6 +93,6 @@ on_each_engine! {
             "SELECT column_name FROM information_schema.columns WHERE table_schema = DATABASE() \
              AND table_name = 'ha_present' ORDER BY ordinal_position"
         };
-        assert_eq!(scratch.look(text).await, documented);
+        assert_eq!(scratch.query_lines(text).await, documented);
     }
 }

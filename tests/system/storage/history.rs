@@ -55,7 +55,7 @@ async fn open(scratch: &Scratch) -> Database {
 
 /// The sorted sequence numbers of the readings in history.
 async fn history(scratch: &Scratch) -> Vec<u64> {
-    let ids = scratch.look("SELECT message_id FROM sample").await;
+    let ids = scratch.query_lines("SELECT message_id FROM sample").await;
     let seq = |id: &String| id.rsplit('-').next().unwrap().parse().unwrap();
     let mut numbers: Vec<u64> = ids.iter().map(seq).collect();
     numbers.sort_unstable();
@@ -75,7 +75,7 @@ on_each_engine! {
             for batch in all.chunks(17) {
                 db.store(batch).await.unwrap();
             }
-            scratch.look(query(&scratch, "last_six")).await
+            scratch.query_lines(query(&scratch, "last_six")).await
         };
         let mut volumes = vec![1.0; 240];
         let verdicts = store(&volumes).await;
@@ -91,7 +91,7 @@ on_each_engine! {
         volumes[230..].fill(1.0);
         store(&volumes).await;
         let shown = "SELECT value, rounds FROM ha_present WHERE meter = 'storage_connectivity'";
-        assert_eq!(scratch.look(shown).await, ["1.0|10"]);
+        assert_eq!(scratch.query_lines(shown).await, ["1.0|10"]);
     }
 }
 
@@ -157,7 +157,7 @@ on_each_engine! {
             let mut delayed = numbered(seq);
             delayed.evidence.standing = Standing::Backlog;
             db.store(&[delayed]).await.unwrap();
-            scratch.look("SELECT value, seq, rounds FROM ha_present").await
+            scratch.query_lines("SELECT value, seq, rounds FROM ha_present").await
         };
         assert_eq!(after(1).await, ["0.0|6|4"], "from before the loss");
         assert_eq!(after(3).await, ["0.0|6|4"], "the same value");
@@ -254,14 +254,14 @@ on_each_engine! {
             let all: Vec<Received> = (1..=INSTANCES).map(instance).collect();
             db.store(&all).await.unwrap();
             let sampled = format!("SELECT count(DISTINCT resource_id) FROM sample WHERE volume = {volume}");
-            scratch.look(&sampled).await[0].parse::<u64>().unwrap()
+            scratch.query_lines(&sampled).await[0].parse::<u64>().unwrap()
         };
         assert_eq!(round(10, 0, 1.0).await, INSTANCES, "a small fleet is not limited");
 
         scratch.empty().await;
         assert!(round(600, 0, 1.0).await < INSTANCES);
         for table in ["ha_present", "ha_change"] {
-            assert_eq!(scratch.look(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
+            assert_eq!(scratch.query_lines(&format!("SELECT count(*) FROM {table}")).await, ["600"]);
         }
         // Each poll adds some first samples, however busy the writer is.
         let mut sampled = 0;
@@ -294,7 +294,7 @@ on_each_engine! {
             false => recorded.to_owned(),
         };
         assert_eq!(
-            scratch.look(&recorded).await,
+            scratch.query_lines(&recorded).await,
             ["1|1.0|NULL|NULL", "3|0.0|1.0|1", "5|1.0|0.0|1", "40|1.0|1.0|35"]
         );
     }
@@ -397,7 +397,7 @@ async fn a_healthy_host_stores_under_nine_megabytes_a_day() {
             db.store(&readings.collect::<Vec<_>>()).await.unwrap();
         }
         let size = "SELECT page_count * page_size FROM pragma_page_count, pragma_page_size";
-        sizes.push(scratch.look(size).await[0].parse::<i64>().unwrap());
+        sizes.push(scratch.query_lines(size).await[0].parse::<i64>().unwrap());
     }
     let day = (sizes[1] - sizes[0]) * 24;
     assert!(day < 9_000_000, "{day} bytes a day");
@@ -428,9 +428,9 @@ proptest! {
             let db = open(&scratch).await;
             for batch in all.chunks(batch) {
                 db.store(batch).await.unwrap();
-                let shown = scratch.look("SELECT volume FROM ha_state").await;
+                let shown = scratch.query_lines("SELECT volume FROM ha_state").await;
                 let recorded = "SELECT volume FROM ha_change ORDER BY id DESC LIMIT 1";
-                assert_eq!(scratch.look(recorded).await, shown);
+                assert_eq!(scratch.query_lines(recorded).await, shown);
             }
         });
     }

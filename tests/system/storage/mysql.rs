@@ -391,7 +391,7 @@ async fn text_follows_each_tables_charset_and_collation() {
     let later: Vec<Received> = batch
         .into_iter()
         .map(|received| {
-            unnumbered(Received {
+            as_plain_sample(Received {
                 message_id: format!("old {}", received.message_id),
                 ..received
             })
@@ -563,7 +563,7 @@ async fn batch_queries_scan_no_whole_table() {
         db.store(
             &rows("plain", from)
                 .into_iter()
-                .map(unnumbered)
+                .map(as_plain_sample)
                 .collect::<Vec<_>>(),
         )
         .await
@@ -582,7 +582,7 @@ async fn batch_queries_scan_no_whole_table() {
     .unwrap();
     db.store(
         &(0..64)
-            .map(|host| unnumbered(reading_of(&format!("old-{host}"), EPOCH, 3)))
+            .map(|host| as_plain_sample(reading_of(&format!("old-{host}"), EPOCH, 3)))
             .collect::<Vec<_>>(),
     )
     .await

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ceilometer_ha::clock;
 use ceilometer_ha::model::{Received, UtcTime};
 
-use crate::support::store::{on_each_engine, query, reading_of, unnumbered};
+use crate::support::store::{as_plain_sample, on_each_engine, query, reading_of};
 
 /// Six samples numbered from `first`, the earliest dated `seconds` after `now`.
 fn six(host: &str, first: u64, volume: f64, (now, seconds): (UtcTime, i64)) -> Vec<Received> {
@@ -23,7 +23,7 @@ on_each_engine! {
     async fn authenticated_readings_decide_the_last_six_query(scratch: Scratch) {
         let db = scratch.open().await;
         let now = clock::utc();
-        let plain = |host, volume, seconds| Vec::from_iter(six(host, 100, volume, (now, seconds)).into_iter().map(unnumbered));
+        let plain = |host, volume, seconds| Vec::from_iter(six(host, 100, volume, (now, seconds)).into_iter().map(as_plain_sample));
         for (host, volume, seconds) in [("a", 0.0, 50), ("b", 0.0, 50), ("lost", 1.0, 50), ("slow", 0.0, 0), ("other", 0.0, 50), ("past", 0.0, -30)] {
             db.store(&plain(host, volume, seconds)).await.unwrap();
         }
@@ -38,14 +38,14 @@ on_each_engine! {
         db.store(&six("past", 1, 1.0, (now, 0))).await.unwrap();
 
         let verdicts = format!("SELECT host, verdict FROM ({}) AS hosts ORDER BY host", query(&scratch, "last_six"));
-        let verdicts = scratch.look(&verdicts).await.join(" ").replace(['|', ','], " ");
+        let verdicts = scratch.query_lines(&verdicts).await.join(" ").replace(['|', ','], " ");
         assert_eq!(
             Vec::from_iter(verdicts.split_whitespace()).join(" "),
             "a up b up batch up lost down other down past up slow up"
         );
-        assert_eq!(scratch.look("SELECT count(*) FROM sample").await, ["78"]);
+        assert_eq!(scratch.query_lines("SELECT count(*) FROM sample").await, ["78"]);
         // Only the five outvoting groups were moved, each to one timestamp.
         let distinct = "SELECT count(*) FROM (SELECT DISTINCT resource_id, timestamp FROM sample) AS times";
-        assert_eq!(scratch.look(distinct).await, [(78 - 5 * 5).to_string()]);
+        assert_eq!(scratch.query_lines(distinct).await, [(78 - 5 * 5).to_string()]);
     }
 }

@@ -35,7 +35,7 @@ fn poison(seq: u64) -> Received {
 
 async fn samples(scratch: &Scratch) -> Vec<String> {
     scratch
-        .look("SELECT message_id FROM sample ORDER BY id")
+        .query_lines("SELECT message_id FROM sample ORDER BY id")
         .await
 }
 
@@ -180,7 +180,7 @@ on_each_engine! {
             )
             .await;
         db.store(&[good(1)]).await.unwrap();
-        assert_eq!(scratch.look("SELECT count(*) FROM resource").await, ["0"]);
+        assert_eq!(scratch.query_lines("SELECT count(*) FROM resource").await, ["0"]);
         let report = db.store(&[good(2)]).await.unwrap();
         assert_eq!((report.stored, report.refused), (1, vec![]));
         assert_eq!(samples(&scratch).await, ["n-1-2"]);

@@ -31,7 +31,7 @@ fn cases(cases: u32) -> ProptestConfig {
 
 /// The integers in the first column of a query's rows.
 async fn numbers(scratch: &Scratch, text: &str) -> Vec<i64> {
-    let rows = scratch.look(text).await;
+    let rows = scratch.query_lines(text).await;
     rows.iter().map(|row| row.parse().unwrap()).collect()
 }
 
@@ -286,7 +286,7 @@ on_each_engine! {
             scratch.run(&format!("UPDATE ha_seen SET seen_at = {seen_at}")).await;
             assert_eq!(pass(&db, sweep()).await.seen, gone);
         }
-        assert_eq!(scratch.look("SELECT observer FROM ha_seen ORDER BY observer").await, ["observed", "stated"]);
+        assert_eq!(scratch.query_lines("SELECT observer FROM ha_seen ORDER BY observer").await, ["observed", "stated"]);
         assert_eq!(count(&scratch, "sample").await, 3, "without a time to live history stays");
     }
 
@@ -298,7 +298,7 @@ on_each_engine! {
         insert(&scratch, "ha_seen_message (message_id, seen_at)", &rows).await;
         let swept = pass(&db, Sweep::new(None, Reach::Front, i64::MIN)).await;
         assert_eq!(swept.messages, 5000);
-        assert_eq!(scratch.look("SELECT message_id FROM ha_seen_message").await, ["new"]);
+        assert_eq!(scratch.query_lines("SELECT message_id FROM ha_seen_message").await, ["new"]);
     }
 
     async fn only_a_full_pass_scans_beyond_an_unexpired_chunk(scratch: Scratch) {

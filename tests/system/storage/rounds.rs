@@ -152,7 +152,10 @@ async fn check(scratch: &Scratch, polls: Vec<Poll>) {
         store(&db, &mut batch).await;
         let [apart, together] =
             ["apart", "together"].map(|host| format!("{SHOWN} '{host}' ORDER BY meter"));
-        assert_eq!(scratch.look(&together).await, scratch.look(&apart).await);
+        assert_eq!(
+            scratch.query_lines(&together).await,
+            scratch.query_lines(&apart).await
+        );
     }
 }
 
@@ -186,14 +189,14 @@ on_each_engine! {
             store(poll..poll + 1).await;
         }
         let own = "SELECT meter, seq FROM ha_state ORDER BY seq";
-        let written = scratch.look(own).await;
+        let written = scratch.query_lines(own).await;
         // A batch holds several polls when the database is slow.
         for polls in [3..4, 4..6, 6..9] {
             store(polls).await;
         }
-        assert_eq!(scratch.look(own).await, written, "only the round's row was written");
+        assert_eq!(scratch.query_lines(own).await, written, "only the round's row was written");
         assert_eq!(
-            scratch.look("SELECT meter, rounds, seq FROM ha_present ORDER BY seq").await,
+            scratch.query_lines("SELECT meter, rounds, seq FROM ha_present ORDER BY seq").await,
             [
                 "storage_connectivity|9|41",
                 "storage_gateway.status|9|42",
@@ -214,7 +217,7 @@ on_each_engine! {
             db.store(&readings.collect::<Vec<_>>()).await.unwrap();
         }
         let measured = "SELECT value, seq FROM ha_present WHERE meter = 'storage_gateway.rtt'";
-        assert_eq!(scratch.look(measured).await, ["0.0|21"]);
+        assert_eq!(scratch.query_lines(measured).await, ["0.0|21"]);
     }
 }
 
@@ -230,7 +233,7 @@ on_each_engine! {
             });
             db.store(&readings).await.unwrap();
         }
-        let shown = scratch.look("SELECT meter, rounds, seq FROM ha_present ORDER BY seq").await;
+        let shown = scratch.query_lines("SELECT meter, rounds, seq FROM ha_present ORDER BY seq").await;
         let expected = [
             "storage_connectivity|4|31".to_owned(),
             format!("storage_gateway.status|4|{}", most - 19),
@@ -259,12 +262,12 @@ on_each_engine! {
             store(poll, &["a", "b", "c"]).await;
         }
         let own = "SELECT resource_id, seq FROM ha_state ORDER BY resource_id";
-        let written = scratch.look(own).await;
+        let written = scratch.query_lines(own).await;
         store(3, &["a", "c"]).await;
         store(4, &["a", "b", "c"]).await;
-        assert_eq!(scratch.look(own).await, written);
+        assert_eq!(scratch.query_lines(own).await, written);
         assert_eq!(
-            scratch.look("SELECT resource, rounds, seq FROM ha_present ORDER BY resource").await,
+            scratch.query_lines("SELECT resource, rounds, seq FROM ha_present ORDER BY resource").await,
             ["a|5|41", "b|4|42", "c|5|43"]
         );
     }

@@ -101,7 +101,7 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     let collector = site.collector_with(&lines);
     site.send(&signed(&newer("node-1", 1)));
     scratch.server().start_again();
-    collector.wait_for_log("migrated the database of release 3bc7489");
+    collector.wait_for_log("migrated the database of release 0.1");
     wait_for_state(&scratch, "node-1", "1|shared_secret|1");
     assert!(collector.terminate().success());
 

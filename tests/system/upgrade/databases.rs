@@ -34,7 +34,7 @@ async fn schema(scratch: &Scratch) -> Vec<String> {
     };
     let versions = "SELECT version, what FROM ha_schema WHERE version > 0 ORDER BY 1;
          SELECT version, what FROM ha_migration ORDER BY 1";
-    scratch.look(&format!("{catalog}; {versions}")).await
+    scratch.query_lines(&format!("{catalog}; {versions}")).await
 }
 
 async fn fresh_schema(scratch: &Scratch) -> Vec<String> {
@@ -66,7 +66,7 @@ impl Content {
              FROM information_schema.columns
              WHERE table_schema = DATABASE() AND table_name NOT IN ('ha_present', 'ha_clock') GROUP BY 1"
         };
-        let tables = scratch.look(tables).await;
+        let tables = scratch.query_lines(tables).await;
         let tables = tables.iter().map(|row| row.split_once('|').unwrap());
         let queries: Vec<String> = tables
             .filter(|(table, _)| *table != "ha_schema")
@@ -76,7 +76,7 @@ impl Content {
             .join(";")
             .replace("`runs`", "hex(runs)")
             .replace("`began_observed_at`,", "");
-        let mut rows = scratch.look(&query).await;
+        let mut rows = scratch.query_lines(&query).await;
         rows.sort();
         assert!(rows.len() > 100, "the dump is populated");
         let query = query.replace("began_received_at", "began_at").replace(
@@ -87,7 +87,7 @@ impl Content {
     }
 
     async fn assert_kept(&self, scratch: &Scratch, context: &str) {
-        let mut rows = scratch.look(&self.query).await;
+        let mut rows = scratch.query_lines(&self.query).await;
         rows.sort();
         assert_same_lines(&rows, &self.rows, context);
     }
@@ -95,7 +95,9 @@ impl Content {
 
 /// Runs a query with the database's clock stopped just after the last reading.
 async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
-    let last = scratch.look("SELECT max(received_at) FROM ha_path").await;
+    let last = scratch
+        .query_lines("SELECT max(received_at) FROM ha_path")
+        .await;
     let seconds = last[0].parse::<i64>().unwrap() / 1_000_000 + 1;
     let query = if scratch.is_sqlite() {
         format!(
@@ -105,7 +107,7 @@ async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
     } else {
         format!("SET timestamp = {seconds}; {query}")
     };
-    scratch.look(&query).await
+    scratch.query_lines(&query).await
 }
 
 /// The answer to one of the queries that a release documented.
@@ -189,8 +191,8 @@ on_each_engine! {
             content.assert_kept(&scratch, release).await;
             assert_same_lines(&answers(&scratch, release).await, &before, release);
             assert_up_to_date(&scratch).await;
-            let version = scratch.look("SELECT max(version) FROM ha_schema").await;
-            assert_eq!(version, ["1"], "f54a2a6 refuses any other version");
+            let version = scratch.query_lines("SELECT max(version) FROM ha_schema").await;
+            assert_eq!(version, ["1"], "release 0.2 refuses any other version");
 
             let is_legacy = release == "3bc7489";
             let fit = u8::from(!is_legacy);
@@ -200,10 +202,10 @@ on_each_engine! {
             let expected = expected.map(|row| format!("{row}|{fit}"));
             assert_eq!(at_last_reading(&scratch, present).await, expected, "{release}");
             let validity = "SELECT believed_for FROM ha_state UNION SELECT believed_for FROM ha_observer";
-            assert_eq!(scratch.look(validity).await, ["3000000"], "{release}");
+            assert_eq!(scratch.query_lines(validity).await, ["3000000"], "{release}");
 
             let db = Database::open(&scratch.url).await.unwrap();
-            assert_eq!(db.is_taken_over().await.unwrap(), is_legacy, "3bc7489 expired no history");
+            assert_eq!(db.is_taken_over().await.unwrap(), is_legacy, "release 0.1 expired no history");
             let states = db.fleet().await.unwrap().states;
             let epoch = states.iter().find(|state| state.observer == "node-2").unwrap().epoch;
             let report = db.store(&[1, 1000].map(|seq| reading_of("node-2", epoch, seq))).await.unwrap();
@@ -275,7 +277,7 @@ on_each_engine! {
              DROP VIEW ha_present; CREATE VIEW ha_present AS SELECT 'newer' AS origin";
         scratch.run(newer).await;
         assert_up_to_date(&scratch).await;
-        assert_eq!(scratch.look("SELECT * FROM ha_present").await, ["newer"]);
+        assert_eq!(scratch.query_lines("SELECT * FROM ha_present").await, ["newer"]);
         assert_eq!(scratch.open().await.store(&[reading(1)]).await.unwrap().stored, 1);
     }
 }
@@ -289,13 +291,13 @@ async fn damaged_metadata_open_rounds_and_operator_views_survive() {
          CREATE VIEW mine AS SELECT count(*) FROM ha_state";
     scratch.run(changes).await;
     Database::dbsync(&scratch.url).await.unwrap();
-    assert_eq!(scratch.look("SELECT * FROM mine").await, ["12"]);
+    assert_eq!(scratch.query_lines("SELECT * FROM mine").await, ["12"]);
     let round = "SELECT missing, received_at FROM ha_instance_round";
-    assert_eq!(scratch.look(round).await, ["1|1798194856809000"]);
+    assert_eq!(scratch.query_lines(round).await, ["1|1798194856809000"]);
 }
 
 #[tokio::test]
-async fn the_present_query_of_3bc7489_stays_current_while_nothing_changes() {
+async fn release_0_1_state_query_stays_current_while_nothing_changes() {
     for interval in [1, 9] {
         let scratch = Scratch::sqlite();
         let db = scratch.open().await;
@@ -338,7 +340,10 @@ async fn a_migration_that_fails_after_copying_rolls_back_on_mariadb() {
     let error = Database::dbsync(&scratch.url).await.unwrap_err();
     let error = Chain(&error).to_string();
     assert!(error.contains("refused by a trigger"), "{error}");
-    assert_eq!(scratch.look("SELECT count(*) FROM ha_state").await, ["0"]);
+    assert_eq!(
+        scratch.query_lines("SELECT count(*) FROM ha_state").await,
+        ["0"]
+    );
 
     scratch.server().sql("DROP TRIGGER refuse");
     Database::dbsync(&scratch.url).await.unwrap();
@@ -360,7 +365,7 @@ async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
 }
 
 #[test]
-fn an_open_incident_of_b795a27f_keeps_every_field() {
+fn open_incident_of_release_0_3_keeps_every_field() {
     fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
         match (before.as_object(), before.as_array()) {
             (Some(fields), _) => {

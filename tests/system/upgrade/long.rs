@@ -70,7 +70,7 @@ fn wait_for_storage(scratch: &Scratch, expected: &[&str]) {
 }
 
 /// Upgrades the collector of a release 0.1 installation, then its agent, then rolls the agent back.
-fn upgrade_from_3bc7489(
+fn upgrade_from_0_1(
     scratch: &Scratch,
     site: &Site,
     (collector, agent): (&str, &str),
@@ -100,7 +100,7 @@ fn upgrade_from_3bc7489(
 }
 
 on_each_engine! {
-    async fn f54a2a6_and_this_build_work_together(scratch: Scratch) {
+    async fn release_0_2_and_this_build_work_together(scratch: Scratch) {
         let (old, new) = (Build::release("f54a2a6"), Build::current());
         let (first, second) = (Site::new(), Site::new());
         let lines = connection(&scratch);
@@ -135,11 +135,11 @@ on_each_engine! {
         assert!(status.contains("node-1, node-2 have"), "{status}");
     }
 
-    async fn a_3bc7489_agent_reports_until_it_is_upgraded(scratch: Scratch) {
-        upgrade_from_3bc7489(&scratch, &Site::new(), ("", ""), "shared_secret");
+    async fn release_0_1_agent_reports_until_it_is_upgraded(scratch: Scratch) {
+        upgrade_from_0_1(&scratch, &Site::new(), ("", ""), "shared_secret");
     }
 
-    async fn a_3bc7489_agent_with_a_host_key_reports_until_it_is_upgraded(scratch: Scratch) {
+    async fn release_0_1_agent_with_a_host_key_reports_until_it_is_upgraded(scratch: Scratch) {
         let site = Site::new();
         let key = format!("{HOST} 1 {}\n", "5a".repeat(32));
         for (name, text) in [("keys", &format!("key {key}")), ("key", &key)] {
@@ -148,7 +148,7 @@ on_each_engine! {
         }
         let collector = format!("require_proof = true\nhost_keys_file = {}", site.path("keys").display());
         let agent = format!("[publisher]\nhost_key_file = {}\n", site.path("key").display());
-        upgrade_from_3bc7489(&scratch, &site, (&collector, &agent), "host_key");
+        upgrade_from_0_1(&scratch, &site, (&collector, &agent), "host_key");
     }
 }
 

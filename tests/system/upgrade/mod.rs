@@ -30,7 +30,7 @@ async fn restore(scratch: &mut Scratch, release: &str) {
             .await;
     }
     let mut dump = fixture(release, "mariadb.sql");
-    if !scratch.look("SELECT version()").await[0].contains("MariaDB") {
+    if !scratch.query_lines("SELECT version()").await[0].contains("MariaDB") {
         dump = dump.replace("utf8mb4_nopad_bin", "utf8mb4_0900_bin");
     }
     let reset = format!("DROP DATABASE {DATABASE}; CREATE DATABASE {DATABASE} CHARACTER SET utf8");
@@ -48,7 +48,7 @@ fn connection(scratch: &Scratch) -> String {
 fn wait_for_rows(scratch: &Scratch, query: &str, expected: &[&str]) {
     crate::support::wait_until(query, || {
         let runtime = tokio::runtime::Handle::current();
-        let rows = tokio::task::block_in_place(|| runtime.block_on(scratch.look(query)));
+        let rows = tokio::task::block_in_place(|| runtime.block_on(scratch.query_lines(query)));
         (rows == expected).then_some(()).ok_or(format!("{rows:?}"))
     });
 }

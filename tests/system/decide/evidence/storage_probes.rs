@@ -36,7 +36,7 @@ on_each_engine! {
         assert_eq!(Vec::from_iter(host.gateways.iter().map(|it| it.is_lost)), [true, false]);
         fleet.run(3).await;
         let recorded = "SELECT resource_id FROM ha_change WHERE meter = 'lost_storage' ORDER BY id";
-        assert_eq!(fleet.scratch.look(recorded).await, ["nfs:filer:/a", "nfs:"]);
+        assert_eq!(fleet.scratch.query_lines(recorded).await, ["nfs:filer:/a", "nfs:"]);
 
         fleet.agent("n").set("storage_connectivity", "n", 1.0, json!({}));
         fleet.run(1).await;

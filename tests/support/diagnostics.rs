@@ -7,12 +7,12 @@ use serde_json::Value;
 use super::run_unchecked;
 
 /// A diagnostic report and the command's exit code.
-pub struct Told {
+pub struct DiagnosticReport {
     pub code: Option<i32>,
     pub json: Value,
 }
 
-impl Told {
+impl DiagnosticReport {
     /// Runs a diagnostic command, parses its report, and checks that the exit code matches the verdict.
     #[track_caller]
     pub fn by(command: &mut Command) -> Self {
@@ -24,7 +24,7 @@ impl Told {
                 String::from_utf8_lossy(&output.stderr)
             )
         });
-        let report = Told {
+        let report = DiagnosticReport {
             code: output.status.code(),
             json,
         };
