@@ -109,7 +109,7 @@ fn assert_generated(document: &str, parts: &[(&str, String)]) {
 }
 
 fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let mut text = format!("| {} |\n|{}\n", header.join(" | "), "---|".repeat(N));
+    let mut text = format!("| {} |\n|{}\n", header.join(" | "), "-|".repeat(N));
     for row in rows {
         writeln!(text, "| {} |", row.join(" | ")).unwrap();
     }
@@ -374,7 +374,7 @@ fn metrics_table(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -
             "{}",
             metric.name
         );
-        let mut labels: Vec<String> = metric.labels.iter().map(code).collect();
+        let mut labels: Vec<String> = metric.labels.iter().map(|&name| name.to_owned()).collect();
         let enumerated = metric.last_label_is.map(|values| {
             let values = label_values(metric.name, &values());
             format!("{}: {values}", labels.pop().unwrap())
@@ -451,7 +451,7 @@ fn label_values(metric: &str, values: &[&str]) -> String {
         .unwrap_or((values, None));
     listed
         .iter()
-        .map(code)
+        .map(|&value| value.to_owned())
         .chain(link)
         .collect::<Vec<_>>()
         .join(", ")
@@ -565,22 +565,21 @@ fn restart_options(options: &[&OptionSpec]) -> String {
     }
 }
 
-/// Lists each option's former names, omitting the section or the name where it is unchanged.
-fn deprecated_names(options: &[&OptionSpec]) -> String {
-    let renamed = options.iter().filter(|spec| !spec.deprecated.is_empty());
-    let entries = renamed.map(|spec| {
-        let former = spec.deprecated.iter().map(|&(group, name)| {
-            if group == spec.group {
-                name.to_owned()
-            } else if name == spec.name {
-                format!("[{group}]")
-            } else {
-                format!("[{group}] {name}")
+/// Lists the former sections and names of all options. The warning for each names its replacement.
+fn deprecated_names() -> String {
+    let (mut sections, mut names) = (BTreeSet::new(), BTreeSet::new());
+    for spec in OPTIONS {
+        for &(group, name) in spec.deprecated {
+            if group != spec.group {
+                sections.insert(format!("[{group}]"));
             }
-        });
-        format!("`{}` ({})", spec.name, code_list(former))
-    });
-    Vec::from_iter(entries).join(", ")
+            if name != spec.name {
+                names.insert(name);
+            }
+        }
+    }
+    let (sections, names) = (code_list(sections), code_list(names));
+    format!("- Sections: {sections}\n- Names: {names}\n")
 }
 
 #[test]
@@ -589,7 +588,7 @@ fn documented_restart_options_and_deprecated_names_match_the_code() {
         "docs/reference/configuration.md",
         &[
             ("restart", list_by_section(restart_options)),
-            ("deprecated", list_by_section(deprecated_names)),
+            ("deprecated", deprecated_names()),
         ],
     );
 }
@@ -956,9 +955,9 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("fence levels per host, and devices per level", &["LIST_MAX"]),
     ("`addresses` or `ignore_addresses` of a Ceph level", &["ADDRESSES_MAX"]),
     ("addresses per gateway name; learned addresses of external probes", &["ADDRESSES_MAX", "LEARNED_ADDRESSES_MAX"]),
+    ("hung reads of one path on replaced mounts", &["ABANDONED_READS_MAX"]),
     ("libvirt domains", &["DOMAINS_MAX"]),
     ("domain XML", &["XML_BYTES_MAX"]),
-    ("addresses in `compute.host`", &["ADDRESSES_MAX"]),
     ("disks or interfaces per domain; IPMI sensors", &["DEVICES_MAX", "SENSORS_MAX"]),
     ("polls queued per publisher; spool files", &["ROUNDS_MAX", "SEGMENTS_MAX"]),
     ("a poll with `--once`", &["ROUND_LIMIT"]),
@@ -972,6 +971,7 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("messages in the write queue", &["WAITING_MAX", "WAITING_BYTES_MAX"]),
     ("current states kept while that queue is full", &["STATES_MAX", "STATES_BYTES_MAX"]),
     ("waiting readings of repeated frames", &["REPEATED_READINGS_MAX", "REPEATED_BYTES_MAX"]),
+    ("kinds of frame whose repeats are recognised", &["KINDS_MAX"]),
     ("RabbitMQ backlog in memory", &["BACKLOG_MAX", "BACKLOG_BYTES_MAX"]),
     ("`TOPIC.live`", &["LIVE_LENGTH_MAX", "LIVE_BYTES_MAX"]),
     ("`TOPIC.quarantine`", &["QUARANTINE_LENGTH_MAX", "QUARANTINE_BYTES_MAX"]),
@@ -984,7 +984,10 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("hosts tracked as sending rejected messages", &["HOSTS_MAX"]),
     ("hosts tracked as having their own keys", &["OWNERS_MAX"]),
     ("row cache (about 10,000 hosts)", &["REMEMBERED_BYTES_MAX"]),
+    ("a Gnocchi request", &["REQUEST_LIMIT"]),
     ("characters per unit in Gnocchi", &["UNIT_CHARS_MAX"]),
+    ("concurrent power queries or instance listings: routine; for hosts being fenced or evacuated", &["ROUTINE_READS_MAX", "URGENT_READS_MAX"]),
+    ("hosts whose fence devices are checked at once", &["DEVICE_CHECKS_MAX"]),
     ("instances with an open migration whose history a coverage report reads", &["HISTORIES_MAX"]),
     ("a response from OpenStack", &["BODY_BYTES_MAX"]),
     ("queued log lines", &["LINES_MAX"]),
@@ -993,6 +996,7 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("dashboard connections; pages with live updates", &["CONNECTIONS_MAX", "FOLLOWERS_MAX"]),
     ("hosts; instances per dashboard page", &["LISTED_MAX", "LISTED_MAX"]),
     ("changes; Nova notifications per events query", &["CHANGES_MAX", "NOTIFICATIONS_MAX"]),
+    ("hosts named per `doctor` finding", &["HOSTS_NAMED_MAX"]),
     ("closed incidents in `compute-ha incidents`", &["CLOSED_MAX"]),
 ];
 
