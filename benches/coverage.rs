@@ -28,14 +28,14 @@ use std::time::{Duration, Instant};
 use std::{env, fs};
 
 use ceilometer_ha::config::{self, DeciderSettings, Purpose};
-use ceilometer_ha::decide::coverage::Job;
-use ceilometer_ha::decide::{Evidence, Topology};
-use ceilometer_ha::decider::{
+use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
+use ceilometer_ha::failover::core::{
     Decider, Devices, Facts, HostRecord, Lease, Policy, State, Stored, Verification,
 };
-use ceilometer_ha::openstack::Nova;
-use ceilometer_ha::storage::journal::Journal;
-use ceilometer_ha::storage::{CollectorHeartbeat, Database, ListeningCollector};
+use ceilometer_ha::failover::daemon::coverage::Job;
+use ceilometer_ha::failover::daemon::{Evidence, Topology};
+use ceilometer_ha::failover::journal::Journal;
+use ceilometer_ha::failover::nova::Nova;
 use fleet::Fleet;
 use support::openstack::Request;
 use support::store::Scratch;

@@ -21,7 +21,7 @@ mod world;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::decider::{HostRecord, Outcome, step};
+use ceilometer_ha::failover::core::{HostRecord, Outcome, step};
 use nix::time::{ClockId, clock_gettime};
 
 use self::fleet::{Mix, simulate};

@@ -31,9 +31,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::pollsters::libvirt::link::LibvirtLink;
-use ceilometer_ha::pollsters::libvirt::sys::LibvirtConnection;
-use ceilometer_ha::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::libvirt::link::LibvirtLink;
+use ceilometer_ha::agent::pollsters::libvirt::sys::LibvirtConnection;
+use ceilometer_ha::agent::pollsters::storage::SharedMemory;
 use support::guest::Guest;
 use support::hypervisor::Hypervisor;
 use support::process::{Process, ticks};
@@ -98,8 +98,7 @@ fn test_domains(path: &Path, count: u32) -> String {
 
 fn compare(what: &str, uri: &str) {
     let mut link = LibvirtLink::new(uri, Duration::from_secs(30), SharedMemory::default());
-    link.run_client(LibvirtConnection::ping)
-        .expect("libvirt answers");
+    link.ask(LibvirtConnection::ping).expect("libvirt answers");
     let bare = Connect::open_read_only(Some(uri)).expect("libvirt answers");
     let mut took = [const { Vec::new() }; 3];
     for _ in 0..CALLS {
@@ -109,7 +108,7 @@ fn compare(what: &str, uri: &str) {
                 0 => drop(black_box(bare_call(&bare, false))),
                 1 => drop(black_box(bare_call(&bare, true))),
                 _ => drop(black_box(
-                    link.run_client(LibvirtConnection::states)
+                    link.ask(LibvirtConnection::states)
                         .expect("libvirt answers"),
                 )),
             }

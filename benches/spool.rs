@@ -18,9 +18,9 @@ use std::path::Path;
 use std::time::Instant;
 
 use ceilometer_ha::model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
-use ceilometer_ha::publisher::spool::disk::DiskFolder;
-use ceilometer_ha::publisher::spool::record::{Position, Record};
-use ceilometer_ha::publisher::spool::store::Store;
+use ceilometer_ha::transport::publisher::spool::disk::DiskFolder;
+use ceilometer_ha::transport::publisher::spool::record::{Position, Record};
+use ceilometer_ha::transport::publisher::spool::store::Store;
 
 /// Alternating runs per variant; the median is reported.
 const RUNS: usize = 7;

@@ -13,7 +13,7 @@ use std::time::Instant;
 use ceilometer_ha::model::{
     Identity, Metadata, Reading, Sample, Secret, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 
 /// Time limit for receiving one datagram from a plain Ceilometer sender.
 const LIMIT_US: f64 = 4.0;

@@ -1,85 +1,56 @@
-//! Compute-node high-availability health monitor for OpenStack/KVM clouds.
+//! Compute-node high availability for OpenStack/KVM clouds. `ARCHITECTURE.md` has a map of the modules.
 //!
-//! Data flows one way, and imports go only down these tiers (`ARCHITECTURE.md` draws them):
-//!
-//! | tier | modules |
-//! |---|---|
-//! | 0 | [`model`] |
-//! | 1 | [`clock`], [`log`], [`metrics`], [`config`], [`wire`], [`pipeline`], [`query`], [`status`], `decider` |
-//! | 2 | [`broker`], `openstack`, `fence` |
-//! | 3 | [`pollsters`], [`publisher`], [`receiver`], [`storage`], `notify` |
-//! | 4 | [`web`] |
-//! | 5 | [`program`] |
-//! | 6 | [`agent`], [`collector`], `decide` |
-//! | 7 | [`commands`], [`dashboard`], [`doctor`] |
-//! | 8 | [`standalone`], `demo` |
-//!
-//! The modules without a link are public only for the programs, tests and benchmarks. They are not a stable interface.
+//! The library exists for the four programs in `src/bin`. What this documentation shows is the API of earlier
+//! releases, which keeps working. The hidden modules are public only for the programs, tests and benchmarks, and are
+//! not a stable interface.
 
-// A program of one feature leaves out modules, and then some things have no use. What has none at all is found by
-// building everything.
+// A build with one feature leaves some shared code unused. The build with all features finds real dead code.
 #![cfg_attr(
     not(all(feature = "agent", feature = "collector", feature = "decider")),
     allow(dead_code, unused_imports, unused_mut)
 )]
 
+// Each module imports only from those above it.
 pub mod model;
 
-pub mod clock;
-pub mod config;
-#[cfg(feature = "decider")]
 #[doc(hidden)]
-pub mod decider;
-pub mod log;
-pub mod metrics;
-#[cfg(feature = "publisher")]
-pub mod pipeline;
-#[cfg(feature = "storage")]
-pub mod query;
-pub mod status;
-pub mod wire;
+pub mod support;
 
-#[cfg(feature = "broker")]
-pub mod broker;
-#[cfg(feature = "decider")]
+pub mod config;
+
 #[doc(hidden)]
-pub mod fence;
+pub mod transport;
+
+pub mod status;
+
+#[cfg(feature = "storage")]
+#[doc(hidden)]
+pub mod db;
+
 #[cfg(feature = "openstack")]
 #[doc(hidden)]
 pub mod openstack;
 
-#[cfg(feature = "decider")]
 #[doc(hidden)]
-pub mod notify;
-#[cfg(feature = "agent")]
-pub mod pollsters;
-#[cfg(feature = "publisher")]
-pub mod publisher;
-#[cfg(feature = "collector")]
-pub mod receiver;
-#[cfg(feature = "storage")]
-pub mod storage;
-
-pub mod program;
-pub mod web;
+pub mod app;
 
 #[cfg(feature = "agent")]
 pub mod agent;
+
 #[cfg(feature = "collector")]
 pub mod collector;
-#[cfg(feature = "decider")]
-#[doc(hidden)]
-pub mod decide;
 
 #[cfg(feature = "decider")]
-pub mod commands;
-#[cfg(feature = "decider")]
-pub mod dashboard;
+#[doc(hidden)]
+pub mod failover;
+
 #[cfg(any(feature = "agent", feature = "decider"))]
-pub mod doctor;
-
-#[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]
 #[doc(hidden)]
-pub mod demo;
+pub mod operator;
+
 #[cfg(all(feature = "agent", feature = "collector", feature = "decider"))]
 pub mod standalone;
+
+mod compat;
+
+pub use self::compat::*;

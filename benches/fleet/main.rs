@@ -33,9 +33,9 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::clock;
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Secret, meters};
-use ceilometer_ha::storage::Database;
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 
 use support::broker::TOPIC;

@@ -3,7 +3,7 @@
 use ceilometer_ha::model::{
     Identity, Metadata, Meter, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 
 use super::support::site::SECRET;
 

@@ -33,8 +33,8 @@ mod wire;
 
 use std::time::{Duration, Instant};
 
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Received, Secret};
-use ceilometer_ha::storage::Database;
 
 use fleet::{FULL, HOSTS, received, rounds};
 use wire::Wire;

@@ -7,9 +7,9 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Reading, Secret, meters};
-use ceilometer_ha::storage::Database;
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 use sqlx::mysql::MySqlConnection;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions};

@@ -7,8 +7,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::state;
-use crate::clock;
-use crate::pipeline::Emitter;
+use crate::config::pipeline::Emitter;
+use crate::support::clock;
 
 /// Detects clock steps larger than the collectors' clock tolerance, if one is configured.
 pub(super) struct ClockWatch {

@@ -8,13 +8,13 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::readiness::Readiness;
 use super::readings;
-use crate::clock;
-use crate::metrics::{self, Metrics, metrics};
-use crate::program::process_metrics;
-use crate::publisher::queue::Queue;
-use crate::publisher::spool::Spool;
-use crate::publisher::spool::events::SpoolView;
-use crate::web::Health;
+use crate::app::health::Health;
+use crate::app::process_metrics;
+use crate::support::clock;
+use crate::support::metrics::{self, Metrics, metrics};
+use crate::transport::publisher::queue::Queue;
+use crate::transport::publisher::spool::Spool;
+use crate::transport::publisher::spool::events::SpoolView;
 
 metrics! {
     /// Metrics that are sampled at scrape time.

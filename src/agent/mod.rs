@@ -8,7 +8,10 @@ mod clock_watch;
 mod health;
 mod lost_storage;
 pub mod once;
+pub(crate) mod pipeline_file;
 pub(crate) mod plan;
+#[doc(hidden)]
+pub mod pollsters;
 pub(crate) mod privileges;
 mod publishers;
 pub mod readiness;
@@ -40,29 +43,29 @@ use self::self_fencing::SelfFencing;
 use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Task, TaskConfig};
-use crate::clock;
-use crate::config::{Purpose, StorageProbeSettings};
-use crate::metrics::Metrics;
-use crate::model::{Secret, Shared, meters};
-use crate::pipeline::{Emitter, Source, tags};
-use crate::pollsters::schedule::Schedule;
-use crate::pollsters::storage::{SharedMemory, VERDICT, names};
-use crate::pollsters::{
+use crate::agent::pollsters::schedule::Schedule;
+use crate::agent::pollsters::storage::{SharedMemory, VERDICT, names};
+use crate::agent::pollsters::{
     Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
 };
-use crate::program::instance_lock;
-use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{Hangups, ShutdownSignals};
-use crate::program::stop::Woken;
-use crate::program::systemd::Service;
-use crate::program::workers::Workers;
-use crate::program::{
+use crate::app::health::Health;
+use crate::app::instance_lock;
+use crate::app::reload::{Part, Reader, Reloads};
+use crate::app::signals::{Hangups, ShutdownSignals};
+use crate::app::stop::Woken;
+use crate::app::systemd::Service;
+use crate::app::workers::Workers;
+use crate::app::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process,
     process_metrics, reload, secret, signals,
 };
-use crate::publisher;
-use crate::web::Health;
-use crate::wire::Signing;
+use crate::config::pipeline::{Emitter, Source, tags};
+use crate::config::{Purpose, StorageProbeSettings};
+use crate::model::{Secret, Shared, meters};
+use crate::support::clock;
+use crate::support::metrics::Metrics;
+use crate::transport::publisher;
+use crate::transport::wire::Signing;
 
 /// The metrics that the agent exports at `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -81,7 +84,7 @@ pub const METRICS: &[Metrics] = &[
     libvirt::link::METRICS,
     plugins::METRICS,
     publisher::METRICS,
-    publisher::notifier::delivery::METRICS,
+    publisher::amqp::delivery::METRICS,
     publisher::spool::events::METRICS,
     publisher::udp::METRICS,
 ];

@@ -11,19 +11,19 @@ use super::privileges::RawSockets;
 use super::state;
 use super::task::wants;
 use super::{context, plan, signing, wanted};
-use crate::clock;
-use crate::config::{Purpose, Settings};
-use crate::model::{Sample, Value, meters};
-use crate::pipeline::{Emitter, tags};
-use crate::pollsters::storage::{SharedMemory, StoragePollster, VERDICT, names};
-use crate::program::format::{Format, print_result};
-use crate::program::reload::Reader;
-use crate::program::sender::CommandPublishers;
-use crate::program::workers::{begin, within};
-use crate::program::{
+use crate::agent::pollsters::storage::{SharedMemory, StoragePollster, VERDICT, names};
+use crate::app::format::{Format, print_result};
+use crate::app::reload::Reader;
+use crate::app::sender::CommandPublishers;
+use crate::app::workers::{begin, within};
+use crate::app::{
     ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
 };
-use crate::publisher::queue::Batch;
+use crate::config::pipeline::{Emitter, tags};
+use crate::config::{Purpose, Settings};
+use crate::model::{Sample, Value, meters};
+use crate::support::clock;
+use crate::transport::publisher::queue::Batch;
 
 /// Maximum wait for a round, regardless of its interval. A slower round is reported as unfinished.
 const ROUND_LIMIT: Duration = Duration::from_secs(60);

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use super::self_fencing;
+use crate::agent::pipeline_file;
+use crate::agent::pollsters::storage::VERDICT;
+use crate::agent::pollsters::{PollsterEntry, active, ipmi, libvirt};
+use crate::app::{DaemonError, check_config, output};
+use crate::config::pipeline::Pipeline;
 use crate::config::{self, SetOption, Settings};
-use crate::pipeline::Pipeline;
-use crate::pollsters::storage::VERDICT;
-use crate::pollsters::{PollsterEntry, active, ipmi, libvirt};
-use crate::program::{DaemonError, check_config, output, pipeline_file};
 
 /// Prints the agent's plan, followed by the daemon settings.
 pub(crate) fn print(
@@ -42,7 +43,7 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
             print_command(*pollster, settings, source.interval)?;
         }
         pipeline_file::print_hosts(source, settings)?;
-        if runs(&[VERDICT, crate::pollsters::hosts::NAME]) {
+        if runs(&[VERDICT, crate::agent::pollsters::hosts::NAME]) {
             let timeout = config::effective_timeout(source.interval, compute);
             let (count, apart) = (compute.ping_count, compute.ping_interval);
             output::print_line!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;

@@ -4,7 +4,7 @@
 
 use rustix::thread::{self, CapabilitySet};
 
-use crate::pollsters::ping::socket;
+use crate::agent::pollsters::ping::socket;
 
 /// The outcome of dropping `CAP_NET_RAW`, which lets a process spoof and capture any packet: a log message if the
 /// process had the capability, or the error that prevented dropping it.

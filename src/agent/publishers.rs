@@ -8,20 +8,20 @@ use std::sync::Arc;
 use super::Common;
 use super::health::AgentHealth;
 use super::storage_paths::Endpoints;
-use crate::clock;
+use crate::app::workers::Workers;
+use crate::app::{DRAIN_LIMIT, DaemonError};
 use crate::config::Settings;
-use crate::metrics::{self, metrics};
-use crate::pipeline::{NotifierTarget, Pipeline, Policy, Publisher};
-use crate::program::workers::Workers;
-use crate::program::{DRAIN_LIMIT, DaemonError};
-use crate::publisher::notifier::delivery::{self, Delivery};
-use crate::publisher::notifier::undelivered::Backlog;
-use crate::publisher::notifier::{self, NotifierPublisher};
-use crate::publisher::queue::{Batch, Queue};
-use crate::publisher::spool::disk::{DiskFolder, folder_of};
-use crate::publisher::spool::events::{self, SpoolEvent};
-use crate::publisher::spool::{Spool, worker};
-use crate::publisher::udp::{self, UdpPublisher};
+use crate::config::pipeline::{NotifierTarget, Pipeline, Policy, Publisher};
+use crate::support::clock;
+use crate::support::metrics::{self, metrics};
+use crate::transport::publisher::amqp::backlog::Backlog;
+use crate::transport::publisher::amqp::delivery::{self, Delivery};
+use crate::transport::publisher::amqp::{self, NotifierPublisher};
+use crate::transport::publisher::queue::{Batch, Queue};
+use crate::transport::publisher::spool::disk::{DiskFolder, folder_of};
+use crate::transport::publisher::spool::events::{self, SpoolEvent};
+use crate::transport::publisher::spool::{Spool, worker};
+use crate::transport::publisher::udp::{self, UdpPublisher};
 
 metrics! {
     /// Queue metrics of each publisher.
@@ -102,7 +102,7 @@ impl Publishers {
             queue: Arc::clone(&queue),
             endpoints: matches!(publisher, Publisher::Udp(_)).then(|| endpoints.clone()),
         });
-        let publisher_metrics = [crate::publisher::METRICS, METRICS];
+        let publisher_metrics = [crate::transport::publisher::METRICS, METRICS];
         metrics::begin(&publisher_metrics, &[("publisher", &path)]);
         let (work, spool) = self.work(publisher, Arc::clone(&queue), endpoints)?;
         let common = Arc::clone(&self.common);
@@ -176,7 +176,7 @@ impl Publishers {
         let bytes_max = self.settings.publisher_notifier.spool_bytes();
         let rounds = match target.policy {
             Policy::Queue(rounds) if bytes_max > 0 => rounds,
-            policy => return Ok((notifier::in_memory(policy), None)),
+            policy => return Ok((amqp::in_memory(policy), None)),
         };
         let path = target.path.clone();
         metrics::begin(&[events::METRICS], &[("publisher", &path)]);

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use self::PublisherTrouble::{Blocked, Disconnected, Full, Refused, Unsent};
 use crate::model::FailReason;
-use crate::publisher::notifier::delivery::Delivery;
-use crate::publisher::udp::Outcome;
+use crate::transport::publisher::amqp::delivery::Delivery;
+use crate::transport::publisher::udp::Outcome;
 
 /// Number of intervals without a completed round after which a pollster counts as stuck.
 const STUCK_AFTER: u32 = 3;
@@ -331,8 +331,8 @@ fn secs(now: Instant, since: Instant) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
-    use crate::publisher::notifier::delivery::Undeliverable;
+    use crate::support::clock;
+    use crate::transport::publisher::amqp::delivery::Undeliverable;
     use std::io;
 
     const SECOND: Duration = Duration::from_secs(1);

@@ -2,9 +2,9 @@
 //!
 //! An unknown value removes its series, because 0 would be read as a failure.
 
-use crate::metrics::metrics;
+use crate::agent::pollsters::{hosts, libvirt, storage};
 use crate::model::{INSTANCE_STATES, Meter, Sample, Value, Volume, instance_state_name, meters};
-use crate::pollsters::{hosts, libvirt, storage};
+use crate::support::metrics::metrics;
 
 metrics! {
     /// Gauges for this node's latest readings.
@@ -73,9 +73,9 @@ pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
-    use crate::metrics;
     use crate::model::{Metadata, UtcTime};
+    use crate::support::clock;
+    use crate::support::metrics;
 
     fn sample(meter: Meter, volume: Volume, gateway: Option<&str>) -> Sample {
         let gateway = gateway.map(|name| ("gateway".to_owned(), Value::from(name)));

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use super::changes::{Change, Changes};
 use super::readings;
-use crate::metrics::{self, metrics};
 use crate::model::{FailReason, Sample, Volume, meters};
+use crate::support::metrics::{self, metrics};
 
 metrics! {
     /// Metrics for each source and pollster.

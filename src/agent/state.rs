@@ -9,13 +9,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::state_format::Saved;
-use crate::clock;
-use crate::log::now_and_then;
-use crate::metrics::metrics;
+use crate::agent::pollsters::storage::SharedMemory;
+use crate::app::Stop;
+use crate::app::workers::within;
 use crate::model::UtcTime;
-use crate::pollsters::storage::SharedMemory;
-use crate::program::Stop;
-use crate::program::workers::within;
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::support::metrics::metrics;
 
 metrics! {
     /// Metrics for the state file and the epoch.
@@ -285,7 +285,7 @@ mod tests {
         #[derive(serde::Deserialize)]
         struct Released {
             epoch: u64,
-            gateways: crate::pollsters::storage::AgentMemory,
+            gateways: crate::agent::pollsters::storage::AgentMemory,
         }
         for (text, key) in [
             (

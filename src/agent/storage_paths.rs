@@ -6,13 +6,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use crate::agent::pollsters::ping::path::Subnet;
+use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
+use crate::agent::pollsters::storage::SharedMemory;
+use crate::agent::pollsters::storage::memory::gateway_key;
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::{LOST_STORAGE, is_ping};
 use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
-use crate::pollsters::ping::path::Subnet;
-use crate::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
-use crate::pollsters::storage::SharedMemory;
-use crate::pollsters::storage::memory::gateway_key;
 
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;

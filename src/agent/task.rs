@@ -14,16 +14,16 @@ use super::publishers::PublisherHandle;
 use super::rounds::{Rounds, failures};
 use super::self_fencing::SelfFencing;
 use super::storage_paths;
-use crate::clock;
+use crate::agent::pollsters::libvirt::instances;
+use crate::agent::pollsters::schedule::Schedule;
+use crate::agent::pollsters::storage::VERDICT;
+use crate::agent::pollsters::{Bell, Pollster, selects};
+use crate::app::Stop;
+use crate::app::stop::Woken;
 use crate::config::Settings;
+use crate::config::pipeline::MeterFilter;
 use crate::model::{Sample, meters};
-use crate::pipeline::MeterFilter;
-use crate::pollsters::libvirt::instances;
-use crate::pollsters::schedule::Schedule;
-use crate::pollsters::storage::VERDICT;
-use crate::pollsters::{Bell, Pollster, selects};
-use crate::program::Stop;
-use crate::program::stop::Woken;
+use crate::support::clock;
 
 /// The settings of a task, other than those that its pollster is built from.
 pub(super) struct TaskConfig {

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
+use ceilometer_ha::app::{self, ConfigArgs};
 use ceilometer_ha::collector::{self, expire};
-use ceilometer_ha::program::{self, ConfigArgs};
 use clap::{Parser, Subcommand};
 
 /// Receive signed readings over UDP and RabbitMQ and store them.
@@ -39,8 +39,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let args: Args = program::arguments();
-    program::exit(match args.command {
+    let args: Args = app::arguments();
+    app::exit(match args.command {
         None => collector::run(&args.config),
         Some(Command::Dbsync { widen }) => collector::dbsync(&args.config, widen),
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),

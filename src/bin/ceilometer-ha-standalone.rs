@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use ceilometer_ha::program::{self, ConfigArgs};
-use ceilometer_ha::{demo, standalone};
+use ceilometer_ha::app::{self, ConfigArgs};
+use ceilometer_ha::standalone;
+use ceilometer_ha::standalone::demo;
 use clap::Parser;
 
 /// Run the agent, collector, decider and dashboard in one process and show live status.
@@ -39,14 +40,14 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    let mut args: Args = program::arguments();
+    let mut args: Args = app::arguments();
     if let Some(listen) = args.demo {
-        return program::exit(demo::run(listen));
+        return app::exit(demo::run(listen));
     }
     if args.defaults || ConfigArgs::is_unconfigured::<Args>() {
         args.config.use_defaults::<Args>();
     }
-    program::exit(standalone::run(&args.config))
+    app::exit(standalone::run(&args.config))
 }
 
 fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {

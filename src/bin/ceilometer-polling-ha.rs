@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use ceilometer_ha::agent::{self, once};
-use ceilometer_ha::doctor::node;
-use ceilometer_ha::program::{self, ConfigArgs, Format};
+use ceilometer_ha::app::{self, ConfigArgs, Format};
+use ceilometer_ha::operator::doctor::node;
 use clap::Parser;
 
 /// Probe this node's storage gateways and publish signed readings.
@@ -36,8 +36,8 @@ struct Args {
 }
 
 fn main() -> ExitCode {
-    let args: Args = program::arguments();
-    program::exit(if args.once {
+    let args: Args = app::arguments();
+    app::exit(if args.once {
         once::run(&args.config, args.publish, args.format)
     } else if args.check {
         node::run(&args.config, args.format)

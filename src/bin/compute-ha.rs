@@ -2,13 +2,14 @@
 
 use std::process::ExitCode;
 
-use ceilometer_ha::commands::{
+use ceilometer_ha::app::{self, ConfigArgs, Format};
+use ceilometer_ha::failover::daemon;
+use ceilometer_ha::operator::cli::{
     events, failover, forget, history, init, key, listen, maintenance, migrate_from_original,
     quarantine, reset_identity, send_sample, simulate_fleet, status,
 };
-use ceilometer_ha::doctor::controller;
-use ceilometer_ha::program::{self, ConfigArgs, Format};
-use ceilometer_ha::{dashboard, decide};
+use ceilometer_ha::operator::dashboard;
+use ceilometer_ha::operator::doctor::controller;
 use clap::{Parser, Subcommand};
 
 /// Inspect and manage compute-node health monitoring.
@@ -137,19 +138,19 @@ fn main() -> ExitCode {
         mut config,
         standalone,
         command,
-    } = program::arguments();
+    } = app::arguments();
     if standalone {
         config.use_defaults::<Args>();
     }
-    program::exit(match command {
+    app::exit(match command {
         Command::Init(args) => init::run(&config, &args),
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),
         Command::Serve => dashboard::run(&config),
         Command::Doctor { format } => controller::run(&config, format),
         Command::Maintenance(args) => maintenance::run(&config, &args),
-        Command::Decide => decide::run(&config),
-        Command::TestNotification => decide::test_notification(&config),
+        Command::Decide => daemon::run(&config),
+        Command::TestNotification => daemon::test_notification(&config),
         Command::Coverage(args) => failover::coverage(&config, &args),
         Command::Explain(args) => failover::explain(&config, &args),
         Command::Incidents(args) => failover::incidents(&config, &args),

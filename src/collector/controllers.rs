@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::program::Configuration;
-use crate::storage::Database;
+use crate::app::Configuration;
+use crate::db::Database;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// How long startup waits for the first database query.

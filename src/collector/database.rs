@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::clock;
+use crate::app::{DaemonError, files};
 use crate::config::{Connection, Settings};
-use crate::log::{Chain, now_and_then};
+use crate::db::{Database, StoreError, StoreErrorKind};
 use crate::model::Secret;
-use crate::program::{DaemonError, files};
-use crate::storage::{Database, StoreError, StoreErrorKind};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
 
 /// The pause between migration attempts after a transient error.
 const RETRY_TRANSIENT: Duration = Duration::from_secs(1);

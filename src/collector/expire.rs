@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use super::retention;
-use crate::clock;
+use crate::app::{ConfigArgs, DaemonError, check_config, output, signals};
 use crate::config::{Loaded, Problem, Problems, Purpose, Severity};
-use crate::program::{ConfigArgs, DaemonError, check_config, output, signals};
-use crate::storage::{Database, Expired, Reach, StoreError, Sweep};
+use crate::db::{Database, Expired, Reach, StoreError, Sweep};
+use crate::support::clock;
 
 /// Interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::metrics::{self, metrics};
 use crate::status::{FleetStatus, HostState, ProblemKind};
+use crate::support::metrics::{self, metrics};
 
 /// Maximum number of hosts with their own series; further hosts are only counted. One host is enough to raise an alert,
 /// and a fault on more hosts than this is not specific to any of them.
@@ -154,8 +154,8 @@ fn limit_clusters<const N: usize>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
     use crate::model::{Fleet, StateRow, UnknownReason, UtcTime, Verdict, meters};
+    use crate::support::clock;
 
     /// Builds a fleet from (host, cluster, storage verdict) tuples. Each verdict has held for 7 s.
     fn fleet(hosts: impl Iterator<Item = (String, String, Verdict)>) -> FleetStatus {

@@ -8,12 +8,12 @@ use parking_lot::{Mutex, MutexGuard};
 use super::fleet;
 use super::observers::Observers;
 use super::readiness::Readiness;
-use crate::clock;
-use crate::metrics::{self, Metrics};
-use crate::program::process_metrics;
-use crate::receiver::health::ReceiverHealth;
-use crate::receiver::intake::Outlet;
-use crate::web::Health;
+use crate::app::health::Health;
+use crate::app::process_metrics;
+use crate::support::clock;
+use crate::support::metrics::{self, Metrics};
+use crate::transport::receiver::health::ReceiverHealth;
+use crate::transport::receiver::intake::Outlet;
 
 /// The state behind `/healthz`, `/readyz` and `/metrics`.
 pub(super) struct CollectorHealth {

@@ -17,16 +17,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::health::CollectorHealth;
-use crate::clock;
+use crate::app::{Configuration, Stop, secret};
 use crate::config::Settings;
-use crate::log::{Chain, now_and_then};
+use crate::db::{CollectorHeartbeat, Database, Listened, ListeningCollector};
 use crate::model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Shared, Volume};
-use crate::program::{Configuration, Stop, secret};
-use crate::receiver::intake::Inlet;
-use crate::receiver::verdicts::refused_so_far;
-use crate::storage::{CollectorHeartbeat, Database, Listened, ListeningCollector};
-use crate::wire::keys::{HostKey, KeyRing};
-use crate::wire::{self, Signing};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::transport::receiver::intake::Inlet;
+use crate::transport::receiver::verdicts::refused_so_far;
+use crate::transport::wire::keys::{HostKey, KeyRing};
+use crate::transport::wire::{self, Signing};
 
 /// The heartbeat interval. Each heartbeat also flushes the queued frames of unchanged hosts, so this sets their write
 /// interval and maximum delay.

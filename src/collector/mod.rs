@@ -29,33 +29,33 @@ use self::heartbeat::Heartbeat;
 use self::polling::KEYS_EVERY_AT_FIRST;
 use self::readiness::NOTHING_RECEIVED;
 use self::writer::BatchWriter;
-use crate::clock;
+use crate::app::health::Health;
+use crate::app::instance_lock::Role;
+use crate::app::reload::{Part, Reader, Reloads};
+use crate::app::signals::{Hangups, ShutdownSignals};
+use crate::app::systemd::{self, Service};
+use crate::app::workers::Workers;
+use crate::app::{
+    self, ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
+    process, process_metrics, reload, secret, signals,
+};
 use crate::config::{
     CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, RotationSettings,
     Settings, TrustSettings, notification_brokers, nova_exchange,
 };
-use crate::metrics::{self, Metrics};
+use crate::db::{Database, ListeningCollector};
 use crate::model::{NovaNotification, Secret, Shared};
-use crate::program::instance_lock::Role;
-use crate::program::reload::{Part, Reader, Reloads};
-use crate::program::signals::{Hangups, ShutdownSignals};
-use crate::program::systemd::{self, Service};
-use crate::program::workers::Workers;
-use crate::program::{
-    self, ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
-    process, process_metrics, reload, secret, signals,
-};
-use crate::receiver::amqp::Consumer;
-use crate::receiver::amqp::events::{self, ConsumerEvents};
-use crate::receiver::amqp::notifications::{self, NotificationListener};
-use crate::receiver::health::ReceiverHealth;
-use crate::receiver::intake::{self, Inlet};
-use crate::receiver::udp::{self, UdpReceiver};
-use crate::receiver::verdicts;
-use crate::receiver::waiting::Limits;
-use crate::storage::{Database, ListeningCollector};
-use crate::web::Health;
-use crate::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
+use crate::support::clock;
+use crate::support::metrics::{self, Metrics};
+use crate::transport::receiver::amqp::Consumer;
+use crate::transport::receiver::amqp::events::{self, ConsumerEvents};
+use crate::transport::receiver::amqp::nova_events::{self, NotificationListener};
+use crate::transport::receiver::health::ReceiverHealth;
+use crate::transport::receiver::intake::{self, Inlet};
+use crate::transport::receiver::udp::{self, UdpReceiver};
+use crate::transport::receiver::verdicts;
+use crate::transport::receiver::write_queue::Limits;
+use crate::transport::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
 
 /// The metrics that the collector serves under `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -69,7 +69,7 @@ pub const METRICS: &[Metrics] = &[
     secondary_secret::METRICS,
     writer::METRICS,
     events::METRICS,
-    notifications::METRICS,
+    nova_events::METRICS,
     intake::METRICS,
     udp::METRICS,
     verdicts::METRICS,
@@ -114,8 +114,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = program::check_config::load(args, Purpose::Collector)?
-    else {
+    let Some(Loaded { settings, .. }) = app::check_config::load(args, Purpose::Collector)? else {
         return Ok(());
     };
     process::keep_files_private();

@@ -4,9 +4,9 @@
 
 use std::time::Instant;
 
-use crate::metrics::metrics;
 use crate::model::UtcTime;
-use crate::receiver::ttl_map::TtlMap;
+use crate::support::metrics::metrics;
+use crate::transport::receiver::ttl_map::TtlMap;
 
 /// Maximum number of tracked observers, far above any fleet size. Further ones are not counted until entries expire.
 const OBSERVERS_MAX: usize = 65_536;
@@ -71,8 +71,8 @@ impl Observers {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
-    use crate::receiver::ttl_map::TTL;
+    use crate::support::clock;
+    use crate::transport::receiver::ttl_map::TTL;
     use std::time::Duration;
 
     #[test]

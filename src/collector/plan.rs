@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
+use crate::app::{DaemonError, check_config, output};
 use crate::config::{CollectorSettings, SetOption, Settings, TrustSettings};
-use crate::program::{DaemonError, check_config, output};
 
 /// Prints the complete effective configuration.
 pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {

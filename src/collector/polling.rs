@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::fleet::show;
-use crate::clock;
-use crate::metrics::metrics;
+use crate::db::Database;
 use crate::status::FleetStatus;
-use crate::storage::Database;
-use crate::wire::{KeyOwners, LegacyHosts};
+use crate::support::clock;
+use crate::support::metrics::metrics;
+use crate::transport::wire::{KeyOwners, LegacyHosts};
 
 metrics! {
     /// Metrics polled from the database.

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::clock;
-use crate::log::now_and_then;
+use crate::db::{Database, ForgetOptions, Forgetting, StoreError};
 use crate::model::{ProbeTargets, Shared};
-use crate::storage::{Database, ForgetOptions, Forgetting, StoreError};
+use crate::support::clock;
+use crate::support::log::now_and_then;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// How long observers may go on reporting on a forgotten host before they have all read their new files.

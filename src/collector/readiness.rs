@@ -156,7 +156,7 @@ impl HeartbeatStatus {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use crate::support::clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use tokio::task::JoinHandle;
 
-use crate::clock;
 use crate::config::HistorySettings;
-use crate::log::{Chain, now_and_then};
-use crate::metrics::metrics;
-use crate::storage::{Database, Expired, Reach, StoreError, Sweep};
+use crate::db::{Database, Expired, Reach, StoreError, Sweep};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::metrics;
 
 metrics! {
     /// Retention metrics.

@@ -1,8 +1,8 @@
 //! Reports use of the secondary secret, so that the operator can see when a rotation is complete.
 
-use crate::clock;
-use crate::log::now_and_then;
-use crate::metrics::metrics;
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::support::metrics::metrics;
 
 metrics! {
     /// Use of the secondary secret.

@@ -6,17 +6,17 @@ use std::time::{Duration, Instant};
 
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
-use crate::clock;
-use crate::log::{Chain, now_and_then};
-use crate::metrics::metrics;
+use crate::app::Stop;
+use crate::db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
 use crate::model::{Proof, Received, Shared, Standing};
-use crate::program::Stop;
-use crate::receiver::intake::{DROPPED, Job, Outlet, Work};
-use crate::receiver::newest::newest_of;
-use crate::receiver::receipt::Receipt;
-use crate::receiver::repeat_queue::RepeatBatch;
-use crate::receiver::waiting::{Batch, Limits, STATE_AFTER, States, portions};
-use crate::storage::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::metrics;
+use crate::transport::receiver::intake::{DROPPED, Job, Outlet, Work};
+use crate::transport::receiver::latest_state::newest_of;
+use crate::transport::receiver::receipt::Receipt;
+use crate::transport::receiver::repeat_queue::RepeatBatch;
+use crate::transport::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
 
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -24,7 +24,7 @@ const RETRY_LONGEST: Duration = Duration::from_secs(1);
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// A write that fails this long after shutdown began is not retried. Another lock wait would exceed
-/// [`crate::program::DRAIN_LIMIT`], and the loss could not be logged.
+/// [`crate::app::DRAIN_LIMIT`], and the loss could not be logged.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 metrics! {

@@ -63,6 +63,16 @@ impl fmt::Debug for Draft {
 }
 
 impl Draft {
+    /// Whether this program runs a decider.
+    pub(crate) fn has_decider(&self) -> bool {
+        self.uses(&super::DeciderSettings::mode.title())
+    }
+
+    /// Whether an option is set, even to its default. A file that is named explicitly must exist.
+    pub(crate) fn is_set(&self, option: &OptionSpec) -> bool {
+        !self.setting(option).is_empty()
+    }
+
     /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
     /// validation problems.
     pub fn read(purpose: Purpose, inputs: &Inputs<'_>) -> Self {

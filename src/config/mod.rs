@@ -15,8 +15,6 @@ mod check;
 mod command;
 mod connection;
 mod decider;
-#[cfg(feature = "decider")]
-mod decider_policy;
 mod dns_name;
 mod draft;
 pub mod foreign;
@@ -29,6 +27,9 @@ pub(crate) mod nearest;
 mod notification_brokers;
 pub mod options;
 mod origin;
+#[cfg(feature = "publisher")]
+#[doc(hidden)]
+pub mod pipeline;
 mod problem;
 mod quorum;
 mod reload;

@@ -14,7 +14,7 @@ use super::catalog::{self, Endpoint};
 use super::error::Error;
 use super::http::{Api, parse_url, to_json, with_version};
 use super::tls::TlsFiles;
-use crate::clock;
+use crate::support::clock;
 
 const MICROVERSION_HEADER: &str = "openstack-api-version";
 
@@ -81,7 +81,7 @@ impl<'a> Call<'a> {
     }
 
     #[cfg(feature = "decider")]
-    pub(super) fn at(self, microversion: &'static str) -> Self {
+    pub(crate) fn at(self, microversion: &'static str) -> Self {
         let microversion = Some(microversion);
         Call {
             microversion,
@@ -102,7 +102,7 @@ impl Client {
     }
 
     /// Requests a microversion, such as `compute 2.59`.
-    pub(super) fn with_microversion(mut self, version: &'static str) -> Self {
+    pub(crate) fn with_microversion(mut self, version: &'static str) -> Self {
         let version = HeaderValue::from_static(version);
         self.headers.insert(MICROVERSION_HEADER, version);
         self
@@ -110,7 +110,7 @@ impl Client {
 
     /// Returns a copy of the client with its own session.
     #[cfg(feature = "decider")]
-    pub(super) fn detached(&self) -> Self {
+    pub(crate) fn detached(&self) -> Self {
         Client {
             headers: self.headers.clone(),
             ..Client::new(self.settings.clone(), self.timeout)
@@ -119,7 +119,7 @@ impl Client {
 
     /// A client with the same credentials, interface and region for another service. The version may be empty.
     #[cfg(feature = "decider")]
-    pub(super) fn for_service(&self, service: &'static str, version: &'static str) -> Self {
+    pub(crate) fn for_service(&self, service: &'static str, version: &'static str) -> Self {
         let mut settings = self.settings.clone();
         settings.endpoint = Endpoint {
             service,
@@ -144,7 +144,7 @@ impl Client {
     }
 
     /// Like [`Client::call`], without parsing the body.
-    pub(super) async fn call_raw(
+    pub(crate) async fn call_raw(
         &self,
         call: &Call<'_>,
         deadline: Instant,
@@ -170,12 +170,12 @@ impl Client {
 
     /// The service types in the token's catalog.
     #[cfg(feature = "decider")]
-    pub(super) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
+    pub(crate) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
         Ok(self.session(deadline).await?.service_types.clone())
     }
 
     /// Requests Keystone's version document. Services cache tokens, so their responses do not show that it is up.
-    pub(super) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
+    pub(crate) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
         let keystone = &self.session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
         let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);

@@ -6,7 +6,7 @@ use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::catalog::CatalogError;
-use crate::status::text::sanitize;
+use crate::support::text::sanitize;
 
 /// How many characters of an error response are quoted.
 const QUOTED_CHARS_MAX: usize = 300;
@@ -64,7 +64,7 @@ fn quote(body: &Value) -> String {
 }
 
 /// The start of a service's message, which may have several lines.
-pub(super) fn one_line(text: &str) -> String {
+pub(crate) fn one_line(text: &str) -> String {
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     sanitize(&format!("{words:.QUOTED_CHARS_MAX$}"))
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::error::{Cause, Error};
 use super::tls::{self, TlsFiles};
-use crate::clock;
+use crate::support::clock;
 
 /// The largest response body. A page of instances with the most user data and metadata that Nova allows fits.
 const BODY_BYTES_MAX: usize = 16 << 20;

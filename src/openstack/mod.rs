@@ -2,23 +2,11 @@
 
 mod auth;
 mod catalog;
-mod client;
+pub(crate) mod client;
 #[cfg(feature = "decider")]
-mod clouds;
-mod error;
-#[cfg(feature = "decider")]
-mod fleet;
+pub(crate) mod clouds;
+pub(crate) mod error;
 pub(crate) mod http;
-#[cfg(feature = "decider")]
-mod marks;
-#[cfg(feature = "decider")]
-mod nova;
-#[cfg(feature = "decider")]
-mod placement;
-#[cfg(feature = "decider")]
-mod records;
-#[cfg(feature = "decider")]
-mod rights;
 pub(crate) mod tls;
 mod trust;
 
@@ -30,8 +18,6 @@ pub(crate) use self::client::{Call, Client, Settings};
 #[cfg(feature = "decider")]
 pub use self::clouds::CloudsError;
 pub(crate) use self::error::Error;
-#[cfg(feature = "decider")]
-pub use self::nova::Nova;
 pub(crate) use self::tls::TlsFiles;
 #[cfg(feature = "decider")]
 pub(crate) use self::trust::Trust;

@@ -8,10 +8,10 @@ use super::event::NAMED_MAX;
 use super::i18n::{Language, tr};
 use super::instances::{is_shut_off, trouble_of};
 use super::rows::{HostRows, has_answered, is_valid, text_of, texts};
-use super::text::printable;
 use super::view::Trouble;
 use crate::model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
 use crate::model::{Place, UtcTime, Verdict, meters};
+use crate::support::text::printable;
 
 /// An instance that depends on failed storage.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]

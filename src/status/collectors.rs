@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
-use super::text::printable;
 use super::view::{CollectorView, HostView};
 use crate::model::{
     CollectorRow, Fleet, INTERVAL, ObserverRow, StateRow, UnknownReason, believed_for,
     declared_interval, is_same_host, may_be_host, meters,
 };
+use crate::support::text::printable;
 
 /// Seconds for which a host may be overdue before its collector is reported as deaf (receiving nothing). Collector
 /// heartbeats are written every second, and until the next one it is unclear whether the host or the collector is at

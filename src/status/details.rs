@@ -12,11 +12,11 @@ use serde::{Serialize, Serializer};
 use super::affected::{self, Impact, Resident};
 use super::i18n::{Language, tr};
 use super::rows::{HostRows, is_valid, text_of, texts};
-use super::text::printable;
 use super::view::{FleetView, OutsideView};
 use crate::model::{
     Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown, StateRow, UtcTime, Verdict, meters,
 };
+use crate::support::text::printable;
 
 /// A snapshot of all monitored hosts.
 #[derive(Debug, Clone, PartialEq, Serialize)]

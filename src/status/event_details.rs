@@ -14,9 +14,9 @@ use super::affected::{self, DependentInstance, Resident};
 use super::details::FleetStatus;
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
-use super::text::printable;
 use crate::model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
 use crate::model::{ChangeRow, UtcTime, meters};
+use crate::support::text::printable;
 
 /// How long before an event a running instance may have been last reported and still count: two default polls.
 const LAST_POLL_SECONDS: f64 = 60.0;

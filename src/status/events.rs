@@ -13,13 +13,13 @@ use super::nova;
 use super::printer::{Printer, TableOptions};
 use super::problem::{Problem, ProblemKind};
 use super::rows::{code_of, tally};
-use super::text::{age, printable};
 use super::view::FleetView;
 use crate::model::storage_probe::is_ping;
 use crate::model::{
     ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
     instance_state_name, meters, parse_time,
 };
+use crate::support::text::{age, printable};
 
 /// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
 const HOSTS_MIN: usize = 3;

@@ -12,9 +12,9 @@ use super::i18n::Language;
 use super::identity::{ambiguous_words, match_names};
 use super::problems::problems;
 use super::rows::{HostRows, by_observer};
-use super::text::printable;
 use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
 use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
+use crate::support::text::printable;
 
 impl FleetStatus {
     /// Builds the status from current state and, if the database has that view, from `ha_host`.

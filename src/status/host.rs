@@ -15,7 +15,6 @@ use super::probes;
 use super::rows::{
     HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
 };
-use super::text::{age, printable};
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
     PathView, StorageView, Verdict,
@@ -25,6 +24,7 @@ use crate::model::{
     FailReason, INTERVAL, Meter, StateRow, UnknownReason, Verdict as RowVerdict, declared_interval,
     meters,
 };
+use crate::support::text::{age, printable};
 
 /// The prefix of the pollster name for one gateway.
 pub(super) const GATEWAY_POLLSTER: &str = "storage_gateway/";

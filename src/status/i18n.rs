@@ -172,8 +172,8 @@ mod tests {
     /// The keys that the dashboard derives from the decider's codes.
     #[cfg(feature = "decider")]
     fn decider_keys() -> Vec<String> {
-        use crate::decider::coverage::Protection;
-        use crate::decider::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
+        use crate::failover::core::coverage::Protection;
+        use crate::failover::core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
         let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
         let causes = failures.chain([Verdict::Drill, Verdict::Rebooted, Verdict::Unknown]);
         let keys = causes.map(|name| format!("verdict-{name}"));
@@ -225,10 +225,10 @@ mod tests {
         used.extend(decider_keys());
         for directory in [
             "src/status",
-            "src/demo",
-            "src/dashboard",
-            "src/dashboard/failover",
-            "src/dashboard/coverage",
+            "src/standalone/demo",
+            "src/operator/dashboard",
+            "src/operator/dashboard/failover",
+            "src/operator/dashboard/coverage",
         ] {
             let files = std::fs::read_dir(directory)
                 .unwrap()

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use super::details::Details;
 use super::i18n::{Language, tr};
-use super::text::{age, printable};
 use super::view::{ConflictView, OutsideView};
 use crate::model::{HostNames, ObserverRow, Resolved};
+use crate::support::text::{age, printable};
 
 /// Clock skew in seconds, including storage latency, above which it is reported. Batching and a busy database add less
 /// than this.

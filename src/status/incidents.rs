@@ -11,10 +11,10 @@ use super::details::{Details, append_affected};
 use super::i18n::{Language, code_name, tr};
 use super::problem::{Problem, ProblemKind};
 use super::rows::tally;
-use super::text::age;
 use super::view::FleetView;
 use crate::model::UtcTime;
 use crate::model::storage_probe::is_ping;
+use crate::support::text::age;
 
 /// Maximum time, in seconds, between the starts of consecutive problems of one incident. Hosts that poll every 30 s
 /// detect the same loss at different times.

@@ -7,8 +7,8 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use super::rows::{HostRows, is_valid, text_of, texts};
-use super::text::printable;
 use crate::model::{Place, meters};
+use crate::support::text::printable;
 
 /// The instances of all agents.
 #[derive(Debug, Default)]

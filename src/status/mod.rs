@@ -24,17 +24,19 @@ mod incidents;
 mod instance_index;
 mod instances;
 mod nova;
+pub(crate) mod open_incidents;
 pub(crate) mod printer;
 pub(crate) mod probes;
 mod problem;
 mod problems;
 pub mod quarantine;
+#[cfg(feature = "storage")]
+#[doc(hidden)]
+pub mod query;
 mod rows;
 mod selection;
-pub(crate) mod stories;
 mod summary;
 pub(crate) mod table;
-pub(crate) mod text;
 mod view;
 
 pub use self::host_state::HostState;

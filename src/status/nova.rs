@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
-use super::text::printable;
 use crate::model::{NovaDetail, NovaEvent, NovaNotification};
+use crate::support::text::printable;
 
 /// A rollback within this many seconds of an abort is part of the abort.
 const ABORT_SECONDS: f64 = 60.0;

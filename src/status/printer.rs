@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::text::{columns, wrap};
+use crate::support::text::{columns, wrap};
 
 /// Options for terminal output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 //! Pure: no I/O and no clock.
 
 use super::printer::{Printer, TableOptions};
-use super::text::{age, json, printable, sanitize};
 use crate::model::{Quarantined, QuarantinedMessage};
+use crate::support::text::{age, json, printable, sanitize};
 
 /// Renders one line per message: ID, age, reason, sender, meter and resource.
 pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {

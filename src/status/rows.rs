@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::text::printable;
 use super::view::CodeView;
 use crate::model::{
     Fleet, GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
     may_be_host,
 };
+use crate::support::text::printable;
 
 /// Maximum difference, in seconds, between the timestamps of two readings of one poll. A poll waits at least 0.2 s for
 /// replies, so separate polls are never this close.

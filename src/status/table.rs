@@ -10,14 +10,14 @@ use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::incidents::incidents_in;
+use super::open_incidents::{OpenIncident, unexplained};
 use super::printer::{Printer, TableOptions, Tone, unbreakable};
-use super::stories::{OpenIncident, unexplained};
-use super::text::{age, columns, counted, pad_right, wrap};
 use super::view::{
     FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
     OutsideNetworkView, OutsideView, PathView, Trouble, Verdict,
 };
 use crate::model::UnknownReason;
+use crate::support::text::{age, columns, counted, pad_right, wrap};
 
 /// Width of the columns from STORAGE up to CLUSTER, including the two-space gaps. Their widest values are `reachable`,
 /// `119 min` and `119 min ago`.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use proptest::prelude::*;
 
-use super::text::columns;
 use super::*;
 use crate::model::{Fleet, PathRow, StateRow, UtcTime, Value, Verdict as RowVerdict, meters};
+use crate::support::text::columns;
 
 fn any_volume() -> impl Strategy<Value = f64> {
     prop_oneof![Just(0.0), Just(1.0), Just(2.0), Just(3.0), any::<f64>()]

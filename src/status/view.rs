@@ -1,6 +1,6 @@
 //! Defines the JSON schema of `compute-ha status` and the API. Field names and units are a stable interface.
 //!
-//! Strings from the network are truncated and sanitised by [`printable`](super::text::printable). Ages are in seconds,
+//! Strings from the network are truncated and sanitised by [`printable`](crate::support::text::printable). Ages are in seconds,
 //! as computed by the SQL view `ha_present`; a negative age means that the database clock moved backwards.
 //!
 //! Pure: no I/O and no clock.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::support::machine::{MANAGEMENT, Machine, STORAGE, WATCHDOG_SECONDS};
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 
 const RESET_AFTER: u64 = 10;
 /// The time from the loss to the reset, as the agent announces it.

@@ -6,16 +6,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ceilometer_ha::agent::pollsters::known_meters;
 use ceilometer_ha::config::lookup;
 use ceilometer_ha::config::options::OPTIONS;
+use ceilometer_ha::config::pipeline::{self, Against, Pipeline};
 use ceilometer_ha::config::spec::{Form, OptionSpec};
 use ceilometer_ha::config::{
     ConfigText, Connection, Loaded, Namespace, PluginFormat, Problem, Problems, Purpose, Quorum,
     Settings, Severity, load,
 };
 use ceilometer_ha::model::Secret;
-use ceilometer_ha::pipeline::{self, Against, Pipeline};
-use ceilometer_ha::pollsters::known_meters;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))

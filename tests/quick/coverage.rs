@@ -2,14 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::decider::coverage::Protection::{
+use ceilometer_ha::failover::core::coverage::Protection::{
     NeedsApproval, Protected, Unprotected, Unverified,
 };
-use ceilometer_ha::decider::coverage::{
+use ceilometer_ha::failover::core::coverage::{
     Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
     samples,
 };
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
     Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode, PastFence, Policy,
     Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, Stored, Verification,
@@ -251,7 +251,7 @@ impl Site {
     }
 
     fn probe_storage(&mut self, names: &[&str]) {
-        let probe = |name: &&str| ceilometer_ha::decider::Gateway {
+        let probe = |name: &&str| ceilometer_ha::failover::core::Gateway {
             address: (*name).to_owned(),
             ..Default::default()
         };

@@ -8,26 +8,29 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ceilometer_ha::agent::pollsters;
 use ceilometer_ha::agent::readiness::{Readiness, makes_unready};
-use ceilometer_ha::clock;
 use ceilometer_ha::collector::readiness::Readiness as CollectorReadiness;
 use ceilometer_ha::config::options::OPTIONS;
+use ceilometer_ha::config::pipeline;
+use ceilometer_ha::config::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
 use ceilometer_ha::config::spec::{OptionSpec, Reload};
 use ceilometer_ha::config::{self, ConfigText, Purpose};
-use ceilometer_ha::doctor::{Check, Subject};
-use ceilometer_ha::metrics::{Declaration, Metrics};
+use ceilometer_ha::db::RowRefusal;
+use ceilometer_ha::failover::daemon;
 use ceilometer_ha::model::{
     Evidence, FailReason, GatewayStatus, Identity, Received, ReceivedMeter, Standing, UtcTime,
     Value, meters,
 };
-use ceilometer_ha::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
-use ceilometer_ha::publisher::notifier::delivery::Delivery;
-use ceilometer_ha::publisher::udp::Outcome;
-use ceilometer_ha::receiver::health::ReceiverHealth;
+use ceilometer_ha::operator::doctor::{Check, Subject};
 use ceilometer_ha::status::ProblemKind;
-use ceilometer_ha::storage::RowRefusal;
-use ceilometer_ha::wire::Refusal;
-use ceilometer_ha::{agent, collector, decide, pipeline, pollsters};
+use ceilometer_ha::support::clock;
+use ceilometer_ha::support::metrics::{Declaration, Metrics};
+use ceilometer_ha::transport::publisher::amqp::delivery::Delivery;
+use ceilometer_ha::transport::publisher::udp::Outcome;
+use ceilometer_ha::transport::receiver::health::ReceiverHealth;
+use ceilometer_ha::transport::wire::Refusal;
+use ceilometer_ha::{agent, collector};
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -359,7 +362,7 @@ fn declared(lists: &[Metrics]) -> BTreeMap<&'static str, Declaration> {
 fn all_declared() -> BTreeMap<&'static str, Declaration> {
     let mut all = declared(agent::METRICS);
     all.extend(declared(collector::METRICS));
-    all.extend(declared(decide::METRICS));
+    all.extend(declared(daemon::METRICS));
     all
 }
 
@@ -393,10 +396,10 @@ fn metrics_table(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -
 #[test]
 fn documented_metrics_match_the_daemons() {
     let (agent, collector) = (declared(agent::METRICS), declared(collector::METRICS));
-    for lists in [agent::METRICS, collector::METRICS, decide::METRICS] {
+    for lists in [agent::METRICS, collector::METRICS, daemon::METRICS] {
         // These panic on a name that Prometheus does not allow.
-        ceilometer_ha::metrics::begin(lists, &[]);
-        ceilometer_ha::metrics::render(lists, clock::now(), || {});
+        ceilometer_ha::support::metrics::begin(lists, &[]);
+        ceilometer_ha::support::metrics::render(lists, clock::now(), || {});
     }
     let is_shared = |name: &str| agent.contains_key(name) && collector.contains_key(name);
     let own = |name: &str| !is_shared(name);
@@ -406,7 +409,7 @@ fn documented_metrics_match_the_daemons() {
             ("both", metrics_table(&agent, is_shared)),
             ("agent", metrics_table(&agent, own)),
             ("collector", metrics_table(&collector, own)),
-            ("decider", metrics_table(&declared(decide::METRICS), own)),
+            ("decider", metrics_table(&declared(daemon::METRICS), own)),
         ],
     );
 }

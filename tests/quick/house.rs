@@ -192,7 +192,7 @@ fn files_of_a_folder_import_each_other_in_no_circle() {
         }
         circles.extend(left.into_keys().map(|name| folder.join(name)));
     }
-    let allowed = ["notifier", "target"].map(|name| root().join("src/pipeline").join(name));
+    let allowed = ["notifier", "target"].map(|name| root().join("src/config/pipeline").join(name));
     assert_eq!(circles, allowed);
 }
 
@@ -228,7 +228,7 @@ fn pure_files_are_pure() {
 #[test]
 fn only_calls_that_no_crate_makes_safe_are_unsafe() {
     let places = [
-        "src/pollsters/libvirt/sys",
+        "src/agent/pollsters/libvirt/sys",
         "src/agent/realtime/sys.rs",
         "src/collector/socket_activation.rs",
     ];

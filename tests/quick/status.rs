@@ -2,6 +2,7 @@
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{
     Fleet, Metadata, Meter, Place, Secret, UnknownReason, Value, believed_for, declared_interval,
     meters,
@@ -9,7 +10,6 @@ use ceilometer_ha::model::{
 use ceilometer_ha::status::{
     FleetView, HostView, TableOptions, Trouble, Verdict, render_problems, render_table,
 };
-use ceilometer_ha::storage::Database;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, raw_sql};
 use tokio::runtime::Runtime;

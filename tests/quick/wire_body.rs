@@ -3,8 +3,10 @@
 use ceilometer_ha::model::{
     Identity, Metadata, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::wire::envelope::{self, BODY_BYTES_MAX, BODY_MESSAGES_MAX, Notification};
-use ceilometer_ha::wire::{self, Refusal, Signing, Verifier, Via, msgpack};
+use ceilometer_ha::transport::wire::envelope::{
+    self, BODY_BYTES_MAX, BODY_MESSAGES_MAX, Notification,
+};
+use ceilometer_ha::transport::wire::{self, Refusal, Signing, Verifier, Via, msgpack};
 use proptest::prelude::*;
 use serde_json::Value as Json;
 

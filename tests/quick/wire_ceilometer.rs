@@ -1,7 +1,7 @@
 //! Tests signature compatibility with current Ceilometer's own code, in both directions.
 
 use ceilometer_ha::model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 use serde_json::Value as Json;
 
 const PATH: &str = "udp://192.0.2.6:4953";

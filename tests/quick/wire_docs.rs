@@ -5,8 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use ceilometer_ha::model::{Secret, UtcTime, Value};
-use ceilometer_ha::wire::envelope::{self, Notification};
-use ceilometer_ha::wire::{self, Verifier, Via, msgpack, signature};
+use ceilometer_ha::transport::wire::envelope::{self, Notification};
+use ceilometer_ha::transport::wire::{self, Verifier, Via, msgpack, signature};
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value as Json;
 use sha2::Sha256;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use ceilometer_ha::config::pipeline::Emitter;
 use ceilometer_ha::model::{
     Identity, Meter, MeterType, Proof, Reading, Received, Sample, Secret, UtcTime, Value, Volume,
     metadata, meters,
 };
-use ceilometer_ha::pipeline::Emitter;
-use ceilometer_ha::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::wire::{self, KeyOwners, Policy, Refusal, Signing, Verifier, Via};
+use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
+use ceilometer_ha::transport::wire::{self, KeyOwners, Policy, Refusal, Signing, Verifier, Via};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 

@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 use ceilometer_ha::model::{
     Identity, Meter, MeterType, Reading, Received, Sample, Secret, UtcTime, Value, Volume,
 };
-use ceilometer_ha::wire::pytext::{self, Dialect};
-use ceilometer_ha::wire::{self, Refusal, msgpack, signature};
+use ceilometer_ha::transport::wire::pytext::{self, Dialect};
+use ceilometer_ha::transport::wire::{self, Refusal, msgpack, signature};
 use proptest::prelude::*;
 use serde_json::Value as Json;
 

@@ -1,8 +1,8 @@
 //! An AMQP client for tests: publishes like an agent, and inspects queues.
 
 use ceilometer_ha::model::{Reading, Secret, UtcTime};
-use ceilometer_ha::wire::envelope::{self, Notification};
-use ceilometer_ha::wire::{self, Signing};
+use ceilometer_ha::transport::wire::envelope::{self, Notification};
+use ceilometer_ha::transport::wire::{self, Signing};
 use lapin::options::{
     BasicGetOptions, BasicPublishOptions, ConfirmSelectOptions, ExchangeDeclareOptions,
     QueueBindOptions, QueueDeclareOptions,

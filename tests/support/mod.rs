@@ -40,7 +40,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 use serde_json::Value;
 
 /// The default timeout for waits. It is far above the expected times, so only a condition that never holds reaches it.

@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::app::{ConfigArgs, load_settings};
+use ceilometer_ha::config::pipeline::{NotifierTarget, Policy};
 use ceilometer_ha::config::{BrokerSettings, Purpose};
 use ceilometer_ha::model::{Secret, Shared};
-use ceilometer_ha::pipeline::{NotifierTarget, Policy};
-use ceilometer_ha::program::{ConfigArgs, load_settings};
-use ceilometer_ha::publisher::notifier::delivery::{Delivery, Undeliverable};
-use ceilometer_ha::publisher::notifier::{self, NotifierPublisher};
-use ceilometer_ha::publisher::queue::Queue;
-use ceilometer_ha::wire::Signing;
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::publisher::amqp::delivery::{Delivery, Undeliverable};
+use ceilometer_ha::transport::publisher::amqp::{self, NotifierPublisher};
+use ceilometer_ha::transport::publisher::queue::Queue;
+use ceilometer_ha::transport::wire::Signing;
 
 use super::site::{HOST, SECRET, reading};
 use super::wait_until;
@@ -81,7 +81,7 @@ impl Publishing {
             &target,
             HOST,
             (&Arc::new(broker(url, options)), &signing),
-            notifier::in_memory(policy),
+            amqp::in_memory(policy),
             Arc::clone(&queue),
             Box::new(move |delivery| recorded.lock().unwrap().record(delivery)),
         );

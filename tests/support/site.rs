@@ -11,9 +11,9 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Identity, Reading, Sample, Secret, Value, Volume, meters};
-use ceilometer_ha::wire;
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::wire;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 

@@ -2,10 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{
     Fleet, Identity, PathRow, Received, ReceivedMeter, Secret, StateRow, UtcTime, Value,
 };
-use ceilometer_ha::storage::Database;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ceilometer_ha::agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
+use ceilometer_ha::agent::pollsters::known_meters;
+use ceilometer_ha::config::pipeline::{self, Against, Pipeline};
 use ceilometer_ha::config::{self, ConfigText, Problem, Problems, Purpose, Severity};
-use ceilometer_ha::openstack::Nova;
-use ceilometer_ha::pipeline::{self, Against, Pipeline};
-use ceilometer_ha::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
-use ceilometer_ha::pollsters::known_meters;
+use ceilometer_ha::failover::nova::Nova;
 
 /// A secret value that must not appear in any error message.
 const SECRET: &str = "hunter2hunter2hunter2";

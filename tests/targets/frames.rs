@@ -2,8 +2,8 @@
 //! a valid MAC.
 
 use ceilometer_ha::model::{Secret, is_host_name};
-use ceilometer_ha::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::wire::{self, KeyOwners, Policy, Verifier, Via};
+use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
+use ceilometer_ha::transport::wire::{self, KeyOwners, Policy, Verifier, Via};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use ceilometer_ha::agent::pollsters::libvirt::domain::{self, Domain};
+use ceilometer_ha::config::pipeline::Emitter;
 use ceilometer_ha::model::{
     Identity, Metadata, Reading, Received, Sample, Secret, UtcTime, Value, Volume, is_host_name,
     metadata, meters,
 };
-use ceilometer_ha::pipeline::Emitter;
-use ceilometer_ha::pollsters::libvirt::domain::{self, Domain};
-use ceilometer_ha::wire::pytext::{self, Dialect};
-use ceilometer_ha::wire::{self, Refusal, envelope, msgpack, signature};
+use ceilometer_ha::transport::wire::pytext::{self, Dialect};
+use ceilometer_ha::transport::wire::{self, Refusal, envelope, msgpack, signature};
 
 const SECRET: &str = "a shared secret";
 /// The maximum UDP payload over IPv4.

@@ -2,8 +2,8 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ceilometer_ha::pollsters::ping::icmp::{self, Family, SocketKind};
-use ceilometer_ha::pollsters::ping::netlink;
+use ceilometer_ha::agent::pollsters::ping::icmp::{self, Family, SocketKind};
+use ceilometer_ha::agent::pollsters::ping::netlink;
 
 const COOKIE: [u8; icmp::COOKIE_LEN] = [0xc0; icmp::COOKIE_LEN];
 const IDENT: u16 = 0x1234;

@@ -5,15 +5,15 @@ use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
 use super::judge::Observation;
-use super::reach::{self, HostReach, PingEvidence};
-use crate::clock;
+use super::reachability::{self, HostReach, PingEvidence};
+use crate::agent::pollsters::ping::attempt::{Attempt, probe};
+use crate::agent::pollsters::ping::path::LocalPath;
+use crate::agent::pollsters::ping::prober;
+use crate::agent::pollsters::ping::round::Plan;
+use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes};
 use crate::config::Settings;
-use crate::pipeline::{Pipeline, Publisher};
-use crate::pollsters::ping::attempt::{Attempt, probe};
-use crate::pollsters::ping::path::LocalPath;
-use crate::pollsters::ping::prober;
-use crate::pollsters::ping::round::Plan;
-use crate::pollsters::ping::routes::{LOOPBACK, Routes};
+use crate::config::pipeline::{Pipeline, Publisher};
+use crate::support::clock;
 
 /// Ping schedule. One reply out of three shows that a host is reachable.
 const PLAN: Plan = Plan {
@@ -99,11 +99,11 @@ impl ReportHosts {
         let of_host = |host: &String| {
             let addresses = self.addresses.get(host).into_iter().flatten();
             let reach = |address| *pinged.get(address).unwrap_or(&Some(Observation::Unknown));
-            reach::any_of(&addresses.map(reach).collect::<Vec<_>>())
+            reachability::any_of(&addresses.map(reach).collect::<Vec<_>>())
         };
         let of = |to: &ReportDestination| match to.has_connection && !is_disconnected(&to.path) {
             true => Some(Observation::Reachable),
-            false => reach::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>()),
+            false => reachability::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>()),
         };
         destinations.iter().map(of).collect()
     }
@@ -143,7 +143,7 @@ impl ReportHosts {
                     && routes.next_hop_is_silent(address).unwrap_or(false),
                 answered_before: self.answered.contains_key(&address),
             };
-            let finding = reach::host(&evidence, PLAN.count);
+            let finding = reachability::host(&evidence, PLAN.count);
             if finding == Observation::Reachable {
                 self.answered.insert(address, now);
             }

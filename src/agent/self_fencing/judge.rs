@@ -158,7 +158,7 @@ fn lost_since(loss: Option<Loss>, now: Instant) -> Option<Instant> {
 mod tests {
     use super::Observation::{Lost, Reachable, Unknown};
     use super::*;
-    use crate::clock;
+    use crate::support::clock;
     use proptest::prelude::*;
 
     const RESET_AFTER: Duration = Duration::from_secs(10);

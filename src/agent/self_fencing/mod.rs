@@ -9,7 +9,7 @@
 mod destinations;
 mod device;
 mod judge;
-mod reach;
+mod reachability;
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -21,21 +21,21 @@ use parking_lot::Mutex;
 
 use self::destinations::{ReportDestination, ReportHosts, destinations};
 use self::judge::{Judge, Observation, Step};
-use self::reach::HostReach;
+use self::reachability::HostReach;
 use super::Common;
 use super::health::AgentHealth;
-use crate::clock;
+use crate::agent::pollsters::PollsterEntry;
+use crate::agent::pollsters::pollsters_of;
+use crate::agent::pollsters::storage::VERDICT;
+use crate::app::DaemonError;
+use crate::app::stop::Woken;
+use crate::app::workers::Workers;
+use crate::config::pipeline::Pipeline;
 use crate::config::{SelfFencingSettings, Settings, effective_timeout};
-use crate::log::now_and_then;
-use crate::metrics::metrics;
 use crate::model::{Sample, Shared, Volume, meters};
-use crate::pipeline::Pipeline;
-use crate::pollsters::PollsterEntry;
-use crate::pollsters::pollsters_of;
-use crate::pollsters::storage::VERDICT;
-use crate::program::DaemonError;
-use crate::program::stop::Woken;
-use crate::program::workers::Workers;
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::support::metrics::metrics;
 
 /// Interval between destination probes while storage is reachable: enough to track which hosts answer.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
@@ -190,7 +190,7 @@ impl SelfFencing {
             let is_disconnected = |path: &str| self.common.health.readiness().is_away(path);
             let reaches = hosts.check(&destinations, is_disconnected);
             // The result is unknown if all publishers send to the local host.
-            let finding = reach::any_of(&reaches).unwrap_or(Observation::Unknown);
+            let finding = reachability::any_of(&reaches).unwrap_or(Observation::Unknown);
             self.judge
                 .lock()
                 .publishers(finding, clock::now(), PROBE_VALID_FOR);

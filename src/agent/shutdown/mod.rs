@@ -10,9 +10,9 @@ use std::time::Duration;
 pub(super) use self::instances::RunningInstances;
 use super::Common;
 use super::publishers::PublisherHandle;
-use crate::clock;
 use crate::model::{Sample, meters};
-use crate::publisher::queue::Batch;
+use crate::support::clock;
+use crate::transport::publisher::queue::Batch;
 
 /// How long the announcement waits for systemd and for polls in progress. Later samples are discarded.
 const WAIT_LIMIT: Duration = Duration::from_secs(1);

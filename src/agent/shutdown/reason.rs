@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use crate::clock;
+use crate::agent::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder};
 use crate::config::CommandLine;
-use crate::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder};
+use crate::support::clock;
 
 /// Why the agent stops. The discriminant is the volume of `compute.shutdown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

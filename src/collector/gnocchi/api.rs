@@ -6,11 +6,11 @@ use serde_json::Value;
 use thiserror::Error;
 
 use super::{ceilometer, message};
-use crate::clock;
 use crate::config::{CatalogSettings, GnocchiSettings, Settings};
-use crate::log::now_and_then;
+use crate::db::{StoreError, StoredSample};
 use crate::openstack::{self, Call, Client, Endpoint, Method, StatusCode, TlsFiles};
-use crate::storage::{StoreError, StoredSample};
+use crate::support::clock;
+use crate::support::log::now_and_then;
 
 /// How long a request may take, including any login. Its samples are then sent again later.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);

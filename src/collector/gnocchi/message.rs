@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::ceilometer;
+use crate::db::StoredSample;
 use crate::openstack::Project;
-use crate::storage::StoredSample;
 
 /// Maximum length of a unit in Gnocchi, in characters. Longer units are truncated.
 const UNIT_CHARS_MAX: usize = 31;

@@ -13,12 +13,12 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use self::api::{Gnocchi, SendError};
-use crate::clock;
+use crate::app::Configuration;
 use crate::config::{CatalogSettings, Dispatcher};
-use crate::log::{Chain, now_and_then};
-use crate::metrics::metrics;
-use crate::program::Configuration;
-use crate::storage::Database;
+use crate::db::Database;
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::metrics;
 
 metrics! {
     /// Metrics of the Gnocchi export.

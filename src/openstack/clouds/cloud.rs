@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use crate::config::nearest::nearest;
-use crate::log::Chain;
 use crate::model::Secret;
 use crate::openstack::auth::{Credentials, Named, Reference};
 use crate::openstack::catalog::Endpoint;
 use crate::openstack::client::Settings;
 use crate::openstack::http::parse_url;
 use crate::openstack::tls::{self, TlsFiles};
+use crate::support::log::Chain;
 
 /// The keys that are read, in a cloud or its `auth`.
 const KEYS: &str = "auth_type auth_url username user_id password user_domain_id user_domain_name \

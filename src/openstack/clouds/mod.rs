@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use self::cloud::Cloud;
 use super::client::Settings;
-use crate::status::text::paste_hint;
+use crate::support::text::paste_hint;
 
 /// Maximum file size. One cloud takes a few hundred bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
@@ -36,7 +36,7 @@ pub struct CloudsError {
 type Clouds = BTreeMap<String, Cloud>;
 
 /// Returns the settings, and warnings about keys that are ignored.
-pub(super) fn load(
+pub(crate) fn load(
     path: &Path,
     name: Option<&str>,
 ) -> Result<(Settings, Vec<String>), CloudsError> {

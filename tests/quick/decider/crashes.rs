@@ -1,6 +1,6 @@
 //! Kills the decider at every journalled step of whole incidents, and checks how each one ends.
 
-use ceilometer_ha::decider::Action;
+use ceilometer_ha::failover::core::Action;
 
 use super::scenario::final_facts;
 use super::world::trace::{Trace, starts_with_words};

@@ -4,7 +4,7 @@
 //! From each state the run either proceeds or suffers an injected fault (a mishap). The search covers every placement
 //! of up to `Check::mishaps` mishaps; between them, time and the cloud advance deterministically.
 
-use ceilometer_ha::decider::{Action, InstanceState, NeedCode, Phase};
+use ceilometer_ha::failover::core::{Action, InstanceState, NeedCode, Phase};
 use stateright::{Checker, Model, Property};
 
 use super::world::cloud::timed_out;

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use ceilometer_ha::decider::{Ending, Gate, InstanceState, NeedCode, Verdict};
+use ceilometer_ha::failover::core::{Ending, Gate, InstanceState, NeedCode, Verdict};
 
 use super::scenario::Scenario;
 use super::world::trace::{Trace, starts_with_words};

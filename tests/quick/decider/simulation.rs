@@ -1,6 +1,6 @@
 //! Runs short seeded simulations; `benches/decider.rs` runs long ones. `SEED=N` selects another seed.
 
-use ceilometer_ha::decider::step;
+use ceilometer_ha::failover::core::step;
 
 use super::fleet::{Mix, Tally, simulate};
 use super::world::World;

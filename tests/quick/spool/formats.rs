@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ceilometer_ha::model::UtcTime;
-use ceilometer_ha::publisher::spool::disk::{DiskFolder, folder_of, used};
-use ceilometer_ha::publisher::spool::record::Record;
-use ceilometer_ha::publisher::spool::store::{Store, Stored};
+use ceilometer_ha::transport::publisher::spool::disk::{DiskFolder, folder_of, used};
+use ceilometer_ha::transport::publisher::spool::record::Record;
+use ceilometer_ha::transport::publisher::spool::store::{Store, Stored};
 use tempfile::TempDir;
 
 const FIRST_SEGMENT: &str = "00000000000000000001.seg";

@@ -11,8 +11,8 @@ use crate::support::hypervisor::Hypervisor;
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::{program, run, run_unchecked, wait_for};
-use ceilometer_ha::publisher::spool::disk::folder_of;
-use ceilometer_ha::wire::keys::HostKey;
+use ceilometer_ha::transport::publisher::spool::disk::folder_of;
+use ceilometer_ha::transport::wire::keys::HostKey;
 
 /// The uid of the unprivileged user `nobody`.
 const NOBODY: u32 = 65534;

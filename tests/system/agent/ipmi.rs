@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::bmc::Bmc;
-use ceilometer_ha::clock;
+use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::{Context, Pollster, listed};
 use ceilometer_ha::config::{self, ConfigText, Purpose, Settings};
 use ceilometer_ha::model::{FailReason, Sample, Volume, meters};
-use ceilometer_ha::pollsters::storage::SharedMemory;
-use ceilometer_ha::pollsters::{Context, Pollster, listed};
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 

@@ -14,15 +14,15 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, SECRET, Site};
 use crate::support::{program, query, run, wait_for, wait_until};
 use ceilometer_ha::agent;
-use ceilometer_ha::clock;
-use ceilometer_ha::config::{self, CommandLine, ConfigText, Purpose, Settings};
-use ceilometer_ha::metrics;
-use ceilometer_ha::model::{FailReason, Sample, Secret, Value, Volume, meters};
-use ceilometer_ha::pollsters::exec::{
+use ceilometer_ha::agent::pollsters::exec::{
     self, CommandEnd, CommandLimits, CommandOrder, CommandReport,
 };
-use ceilometer_ha::pollsters::storage::SharedMemory;
-use ceilometer_ha::pollsters::{Context, Pollster, PollsterEntry, listed};
+use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::{Context, Pollster, PollsterEntry, listed};
+use ceilometer_ha::config::{self, CommandLine, ConfigText, Purpose, Settings};
+use ceilometer_ha::model::{FailReason, Sample, Secret, Value, Volume, meters};
+use ceilometer_ha::support::clock;
+use ceilometer_ha::support::metrics;
 use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;

@@ -13,7 +13,7 @@ use crate::support::process::Process;
 use crate::support::publishing::accepted;
 use crate::support::site::{HOST, Site};
 use crate::support::{mariadb, program, rabbitmq, run, wait_until};
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 
 /// The default number of kills.
 const KILLS: u64 = 12;

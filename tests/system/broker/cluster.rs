@@ -1,6 +1,6 @@
 //! A three-node RabbitMQ cluster with quorum queues, as on typical OpenStack controllers.
 
-use ceilometer_ha::pipeline::Policy;
+use ceilometer_ha::config::pipeline::Policy;
 
 use crate::support::publishing::{Publishing, TOPIC};
 use crate::support::rabbitmq::{Server, url_of_cluster};

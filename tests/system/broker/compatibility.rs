@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ceilometer_ha::pipeline::Policy;
-use ceilometer_ha::receiver::amqp::notifications::NotificationListener;
+use ceilometer_ha::config::pipeline::Policy;
+use ceilometer_ha::transport::receiver::amqp::nova_events::NotificationListener;
 use lapin::options::QueueDeclareOptions;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;

@@ -500,7 +500,7 @@ fn messages_queued_before_startup_do_not_update_the_current_state() {
     assert_eq!(states("node-dead"), 0, "the reading's age is unknown");
 }
 
-/// Replays the notifications that Nova published while an instance moved across three hosts; see src/wire/nova.rs.
+/// Replays the notifications that Nova published while an instance moved across three hosts; see src/transport/wire/nova.rs.
 #[test]
 fn nova_notifications_become_events_and_still_reach_other_listeners() {
     let (server, site) = (Server::start(), Site::new());

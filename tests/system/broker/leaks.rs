@@ -7,9 +7,9 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ceilometer_ha::broker::{Broker, CONNECT_LIMIT};
-use ceilometer_ha::clock;
 use ceilometer_ha::config::{ConfigText, Purpose, load};
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::broker::{Broker, CONNECT_LIMIT};
 use futures_util::future::join_all;
 
 /// The number of connection attempts for each kind of failure.

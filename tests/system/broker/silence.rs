@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 
 use crate::support::process::Process;

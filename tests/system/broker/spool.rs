@@ -13,9 +13,9 @@ use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::site::{Daemon, Site};
 use crate::support::{run, wait_until};
-use ceilometer_ha::clock;
-use ceilometer_ha::publisher::spool::disk::{DiskFolder, folder_of};
-use ceilometer_ha::publisher::spool::store::Store;
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::publisher::spool::disk::{DiskFolder, folder_of};
+use ceilometer_ha::transport::publisher::spool::store::Store;
 use lapin::options::BasicGetOptions;
 use serde_json::Value as Json;
 

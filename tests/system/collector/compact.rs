@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ceilometer_ha::model::Secret;
-use ceilometer_ha::wire::{self, Verifier, Via};
+use ceilometer_ha::transport::wire::{self, Verifier, Via};
 use nix::sys::signal::Signal;
 
 use crate::support::mariadb::Server;

@@ -9,8 +9,8 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, EPOCH, HOST, Lock, Site, reading, signed};
 use crate::support::store::block;
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Identity, Reading, UtcTime, Value, Volume, meters};
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 

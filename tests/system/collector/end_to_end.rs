@@ -6,9 +6,9 @@ mod intake {
 
     use std::collections::{BTreeMap, BTreeSet};
 
-    use ceilometer_ha::clock;
     use ceilometer_ha::model::{Secret, Value};
-    use ceilometer_ha::wire::{self, msgpack, signature};
+    use ceilometer_ha::support::clock;
+    use ceilometer_ha::transport::wire::{self, msgpack, signature};
     use nix::sys::signal::Signal;
     use proptest::prelude::*;
     use proptest::sample::Index;
@@ -494,8 +494,8 @@ mod lifecycle {
 
     use std::time::Duration;
 
-    use ceilometer_ha::clock;
-    use ceilometer_ha::program::DRAIN_LIMIT;
+    use ceilometer_ha::app::DRAIN_LIMIT;
+    use ceilometer_ha::support::clock;
     use nix::sys::signal::Signal;
 
     use crate::support::process::Process;

@@ -67,8 +67,8 @@ fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
 }
 
 mod long {
+    use ceilometer_ha::agent::pollsters::libvirt::figures;
     use ceilometer_ha::model::{Meter, meters};
-    use ceilometer_ha::pollsters::libvirt::figures;
     use serde_json::{Value as Json, json};
 
     use super::*;

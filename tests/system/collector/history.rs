@@ -5,9 +5,9 @@ use std::process::{Command, Output};
 
 use crate::support::site::{Daemon, Site};
 use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
-use ceilometer_ha::clock;
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
-use ceilometer_ha::storage::Database;
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 

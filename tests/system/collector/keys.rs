@@ -7,10 +7,10 @@ use std::process::{Command, Output};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, SECRET, Site, reading, signed};
 use crate::support::{program, run_unchecked, wait_for};
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Secret, Value, Volume};
-use ceilometer_ha::wire::keys::HostKey;
-use ceilometer_ha::wire::{self, Signing};
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::wire::keys::HostKey;
+use ceilometer_ha::transport::wire::{self, Signing};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 

@@ -6,8 +6,8 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Reading, UtcTime, Value, meters};
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 
 use crate::support::process::Process;

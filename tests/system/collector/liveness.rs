@@ -3,8 +3,8 @@
 use std::fs;
 use std::process::Command;
 
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Meter, Reading, Value, Volume, meters};
+use ceilometer_ha::support::clock;
 use serde_json::{Value as Json, json};
 
 use crate::support::cloud::{missing_hosts, problem, problems, since, words};

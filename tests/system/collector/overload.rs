@@ -6,7 +6,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
 use crate::support::{wait_for, wait_for_value, wait_until};
 use ceilometer_ha::model::{Reading, Secret, Value};
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 
 /// The queue capacity available to a single sender address; see docs/reference/limits.md.
 const WAITING: u64 = 20_000 / 5 * 4;

@@ -16,7 +16,7 @@ use crate::support::disk::Disk;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
 use crate::support::{program, run, wait_for, wait_until};
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::sys::signal::Signal;
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};

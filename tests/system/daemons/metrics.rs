@@ -13,7 +13,7 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Lock, Site, goldens, reading, signed, signed_with};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
 use ceilometer_ha::model::{Meter, MeterType, Reading, Volume, meters};
-use ceilometer_ha::wire::Refusal;
+use ceilometer_ha::transport::wire::Refusal;
 
 const BOTH: [Daemon; 2] = [Daemon::Agent, Daemon::Collector];
 /// Probes per poll for each of the two gateways.

@@ -8,10 +8,10 @@ use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::app::DRAIN_LIMIT;
 use ceilometer_ha::model::Secret;
-use ceilometer_ha::program::DRAIN_LIMIT;
-use ceilometer_ha::wire;
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::wire;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use ceilometer_ha::decider::{FailureKind, Power};
-use ceilometer_ha::fence::{DevicesFile, Fencer};
+use ceilometer_ha::failover::core::{FailureKind, Power};
+use ceilometer_ha::failover::fence::{DevicesFile, Fencer};
 use nix::sys::signal::Signal;
 
 use super::Site;

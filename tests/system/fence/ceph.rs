@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::Power;
-use ceilometer_ha::fence::Fencer;
+use ceilometer_ha::failover::core::Power;
+use ceilometer_ha::failover::fence::Fencer;
+use ceilometer_ha::support::clock;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 

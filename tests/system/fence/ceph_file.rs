@@ -1,7 +1,7 @@
 //! Ceph clusters and levels in the devices file.
 
-use ceilometer_ha::decider::StorageLevel;
-use ceilometer_ha::fence::{Fencer, LoadError};
+use ceilometer_ha::failover::core::StorageLevel;
+use ceilometer_ha::failover::fence::{Fencer, LoadError};
 
 use super::Site;
 use crate::support::{LIMIT, write_private};

@@ -1,7 +1,7 @@
 //! The lease and the list of running deciders.
 
-use ceilometer_ha::decider::Mode;
-use ceilometer_ha::storage::journal::{DeciderStatus, LEASE_DURATION};
+use ceilometer_ha::failover::core::Mode;
+use ceilometer_ha::failover::journal::{DeciderStatus, LEASE_DURATION};
 
 use super::*;
 use crate::support::store::on_each_engine;

@@ -9,13 +9,13 @@ mod records;
 
 use std::time::Duration;
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::{
+use ceilometer_ha::db::Database;
+use ceilometer_ha::failover::core::{
     Answer, Command, Event, EventKind, Incident, Order, Report, Response,
 };
+use ceilometer_ha::failover::journal::{Journal, JournalError, Tenure, Ticket};
 use ceilometer_ha::model::{Secret, UtcTime};
-use ceilometer_ha::storage::Database;
-use ceilometer_ha::storage::journal::{Journal, JournalError, Tenure, Ticket};
+use ceilometer_ha::support::clock;
 
 use crate::support::store::Scratch;
 

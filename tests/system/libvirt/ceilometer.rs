@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use ceilometer_ha::agent::pollsters::libvirt::domain::{self, Domain};
 use ceilometer_ha::model::{Metadata, Value};
-use ceilometer_ha::pollsters::libvirt::domain::{self, Domain};
 use serde_json::{Value as Json, json};
 
 const HOST: &str = "node-1";

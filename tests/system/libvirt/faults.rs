@@ -8,8 +8,8 @@ use crate::support::hypervisor::Hypervisor;
 use crate::support::node::{HOUR, Node, code, descriptors, threads};
 use crate::support::site::HOST;
 use crate::support::{wait_for, wait_until};
+use ceilometer_ha::agent::pollsters::libvirt::link::THREADS_MAX;
 use ceilometer_ha::model::FailReason;
-use ceilometer_ha::pollsters::libvirt::link::THREADS_MAX;
 use nix::sys::signal::Signal;
 
 /// A short libvirt timeout in seconds, for tests in which only a hang is slow.

@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::agent::pollsters::libvirt::hypervisor::Hypervisor;
+use ceilometer_ha::agent::pollsters::libvirt::instances::Instances;
+use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::{Context, Pollster};
 use ceilometer_ha::config::{self, ConfigText, Purpose};
 use ceilometer_ha::model::{Sample, Volume, meters};
-use ceilometer_ha::pollsters::libvirt::hypervisor::Hypervisor;
-use ceilometer_ha::pollsters::libvirt::instances::Instances;
-use ceilometer_ha::pollsters::storage::SharedMemory;
-use ceilometer_ha::pollsters::{Context, Pollster};
+use ceilometer_ha::support::clock;
 
 /// Writes a file with `count` running domains for the test driver, and returns its URI.
 fn domains(path: &Path, count: u32) -> String {

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use crate::support::process::Process;
 use crate::support::{program, query, run, run_unchecked, wait_for, wait_until, wait_within};
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
 

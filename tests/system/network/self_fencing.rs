@@ -10,7 +10,7 @@ use crate::support::lab::{AgentConfig, Family, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::{program, query, relay, run, wait_for, wait_until};
-use ceilometer_ha::clock;
+use ceilometer_ha::support::clock;
 
 const RESET_AFTER: Duration = Duration::from_secs(10);
 

@@ -5,9 +5,9 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::FailureKind::{NotSent, Refused};
-use ceilometer_ha::demo::{Cloud, Instance, SharedCloud, serve_nova};
+use ceilometer_ha::failover::core::FailureKind::{NotSent, Refused};
+use ceilometer_ha::standalone::demo::{Cloud, Instance, SharedCloud, serve_nova};
+use ceilometer_ha::support::clock;
 use serde_json::{Value as Json, json};
 
 use super::failover::Subject;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::FailureKind::{Refused, Unknown};
-use ceilometer_ha::decider::coverage::samples;
-use ceilometer_ha::decider::{Access, Inventory, Policy, Right, Service};
-use ceilometer_ha::openstack::Nova;
+use ceilometer_ha::failover::core::FailureKind::{Refused, Unknown};
+use ceilometer_ha::failover::core::coverage::samples;
+use ceilometer_ha::failover::core::{Access, Inventory, Policy, Right, Service};
+use ceilometer_ha::failover::nova::Nova;
+use ceilometer_ha::support::clock;
 
 use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;

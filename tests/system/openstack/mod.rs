@@ -8,8 +8,8 @@ mod faults;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use ceilometer_ha::decider::{Failure, FailureKind};
-use ceilometer_ha::openstack::Nova;
+use ceilometer_ha::failover::core::{Failure, FailureKind};
+use ceilometer_ha::failover::nova::Nova;
 
 use crate::support::write_private;
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::Mode;
-use ceilometer_ha::decider::coverage::{
+use ceilometer_ha::failover::core::Mode;
+use ceilometer_ha::failover::core::coverage::{
     Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection, Reason,
     Summary,
 };
-use ceilometer_ha::storage::journal::Journal;
+use ceilometer_ha::failover::journal::Journal;
+use ceilometer_ha::support::clock;
 use serde_json::json;
 
 use super::served::Served;

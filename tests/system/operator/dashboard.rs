@@ -421,7 +421,7 @@ scrape_configs:
         let query = panel["targets"][0]["expr"].as_str().unwrap();
         wait_until(query, || {
             // Use a range query, as a panel does. Within the range, a host may have been lost and then silent.
-            let now = ceilometer_ha::clock::wall().as_secs();
+            let now = ceilometer_ha::support::clock::wall().as_secs();
             let range = [("start", now - 60), ("end", now), ("step", 1)];
             let range = range.map(|(name, value)| format!("{name}={value}"));
             let url = format!("http://{ip}:9090/api/v1/query_range?{}", range.join("&"));

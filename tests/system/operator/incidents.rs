@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
-use ceilometer_ha::decider::{Mode, Report, Write};
+use ceilometer_ha::failover::core::{Mode, Report, Write};
+use ceilometer_ha::failover::journal::Journal;
 use ceilometer_ha::model::{Secret, UtcTime, Volume, meters};
-use ceilometer_ha::storage::journal::Journal;
+use ceilometer_ha::support::clock;
 use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;

@@ -12,7 +12,7 @@ use crate::support::rabbitmq::{Server, USER, VHOST};
 use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 use ceilometer_ha::model::Secret;
-use ceilometer_ha::wire::{self, Verifier, Via};
+use ceilometer_ha::transport::wire::{self, Verifier, Via};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 

@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::store::{Scratch, about, on_each_engine, reading_of};
-use ceilometer_ha::clock;
+use ceilometer_ha::db::{Database, HeldBack, Reset, Resetting};
 use ceilometer_ha::model::{
     Evidence, Identity, Metadata, Meter, Proof, Reading, Received, Sample, Secret, Standing,
     UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::storage::{Database, HeldBack, Reset, Resetting};
-use ceilometer_ha::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::wire::{
+use ceilometer_ha::support::clock;
+use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
+use ceilometer_ha::transport::wire::{
     self, KeyOwners, Policy, Refusal, Signing, Verifier, Via, msgpack, signature,
 };
 use proptest::prelude::*;
@@ -398,7 +398,7 @@ on_each_engine! {
         db.store(&[reading_of("n", 5, 1), reading_of("n", 6, 1)]).await.unwrap();
         // This reading updates current state, but its history is never stored.
         assert_eq!(db.store_states(&[Arc::clone(&ahead)]).await.unwrap(), 1);
-        let force = ceilometer_ha::storage::ForgetOptions { force: true, dry_run: false };
+        let force = ceilometer_ha::db::ForgetOptions { force: true, dry_run: false };
         db.forget("n", force).await.unwrap();
         for (epoch, seq) in [(5, 1), (6, 1), (6, 2)] {
             let copy = reading_of("n", epoch, seq);
@@ -515,9 +515,9 @@ on_each_engine! {
         let listed = db.host_key_uses().await.unwrap();
         let listed: Vec<_> = listed.iter().map(|one| (one.host.as_str(), one.number)).collect();
         assert_eq!(listed, [("n", 1), ("n", 2)]);
-        let users = ceilometer_ha::storage::key_users(db.host_key_uses().await.unwrap());
+        let users = ceilometer_ha::db::key_users(db.host_key_uses().await.unwrap());
         assert_eq!(users, [(2, vec!["n".to_owned()])].into());
-        let force = ceilometer_ha::storage::ForgetOptions { force: true, dry_run: false };
+        let force = ceilometer_ha::db::ForgetOptions { force: true, dry_run: false };
         db.forget("n", force).await.unwrap();
         assert_eq!(db.host_key_uses().await.unwrap(), []);
     }

@@ -4,9 +4,9 @@ mod golden {
     //! Compares the stored rows with those that Ceilometer's collector wrote for the same messages.
 
     use crate::support::store::*;
+    use ceilometer_ha::db::RowRefusal;
     use ceilometer_ha::model::{Received, Secret, Value};
-    use ceilometer_ha::storage::RowRefusal;
-    use ceilometer_ha::wire;
+    use ceilometer_ha::transport::wire;
     use serde_json::{Value as Json, json};
     use std::collections::{BTreeMap, BTreeSet};
 
@@ -314,8 +314,8 @@ mod golden {
 
 mod dbsync {
     use crate::support::store::*;
+    use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
     use ceilometer_ha::model::{Secret, UtcTime};
-    use ceilometer_ha::storage::{Database, StoreError, StoreErrorKind};
     use std::os::unix::fs::PermissionsExt;
     use std::sync::Mutex;
 
@@ -549,8 +549,8 @@ mod dbsync {
 
 mod store {
     use crate::support::store::*;
+    use ceilometer_ha::db::{Database, RowRefusal, StoreError, StoreErrorKind, StoreReport};
     use ceilometer_ha::model::{Received, ReceivedMeter, Value};
-    use ceilometer_ha::storage::{Database, RowRefusal, StoreError, StoreErrorKind, StoreReport};
     use std::sync::Arc;
 
     async fn samples(scratch: &Scratch) -> Vec<String> {
@@ -1099,8 +1099,8 @@ mod order {
     //! Checks that the outcome does not depend on the order of delivery.
 
     use crate::support::store::*;
+    use ceilometer_ha::db::{Database, StoreReport};
     use ceilometer_ha::model::Received;
-    use ceilometer_ha::storage::{Database, StoreReport};
     use proptest::prelude::*;
     use proptest::test_runner::TestRunner;
     use std::collections::{BTreeMap, BTreeSet};
@@ -1333,8 +1333,8 @@ mod contract {
     //! Extracts the queries from docs/reference/sql.md and runs them.
 
     use crate::support::store::*;
+    use ceilometer_ha::db::Database;
     use ceilometer_ha::model::{Received, UtcTime, Value};
-    use ceilometer_ha::storage::Database;
 
     /// Stores one host's readings, each given as volume, age of its timestamp and age of its recording in seconds.
     async fn history(scratch: &Scratch, db: &Database, host: &str, readings: &[(f64, i64, i64)]) {

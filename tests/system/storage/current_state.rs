@@ -3,9 +3,9 @@
 use std::sync::{Arc, LazyLock};
 
 use crate::support::store::{OBSERVED, Scratch, about, by_path, on_each_engine, query, reading_of};
-use ceilometer_ha::clock;
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Received, UtcTime};
-use ceilometer_ha::storage::Database;
+use ceilometer_ha::support::clock;
 
 const SECOND: i64 = 1_000_000;
 
@@ -442,7 +442,7 @@ mod rounds {
 
 mod forget {
     use super::*;
-    use ceilometer_ha::storage::{ForgetOptions, Forgetting, Forgotten, StoreError};
+    use ceilometer_ha::db::{ForgetOptions, Forgetting, Forgotten, StoreError};
 
     const OPTIONS: ForgetOptions = ForgetOptions {
         force: false,

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
 use ceilometer_ha::model::{Received, Secret};
-use ceilometer_ha::storage::{Database, StoreError, StoreErrorKind};
+use ceilometer_ha::support::clock;
 
 use crate::support::mariadb::Cluster;
 use crate::support::store::*;

@@ -1,7 +1,7 @@
 //! The table `sample` as the queue of samples for Gnocchi, on both engines.
 
 use crate::support::store::{on_each_engine, reading};
-use ceilometer_ha::storage::Database;
+use ceilometer_ha::db::Database;
 
 on_each_engine! {
     /// A collector that takes over the lease resumes after the last exported sample.

@@ -5,10 +5,10 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use crate::support::store::{Scratch, about, on_each_engine, query, reading_of};
-use ceilometer_ha::clock;
 use ceilometer_ha::config::HistorySettings;
+use ceilometer_ha::db::{Database, StoreReport};
 use ceilometer_ha::model::{Received, ReceivedMeter, Standing, UtcTime, Value};
-use ceilometer_ha::storage::{Database, StoreReport};
+use ceilometer_ha::support::clock;
 use proptest::prelude::*;
 
 const SECOND: i64 = 1_000_000;
@@ -304,9 +304,7 @@ on_each_engine! {
 async fn an_adopted_database_is_not_downsampled_by_default() {
     let scratch = Scratch::sqlite();
     scratch
-        .run(include_str!(
-            "../../../src/storage/sql/ceilometer_sqlite.sql"
-        ))
+        .run(include_str!("../../../src/db/sql/ceilometer_sqlite.sql"))
         .await;
     scratch
         .run("INSERT INTO migrate_version VALUES ('ceilometer', '', 45)")

@@ -1,7 +1,7 @@
 //! An unchanged list of instances rewrites no instance's row, and readers see no difference.
 
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Received, UtcTime, Value};
+use ceilometer_ha::support::clock;
 
 use crate::support::store::{Scratch, about, on_each_engine, reading_of};
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::clock;
+use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
 use ceilometer_ha::model::{Received, Secret, Value};
-use ceilometer_ha::storage::{Database, StoreError, StoreErrorKind};
+use ceilometer_ha::support::clock;
 use nix::sys::signal::Signal;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row, raw_sql};
@@ -632,8 +632,8 @@ async fn batch_queries_scan_no_whole_table() {
 #[tokio::test]
 async fn an_interrupted_dbsync_is_completed_by_the_next_run() {
     const TEXTS: [&str; 2] = [
-        include_str!("../../../src/storage/sql/ceilometer_mysql.sql"),
-        include_str!("../../../src/storage/sql/ha_mysql.sql"),
+        include_str!("../../../src/db/sql/ceilometer_mysql.sql"),
+        include_str!("../../../src/db/sql/ha_mysql.sql"),
     ];
     // The tables in creation order. Granting `CREATE` on only the first few interrupts dbsync.
     let mut made = vec!["ha_schema"];

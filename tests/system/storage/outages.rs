@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::support::disk::{Disk, fill};
 use crate::support::site::{Daemon, Lock, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
-use ceilometer_ha::wire;
+use ceilometer_ha::transport::wire;
 
 /// The number of simulated hosts.
 const HOSTS: u64 = 5;
@@ -219,7 +219,7 @@ mod mariadb {
     use super::*;
     use crate::support::mariadb::{DATABASE, Server, USER, sequence};
     use crate::support::process::Process;
-    use ceilometer_ha::clock;
+    use ceilometer_ha::support::clock;
     use nix::sys::signal::Signal;
     use std::io::{BufRead, BufReader};
     use std::process::{Child, ChildStdin, ChildStdout, Stdio};

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use ceilometer_ha::clock;
 use ceilometer_ha::model::{Received, UtcTime};
+use ceilometer_ha::support::clock;
 
 use crate::support::store::{as_plain_sample, on_each_engine, query, reading_of};
 

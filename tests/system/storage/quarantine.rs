@@ -1,8 +1,8 @@
 //! Checks that a message that cannot be stored is quarantined once and does not affect other messages.
 
 use crate::support::store::{Scratch, about, by_path, on_each_engine, reading_of};
+use ceilometer_ha::db::{Database, RowRefusal, StoreErrorKind};
 use ceilometer_ha::model::{Identity, Received, Value};
-use ceilometer_ha::storage::{Database, RowRefusal, StoreErrorKind};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use std::collections::BTreeSet;

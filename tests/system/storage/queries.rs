@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::support::store::{Scratch, on_each_engine};
+use ceilometer_ha::db::{Database, Resources, Samples};
 use ceilometer_ha::model::{Received, ReceivedMeter, UtcTime, Value};
-use ceilometer_ha::query::{self, Field, Filter, Row};
-use ceilometer_ha::storage::{Database, Resources, Samples};
+use ceilometer_ha::status::query::{self, Field, Filter, Row};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use serde_json::Value as Json;

@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::support::store::{EPOCH, Scratch, on_each_engine, present, reading_of};
-use ceilometer_ha::clock;
+use ceilometer_ha::db::Expired;
+use ceilometer_ha::db::{Database, Reach, StoreErrorKind, Sweep};
 use ceilometer_ha::model::{Received, UtcTime, Value};
-use ceilometer_ha::storage::Expired;
-use ceilometer_ha::storage::{Database, Reach, StoreErrorKind, Sweep};
+use ceilometer_ha::support::clock;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use tokio::runtime::Handle;

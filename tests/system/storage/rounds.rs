@@ -3,9 +3,9 @@
 use std::sync::LazyLock;
 
 use crate::support::store::{Scratch, by_path, on_each_engine, reading_of};
-use ceilometer_ha::clock;
+use ceilometer_ha::db::Database;
 use ceilometer_ha::model::{Received, ReceivedMeter, UtcTime, Value};
-use ceilometer_ha::storage::Database;
+use ceilometer_ha::support::clock;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use tokio::runtime::Handle;

@@ -1,7 +1,7 @@
 //! A collector's handling of outdated databases and of messages in the format of release 0.1.
 
 use ceilometer_ha::model::{Reading, Secret};
-use ceilometer_ha::wire::{self, Signing, msgpack, proof, signature};
+use ceilometer_ha::transport::wire::{self, Signing, msgpack, proof, signature};
 use nix::sys::signal::Signal;
 
 use super::{connection, restore, wait_for_rows};

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ceilometer_ha::clock;
-use ceilometer_ha::log::Chain;
+use ceilometer_ha::db::{Database, StoreError};
 use ceilometer_ha::model::{Received, UtcTime};
-use ceilometer_ha::storage::{Database, StoreError};
+use ceilometer_ha::support::clock;
+use ceilometer_ha::support::log::Chain;
 
 use super::{RELEASES, fixture, restore};
 use crate::support::store::{Scratch, on_each_engine, reading, reading_of};
@@ -378,7 +378,7 @@ fn open_incident_of_release_0_3_keeps_every_field() {
         }
     }
     let stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
-    let incident: ceilometer_ha::decider::Incident =
+    let incident: ceilometer_ha::failover::core::Incident =
         serde_json::from_value(stored.clone()).unwrap();
     assert_kept(&stored, &serde_json::to_value(incident).unwrap());
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::decider::{Incident, Phase};
+use ceilometer_ha::failover::core::{Incident, Phase};
 use fastrand::Rng;
 
 use super::super::world::trace::Trace;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::decider::{Incident, NeedCode, Phase};
+use ceilometer_ha::failover::core::{Incident, NeedCode, Phase};
 use fastrand::Rng;
 
 use super::super::world::faults::HostFault;

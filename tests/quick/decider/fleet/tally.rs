@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ceilometer_ha::decider::NeedCode;
+use ceilometer_ha::failover::core::NeedCode;
 
 use super::super::world::Seconds;
 use super::super::world::trace::Trace;

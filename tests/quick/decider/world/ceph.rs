@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use ceilometer_ha::decider::{Action, CephCluster, Failure, FailureKind, Outcome};
+use ceilometer_ha::failover::core::{Action, CephCluster, Failure, FailureKind, Outcome};
 
 use super::cloud::Cloud;
 use super::failure;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck,
     Outcome, Policy, Power, Preflight, Request, Right, Samples, Survey,
 };

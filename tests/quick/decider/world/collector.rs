@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host, Hosting, Probe,
     ProbeResult, SHUTDOWN_SLACK, Storage,
 };

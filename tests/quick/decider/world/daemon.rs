@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Command, Decider, Facts, Lease, POWER_OFF_PERIOD, Policy, Report, Request, State, Stored,
 };
 

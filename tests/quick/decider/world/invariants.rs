@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
     Lease, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
 };

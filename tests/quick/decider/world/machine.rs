@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use ceilometer_ha::decider::{Devices, Excuse, GuestState, Hosting, Power};
+use ceilometer_ha::failover::core::{Devices, Excuse, GuestState, Hosting, Power};
 
 use super::Seconds;
 use super::faults::{Faults, HostFault, HostFault::*};

@@ -18,7 +18,7 @@ pub(crate) mod trace;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Action, Decision, Facts, Failure, FailureKind, Mode, Outcome, Policy, Reply, Report, Request,
     Response, State, Write, step,
 };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Failure, FailureKind, Group, GuestState, Inventory, Migration, Server, Service,
 };
 

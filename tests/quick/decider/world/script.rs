@@ -1,6 +1,6 @@
 //! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Command, Crash, DrillOrder, Excuse, Group, GuestState, Order, Server, StorageLevel,
 };
 use serde_json::{Value, json};

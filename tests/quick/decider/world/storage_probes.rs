@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use ceilometer_ha::decider::{Gateway, Host, Storage};
+use ceilometer_ha::failover::core::{Gateway, Host, Storage};
 use ceilometer_ha::model::UtcTime;
 
 /// The probes that a host has besides its pinged gateway.

@@ -1,6 +1,6 @@
 //! Records a run as a human-readable log, and as short facts that do not depend on the wording of messages.
 
-use ceilometer_ha::decider::{
+use ceilometer_ha::failover::core::{
     Action, Answer, Assessment, DrillReport, Event, EventKind, Incident, Opener, Request, Response,
 };
 

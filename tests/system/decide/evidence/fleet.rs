@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ceilometer_ha::config::{self, ConfigText, DeciderSettings, Purpose};
-use ceilometer_ha::decide::{Evidence, Topology};
-use ceilometer_ha::decider::Host;
+use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
+use ceilometer_ha::failover::core::Host;
+use ceilometer_ha::failover::daemon::{Evidence, Topology};
 use ceilometer_ha::model::{Proof, Received, UtcTime, Value};
-use ceilometer_ha::storage::{CollectorHeartbeat, Database, ListeningCollector};
 use serde_json::{Value as Json, json};
 
 use crate::support::store::{Scratch, about, by_path, reading_of};

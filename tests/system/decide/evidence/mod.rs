@@ -3,7 +3,7 @@
 pub(crate) mod fleet;
 mod storage_probes;
 
-use ceilometer_ha::decider::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
+use ceilometer_ha::failover::core::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
 use ceilometer_ha::model::Proof;
 use serde_json::json;
 

@@ -1,0 +1,129 @@
+//! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
+
+use crate::agent::pollsters::hosts::NAME;
+use crate::agent::pollsters::hosts::list::{HostAddress, List};
+use crate::agent::pollsters::ping::round::PROBES_MAX;
+use crate::agent::pollsters::{known_meters, pollsters_of};
+use crate::app::loader::files;
+use crate::app::{DaemonError, output};
+use crate::config::pipeline::{self, Against, Pipeline, Publisher, Source};
+use crate::config::{Namespace, Problem, Settings, Severity, StorageProbeSettings, settle};
+use crate::model::meters;
+
+/// Loads the pipeline, and appends its non-fatal problems to `warnings`.
+pub(crate) fn load(
+    settings: &Settings,
+    probes: &StorageProbeSettings,
+    strict: bool,
+    warnings: &mut Vec<Problem>,
+) -> Result<Pipeline, DaemonError> {
+    let against = Against {
+        meters: known_meters(&settings.plugins.pollster),
+        topic: settings.publisher_notifier.metering_topic.clone(),
+        collectors: settings.publisher.collectors.clone(),
+        strict,
+    };
+    let file = files::read(&settings.pipeline_cfg_file)?;
+    let parsed = pipeline::parse(&file.path, &file.text, &against);
+    let (mut pipeline, mut problems) = parsed.map_err(DaemonError::Config)?;
+    // A compute node may hold a copy of a controller's configuration.
+    if settings.polling_namespaces.contains(&Namespace::Central) {
+        problems.extend(add_hosts(settings, &mut pipeline)?);
+    }
+    let gateways = settings.compute.storage_server_address.len();
+    let (of, option) = ("(gateways", "[compute] storage_server_address");
+    let probes_storage = |source| {
+        pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
+    };
+    if gateways == 0
+        && probes.storage_paths.is_empty()
+        && pipeline.sources.iter().any(probes_storage)
+    {
+        let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
+                       list their addresses here";
+        problems.push(Problem::new(Severity::Warning, message).about(option));
+    }
+    problems.extend(too_many_probes(settings, gateways, of, option));
+    let (pipeline, non_fatal) = settle(pipeline, problems).map_err(DaemonError::Config)?;
+    warnings.extend(non_fatal);
+    let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
+    if publishers.any(|publisher| matches!(publisher, Publisher::Notifier(_))) {
+        files::usable_broker(settings)?;
+    }
+    Ok(pipeline)
+}
+
+/// Adds the hosts in `hosts_file` to the resources of every source that runs external probes.
+fn add_hosts(settings: &Settings, pipeline: &mut Pipeline) -> Result<Vec<Problem>, DaemonError> {
+    let (mut file_hosts, mut problems) = (List::default(), Vec::new());
+    if let Some(path) = &settings.central.hosts_file {
+        let file = files::read(path)?;
+        problems = file_hosts.read_file(&file.path, &file.text);
+    }
+    let mut is_used = false;
+    for source in &mut pipeline.sources {
+        if !probes_hosts(source, settings) {
+            continue;
+        }
+        is_used = true;
+        let mut list = file_hosts.clone();
+        problems.extend(list.read_resources(
+            &settings.pipeline_cfg_file,
+            &source.name,
+            &source.resources,
+        ));
+        source.resources = list.targets().map(HostAddress::to_string).collect();
+        let of = format!("of source {} (addresses", source.name);
+        let count = source.resources.len();
+        problems.extend(too_many_probes(
+            settings,
+            count,
+            &of,
+            "[compute] ping_count",
+        ));
+    }
+    if settings.central.hosts_file.is_some() && !is_used {
+        let message = format!("has no effect: no source in pipeline_ha.yaml polls {NAME}");
+        let problem = Problem::new(Severity::Warning, message);
+        problems.push(problem.about("[central] hosts_file"));
+    }
+    Ok(problems)
+}
+
+/// Prints the targets of a source's external probes, for `--check-config`.
+pub(crate) fn print_hosts(source: &Source, settings: &Settings) -> Result<(), DaemonError> {
+    if !probes_hosts(source, settings) {
+        return Ok(());
+    }
+    let targets = source
+        .resources
+        .iter()
+        .map(|url| HostAddress::from_url(url));
+    for HostAddress {
+        host,
+        network,
+        address,
+    } in targets.flatten()
+    {
+        output::print_line!("  probes {host} on {network}: {address}")?;
+    }
+    Ok(())
+}
+
+fn probes_hosts(source: &Source, settings: &Settings) -> bool {
+    pollsters_of(source, settings).any(|entry| entry.name() == NAME)
+}
+
+/// Returns an error for `option` if polling this many addresses would exceed `PROBES_MAX`.
+fn too_many_probes(
+    settings: &Settings,
+    addresses: usize,
+    of: &str,
+    option: &str,
+) -> Option<Problem> {
+    let probes = addresses * usize::from(settings.compute.ping_count);
+    let message = format!(
+        "found {probes} probes per round {of} times ping_count), expected at most {PROBES_MAX}"
+    );
+    (probes > PROBES_MAX).then(|| Problem::new(Severity::Error, message).about(option))
+}

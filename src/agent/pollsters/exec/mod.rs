@@ -1,0 +1,319 @@
+//! Runs an external command with limits on time, output, memory and privileges.
+//!
+//! The command inherits no input, environment or file descriptors. When it ends, all its descendants are killed.
+//!
+//! util-linux's `setsid`, `setpriv` and `prlimit` apply the limits ([`wrap`]), which avoids running our own code between
+//! fork and exec. If they are missing, the command is not run.
+//!
+//! Nothing waits for end-of-file on a pipe, because an escaped process could hold it open forever.
+
+pub(super) mod log;
+mod orphans;
+mod wrap;
+
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::process::{ChildStderr, ChildStdout, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
+use nix::unistd::{Pid, User, geteuid};
+
+use self::wrap::Privileges;
+use crate::config::CommandLine;
+use crate::model::{FailReason, Secret};
+use crate::support::clock;
+
+/// Bytes of stderr that are kept for the log. The rest is read and discarded.
+const ERRORS_KEPT_MAX: usize = 2048;
+
+/// Maximum stderr output in bytes. It is only logged, and a command that prints more is killed like one that floods
+/// stdout.
+const ERRORS_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum sleep while supervising a command. Output wakes the thread at once, but an exit must be polled for.
+const EXIT_POLL_MAX: Duration = Duration::from_millis(10);
+
+/// Bytes per read, and the number of reads between deadline checks.
+const CHUNK: usize = 8192;
+const CHUNKS_AT_ONCE: usize = 32;
+
+/// The command's `PATH`. The only other environment variable is `LANG=C`.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// Exit codes with which util-linux, shells and `env` report that a program could not be executed.
+const NOT_STARTED: [i32; 2] = [126, 127];
+
+/// A request to run a command.
+#[derive(Debug, Clone, Copy)]
+pub struct CommandOrder<'a> {
+    /// The program and its configured arguments.
+    pub command: &'a CommandLine,
+    /// Additional arguments, appended to the configured ones.
+    pub more: &'a [&'a str],
+    /// The user to run as if the agent is root; otherwise the command runs as the agent's user without capabilities. In
+    /// both cases it cannot gain privileges. With `None` it keeps all privileges of the agent.
+    pub user: Option<&'a str>,
+    /// Resource limits.
+    pub limits: CommandLimits,
+}
+
+/// Resource limits of a command.
+#[derive(Debug, Clone, Copy)]
+pub struct CommandLimits {
+    /// Timeout after which the command is killed.
+    pub time: Duration,
+    /// Maximum size of stdout.
+    pub output_bytes: usize,
+    /// Address space limit for each of the command's processes.
+    pub memory_bytes: u64,
+}
+
+/// The way in which a command terminated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CommandEnd {
+    /// The command exited with this status.
+    Exited(i32),
+    /// The command was killed by this signal, which the agent did not send.
+    Died(i32),
+    /// The command exceeded its timeout and was killed.
+    TimedOut,
+    /// The command exceeded an output limit and was killed.
+    Flooded,
+    /// The command was killed because the agent is shutting down.
+    Ended,
+    /// The command could not be started, or its limits could not be applied.
+    NotStarted,
+}
+
+impl CommandEnd {
+    /// Returns the failure reason; `None` for a normal exit or an agent shutdown.
+    pub fn failure(self) -> Option<FailReason> {
+        match self {
+            CommandEnd::Exited(_) | CommandEnd::Ended => None,
+            CommandEnd::Died(_) => Some(FailReason::PluginCrashed),
+            CommandEnd::TimedOut => Some(FailReason::PluginTimeout),
+            CommandEnd::Flooded => Some(FailReason::PluginOutput),
+            CommandEnd::NotStarted => Some(FailReason::PluginMissing),
+        }
+    }
+}
+
+/// The result of running a command.
+#[derive(Debug)]
+pub struct CommandReport {
+    /// How the command ended.
+    pub end: CommandEnd,
+    /// The command's stdout; empty if it exceeded an output limit.
+    pub output: Vec<u8>,
+    /// The beginning of the stderr output of the command or its wrappers, sanitized for logging.
+    pub errors: String,
+    /// Whether all of the command's descendants have terminated.
+    pub is_clean: bool,
+}
+
+/// Runs a command and waits until it exits, it exceeds a limit, or `ending` is set.
+pub fn run(order: &CommandOrder<'_>, ending: &AtomicBool) -> CommandReport {
+    let deadline = clock::now() + order.limits.time;
+    let report = match RunningCommand::start(order) {
+        Ok(running) => running.watch(deadline, ending),
+        Err(error) => CommandReport {
+            end: CommandEnd::NotStarted,
+            output: Vec::new(),
+            errors: error.to_string(),
+            is_clean: true,
+        },
+    };
+    if !report.is_clean {
+        let command = &order.command.program;
+        tracing::warn!(
+            command,
+            "failed to kill all child processes of a pollster command: they are blocked in the kernel or fork too fast"
+        );
+    }
+    report
+}
+
+struct RunningCommand {
+    pid: Pid,
+    output: Pipe<ChildStdout>,
+    errors: Pipe<ChildStderr>,
+}
+
+impl RunningCommand {
+    fn start(order: &CommandOrder<'_>) -> io::Result<Self> {
+        let prefix = wrap::command_prefix(privileges(order.user)?, order.limits.memory_bytes);
+        let (first, others) = prefix.split_first().ok_or(io::ErrorKind::InvalidInput)?;
+        let arguments = order.command.arguments.iter().map(Secret::expose);
+        let (mut child, pid) = orphans::start(
+            Command::new(first)
+                .args(others)
+                .arg(&order.command.program)
+                .args(arguments)
+                .args(order.more)
+                .env_clear()
+                .env("PATH", PATH)
+                .env("LANG", "C")
+                .current_dir("/")
+                .stdin(Stdio::null())
+                .stdout(Stdio::piped())
+                .stderr(Stdio::piped()),
+        )?;
+        Ok(RunningCommand {
+            pid,
+            // Keep one byte more than the limit, to detect an overflow.
+            output: Pipe::new(
+                child.stdout.take(),
+                order.limits.output_bytes.saturating_add(1),
+            ),
+            errors: Pipe::new(child.stderr.take(), ERRORS_KEPT_MAX),
+        })
+    }
+
+    fn watch(mut self, deadline: Instant, ending: &AtomicBool) -> CommandReport {
+        let end = loop {
+            self.read();
+            let now = clock::now();
+            if self.is_flood() {
+                break CommandEnd::Flooded;
+            } else if let Some(end) = self.ended() {
+                break end;
+            } else if now >= deadline {
+                break CommandEnd::TimedOut;
+            } else if ending.load(Ordering::Relaxed) {
+                break CommandEnd::Ended;
+            }
+            self.wait(deadline.saturating_duration_since(now));
+        };
+        let is_clean = orphans::end(self.pid);
+        // All writers have exited, but output may remain in the pipes.
+        self.read();
+        let end = match end {
+            CommandEnd::Exited(_) if self.is_flood() => CommandEnd::Flooded,
+            CommandEnd::Exited(status) if NOT_STARTED.contains(&status) => CommandEnd::NotStarted,
+            other => other,
+        };
+        if end == CommandEnd::Flooded {
+            self.output.kept.clear();
+        }
+        CommandReport {
+            end,
+            output: self.output.kept,
+            errors: sanitize(&self.errors.kept),
+            is_clean,
+        }
+    }
+
+    fn read(&mut self) {
+        self.output.read();
+        self.errors.read();
+    }
+
+    fn is_flood(&self) -> bool {
+        self.output.bytes >= self.output.kept_max || self.errors.bytes > ERRORS_BYTES_MAX
+    }
+
+    /// Returns how the command ended, or `None` if it is still running. The process is not reaped, so that its pid
+    /// cannot be reused before its group is killed.
+    fn ended(&self) -> Option<CommandEnd> {
+        let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
+        match waitid(Id::Pid(self.pid), flags) {
+            Ok(WaitStatus::Exited(_, status)) => Some(CommandEnd::Exited(status)),
+            Ok(WaitStatus::Signaled(_, signal, _)) => Some(CommandEnd::Died(signal as i32)),
+            Ok(_) => None,
+            // Only this code reaps the process, so an error means that it no longer exists.
+            Err(_) => Some(CommandEnd::NotStarted),
+        }
+    }
+
+    /// Sleeps until output is available, or for at most [`EXIT_POLL_MAX`].
+    fn wait(&self, left: Duration) {
+        let output = self.output.pipe.as_ref().map(AsFd::as_fd);
+        let errors = self.errors.pipe.as_ref().map(AsFd::as_fd);
+        let open = output.into_iter().chain(errors);
+        let mut waiting: Vec<_> = open.map(|fd| PollFd::new(fd, PollFlags::POLLIN)).collect();
+        let timeout = PollTimeout::try_from(left.min(EXIT_POLL_MAX)).unwrap_or(PollTimeout::ZERO);
+        let _ = poll(&mut waiting, timeout);
+    }
+}
+
+/// The read end of a pipe, and the data read from it.
+struct Pipe<R> {
+    /// `None` after end-of-file or an error.
+    pipe: Option<R>,
+    kept: Vec<u8>,
+    kept_max: usize,
+    /// Total bytes read, including discarded ones.
+    bytes: usize,
+}
+
+impl<R: Read + AsFd> Pipe<R> {
+    fn new(pipe: Option<R>, kept_max: usize) -> Self {
+        // Use only a non-blocking pipe, because a blocking read could hang forever.
+        let pipe = pipe.filter(|pipe| fcntl(pipe, FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).is_ok());
+        Pipe {
+            pipe,
+            kept: Vec::new(),
+            kept_max,
+            bytes: 0,
+        }
+    }
+
+    /// Reads the available data, keeping the first `kept_max` bytes of the stream.
+    fn read(&mut self) {
+        let mut chunk = [0; CHUNK];
+        for _ in 0..CHUNKS_AT_ONCE {
+            let Some(pipe) = &mut self.pipe else {
+                return;
+            };
+            match pipe.read(&mut chunk) {
+                Ok(0) => self.pipe = None,
+                Ok(count) => {
+                    self.bytes = self.bytes.saturating_add(count);
+                    let room = self.kept_max.saturating_sub(self.kept.len());
+                    self.kept.extend(chunk.iter().take(count.min(room)));
+                }
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(_) => self.pipe = None,
+            }
+        }
+    }
+}
+
+fn privileges(user: Option<&str>) -> io::Result<Privileges> {
+    let Some(user) = user else {
+        return Ok(Privileges::Kept);
+    };
+    if !geteuid().is_root() {
+        return Ok(Privileges::WithoutCapabilities);
+    }
+    let found = User::from_name(user)?;
+    let found = found.ok_or_else(|| io::Error::other(format!("user {user} does not exist")))?;
+    if found.uid.is_root() {
+        let message = format!("user {user} has uid 0; expected an unprivileged user");
+        return Err(io::Error::other(message));
+    }
+    Ok(Privileges::Of(found.uid.as_raw(), found.gid.as_raw()))
+}
+
+/// Converts output to a single line without control characters.
+fn sanitize(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    let words: Vec<&str> = text.split_whitespace().collect();
+    words.join(" ").replace(char::is_control, "")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_stderr_has_no_control_characters() {
+        assert_eq!(sanitize(b"a\x1b[2Jb\n\tc \xff\x07\r\n"), "a[2Jb c \u{fffd}");
+        assert_eq!(sanitize(b""), "");
+    }
+}

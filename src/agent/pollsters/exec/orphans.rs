@@ -1,0 +1,130 @@
+//! Spawns commands and finds the processes they leave behind.
+//!
+//! The agent is a child subreaper, so orphans are reparented to it. A child outside the agent's session must come from a
+//! command, because nothing else that the agent starts changes session.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io;
+use std::process::{Child, Command};
+use std::time::{Duration, Instant};
+
+use nix::poll::{PollFd, PollTimeout, poll};
+use nix::sys::prctl;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::sys::wait::{WaitPidFlag, waitpid};
+use nix::unistd::{Pid, getpgid, getsid};
+use parking_lot::Mutex;
+
+use crate::support::clock;
+
+/// Time limit for killing a command's leftover processes. Killing takes a millisecond, unless a process is blocked in
+/// the kernel or forks faster than it is found. Survivors are swept again after the next run.
+const SWEEP_MAX: Duration = Duration::from_millis(500);
+/// Pause between scans for orphans.
+const SWEEP_PAUSE_MS: u8 = 2;
+/// The first file descriptor that a command must not inherit, after stdin, stdout and stderr.
+const FIRST_FOREIGN_DESCRIPTOR: i32 = 3;
+
+/// Pids of the running commands, which are also their session IDs. Children are reaped only under this lock, so a pid
+/// cannot be reused between a scan and a kill.
+static RUNNING: Mutex<BTreeSet<i32>> = Mutex::new(BTreeSet::new());
+
+/// Spawns a command, whose first action must be to create its own session.
+pub(super) fn start(command: &mut Command) -> io::Result<(Child, Pid)> {
+    let mut running = RUNNING.lock();
+    prctl::set_child_subreaper(true)?;
+    // The agent's own descriptors are already close-on-exec, but inherited ones may not be.
+    close_fds::set_fds_cloexec_threadsafe(FIRST_FOREIGN_DESCRIPTOR, &[]);
+    let child = command.spawn()?;
+    let pid = i32::try_from(child.id()).map_err(io::Error::other)?;
+    running.insert(pid);
+    Ok((child, Pid::from_raw(pid)))
+}
+
+/// Kills a command and all its descendants, and discards its exit status. Returns false if a process survives.
+pub(super) fn end(command: Pid) -> bool {
+    let mut running = RUNNING.lock();
+    // Kill the group, and also the process in case it has not yet created its group.
+    let _ = killpg(command, Signal::SIGKILL);
+    let _ = kill(command, Signal::SIGKILL);
+    running.remove(&command.as_raw());
+    drop(running);
+    // Reap the command by pid: before it creates its session, it looks like any other child of the agent.
+    reap_from(command, clock::now() + SWEEP_MAX) && sweep(clock::now() + SWEEP_MAX)
+}
+
+/// Reaps a killed process. Returns false on timeout.
+fn reap_from(killed: Pid, deadline: Instant) -> bool {
+    loop {
+        let guard = RUNNING.lock();
+        match waitpid(killed, Some(WaitPidFlag::WNOHANG)) {
+            Ok(status) if status.pid().is_none() => {}
+            // Reaped, here or by another sweep.
+            Ok(_) | Err(_) => return true,
+        }
+        drop(guard);
+        if clock::now() >= deadline {
+            return false;
+        }
+        pause();
+    }
+}
+
+/// Kills and reaps all orphans. Returns false if some remain at the deadline.
+fn sweep(deadline: Instant) -> bool {
+    let mut before = None;
+    loop {
+        let running = RUNNING.lock();
+        let found = orphans(&running);
+        for (pid, group) in &found {
+            // Kill the whole group at once, in case two processes keep restarting each other.
+            let _ = killpg(*group, Signal::SIGKILL);
+            let _ = kill(*pid, Signal::SIGKILL);
+            let _ = waitpid(*pid, Some(WaitPidFlag::WNOHANG));
+        }
+        drop(running);
+        let is_same = before.as_ref() == Some(&found);
+        // Require two empty scans, because a scan can miss a process while the list changes.
+        if found.is_empty() && is_same {
+            return true;
+        }
+        if clock::now() >= deadline {
+            return false;
+        }
+        // Pause only if the list is unchanged. A process that repeatedly forks and exits is caught only by rescanning
+        // at once.
+        if is_same {
+            pause();
+        }
+        before = Some(found);
+    }
+}
+
+/// Returns the pid and process group of each child that is neither in the agent's session nor in that of a running
+/// command.
+fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
+    let runs = |pid: Pid| running.contains(&pid.as_raw());
+    let orphan = |pid: Pid| {
+        let session = getsid(Some(pid)).ok()?;
+        let is_orphan = session != getsid(None).ok()? && !runs(pid) && !runs(session);
+        is_orphan.then_some((pid, getpgid(Some(pid)).ok()?))
+    };
+    children().into_iter().filter_map(orphan).collect()
+}
+
+fn children() -> Vec<Pid> {
+    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten();
+    // Ignore threads that have just exited; they have no children.
+    let lists =
+        tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("children")).ok());
+    let lists: String = lists.collect();
+    let pids = lists.split_ascii_whitespace();
+    pids.filter_map(|pid| Some(Pid::from_raw(pid.parse().ok()?)))
+        .collect()
+}
+
+fn pause() {
+    let nothing: &mut [PollFd<'_>] = &mut [];
+    let _ = poll(nothing, PollTimeout::from(SWEEP_PAUSE_MS));
+}

@@ -1,0 +1,86 @@
+//! Produces `compute.host`: the host's boot ID, system UUID and addresses.
+
+mod addresses;
+pub(crate) mod identity;
+
+use std::time::{Duration, Instant};
+
+use self::addresses::Addresses;
+use super::{Context, Pollster};
+use crate::model::{Metadata, Sample, Value, metadata, meters};
+use crate::support::clock;
+
+/// The pollster's name.
+pub(crate) const NAME: &str = "compute.host";
+/// How often an unchanged reading is repeated.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
+/// How often the addresses are checked for changes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Describes this host.
+pub(crate) struct HostInfo {
+    host: String,
+    metadata: Metadata,
+    addresses: Addresses,
+    next_check: Option<Instant>,
+}
+
+impl HostInfo {
+    pub(crate) fn new(context: &Context) -> Self {
+        let host = context.settings.host.clone();
+        let mut metadata = metadata([("node", host.as_str().into())]);
+        for (key, value) in [
+            ("boot_id", identity::boot_id()),
+            ("system_uuid", identity::system_uuid()),
+        ] {
+            metadata.extend(value.map(|value| (key.to_owned(), value.into())));
+        }
+        HostInfo {
+            host,
+            metadata,
+            addresses: Addresses::default(),
+            next_check: None,
+        }
+    }
+
+    /// Reads the addresses and returns whether they changed. After an error, the previous list stays.
+    fn refresh(&mut self) -> bool {
+        let now = clock::now();
+        self.next_check = Some(now + CHECK_INTERVAL);
+        match self.addresses.read() {
+            Ok(addresses) => {
+                let list = Value::List(addresses.into_iter().map(Value::from).collect());
+                self.metadata.insert("addresses".to_owned(), list.clone()) != Some(list)
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
+            Err(error) => {
+                if let Some(kept_back) = crate::support::log::now_and_then("addresses", NAME, now) {
+                    tracing::warn!(%error, kept_back, "failed to list the host's addresses");
+                }
+                false
+            }
+        }
+    }
+
+    fn sample(&self) -> Sample {
+        let sample = Sample::of_host(meters::HOST, 1, &self.host, clock::utc());
+        let metadata = self.metadata.clone();
+        Sample { metadata, ..sample }
+    }
+}
+
+impl Pollster for HostInfo {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        self.refresh();
+        vec![self.sample()]
+    }
+
+    fn news(&mut self) -> Vec<Sample> {
+        let is_due = self.next_check.is_some_and(|at| at <= clock::now());
+        Vec::from_iter((is_due && self.refresh()).then(|| self.sample()))
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        self.next_check
+    }
+}

@@ -1,0 +1,251 @@
+//! Probes compute hosts externally with ICMP and produces `host.connectivity`.
+//!
+//! Each round probes all addresses concurrently. It also yields two meters per host and network, and `pollster.failed`
+//! for inconclusive results.
+//!
+//! [`list`] parses the configured targets, and `watcher` and `targets` add the learned ones. [`ping`](super::ping) probes
+//! them. `networks`, `silence` and [`judge`] evaluate the rounds.
+
+pub mod judge;
+pub mod list;
+mod networks;
+#[doc(hidden)]
+pub mod settle;
+mod silence;
+mod targets;
+mod watcher;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::{Duration, Instant};
+
+use self::list::HostAddress;
+use self::networks::{Finding, Networks};
+use self::targets::{Observer, Target};
+use self::watcher::Watcher;
+use super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
+use super::ping::path::LocalPath;
+use super::ping::round::{PROBES_MAX, Plan};
+use super::ping::routes::{LOOPBACK, Routes};
+use super::ping::verdict::{PingResult, PingVerdict};
+use super::ping::{prober, reason_of};
+use super::{Context, Pollster, failed};
+use crate::config;
+use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
+use crate::support::clock;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `settle`")]
+pub use self::settle as sight;
+
+/// The pollster's name, also used in `pollster.failed` when a whole round fails.
+pub const NAME: &str = "host.connectivity";
+/// Prefix of the `pollster.failed` resource ID for a network, or for one host on a network.
+const NETWORK: &str = "host_network";
+
+/// Probes other hosts.
+pub struct HostsPollster {
+    observer: String,
+    plan: Plan,
+    interval: Duration,
+    watcher: Watcher,
+    networks: Networks,
+    probes: attempt::Probes,
+}
+
+impl HostsPollster {
+    /// Creates a pollster for the hosts in the source's resources and in the local collector's list. Invalid resources
+    /// are skipped; they were reported when the configuration was read.
+    pub fn new(context: &Context) -> Self {
+        let (settings, compute) = (&context.settings, &context.settings.compute);
+        let resources = context.resources.iter();
+        let observer = Observer {
+            host: settings.host.clone(),
+            configured: resources
+                .filter_map(|url| HostAddress::from_url(url).ok())
+                .collect(),
+            capacity: PROBES_MAX / usize::from(compute.ping_count.max(1)),
+        };
+        let gateways = compute.storage_server_address.iter();
+        let gateways = gateways.filter_map(|gateway| list::usable(gateway).ok());
+        HostsPollster {
+            observer: settings.host.clone(),
+            plan: Plan {
+                count: compute.ping_count,
+                spacing: compute.ping_interval,
+                timeout: config::effective_timeout(context.interval, compute),
+                // The probes after the first reply measure the packet loss.
+                enough: compute.ping_count,
+            },
+            interval: context.interval,
+            watcher: Watcher::start(observer, &settings.state_path, gateways.collect()),
+            networks: Networks::default(),
+            probes: attempt::Probes::default(),
+        }
+    }
+
+    fn samples(&self, networks: &BTreeMap<&str, Vec<Finding>>, at: UtcTime) -> Vec<Sample> {
+        let mut hosts: BTreeMap<&str, Vec<PingVerdict>> = BTreeMap::new();
+        for finding in networks.values().flatten() {
+            let verdict = finding.verdict.unwrap_or(Err(FailReason::NoWitness));
+            hosts.entry(&finding.host).or_default().push(verdict);
+        }
+        let mut samples = Vec::new();
+        for (host, verdicts) in hosts {
+            let answers = judge::host(&verdicts);
+            let meter = meters::HOST_CONNECTIVITY;
+            samples.extend(answers.map(|is_up| Sample::of_host(meter, is_up.into(), host, at)));
+        }
+        for (network, findings) in networks {
+            for finding in findings {
+                if let Some(Ok(result)) = &finding.verdict {
+                    samples.extend(network_samples(network, finding, result, at));
+                }
+            }
+            samples.extend(self.failures(network, findings, at));
+        }
+        samples
+    }
+
+    fn failures(&self, network: &str, findings: &[Finding], at: UtcTime) -> Vec<Sample> {
+        let decided = findings.iter();
+        let decided = decided.filter_map(|finding| Some((&finding.host, finding.verdict?)));
+        let (hosts, verdicts): (Vec<_>, Vec<_>) = decided.unzip();
+        let failures = judge::missing(&verdicts)
+            .into_iter()
+            .map(|(index, reason)| {
+                let pollster = match index.and_then(|index| hosts.get(index)) {
+                    Some(host) => format!("{NETWORK}/{host}/{network}"),
+                    None => format!("{NETWORK}/{network}"),
+                };
+                failed(&self.observer, &pollster, reason, at)
+            });
+        failures.collect()
+    }
+
+    fn round_failed(&self, reason: Option<FailReason>) -> Vec<Sample> {
+        let failure = reason.map(|reason| failed(&self.observer, NAME, reason, clock::utc()));
+        failure.into_iter().collect()
+    }
+}
+
+impl Pollster for HostsPollster {
+    fn poll(&mut self, due: Instant) -> Vec<Sample> {
+        let list = self.watcher.list.get();
+        let mut attempts = attempts(self.networks.due(&list.targets, due));
+        if attempts.is_empty() && !list.is_learning {
+            return self.round_failed(Some(FailReason::NoHosts));
+        }
+        let void = probe(
+            &mut attempts,
+            |address| self.networks.is_lossless(address),
+            |probe_targets| prober::probe(self.plan, probe_targets, &[]),
+        );
+        let tallies = attempts.iter().map(|attempt| attempt.tally);
+        self.probes = count_probes(self.plan.count, tallies, void.is_some());
+        // A void round does not restart the silence counts: a busy host may have one every few seconds, and would
+        // never report a real loss.
+        if void.is_some() {
+            self.networks.void_round(&attempts);
+            return self.round_failed(void);
+        }
+        let mut routes = Routes::open();
+        look_again(&mut attempts, |attempt| {
+            path_to(&mut routes, attempt.target)
+        });
+        let rule = (self.plan.count, self.interval);
+        let findings = self.networks.round(&attempts, rule);
+        match self.samples(&findings, clock::utc()) {
+            samples if samples.is_empty() => self.round_failed(self.networks.unreachable()),
+            samples => samples,
+        }
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        attempt::record(std::mem::take(&mut self.probes), labels);
+    }
+}
+
+/// Looks up the path to each target. The observer's own addresses are left out, so that one list serves all observers.
+fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
+    let mut routes = Routes::open();
+    let attempts = targets.into_iter().map(|target| {
+        let path = path_to(&mut routes, target);
+        Attempt::new(target, target.address, path)
+    });
+    let is_local = |path: LocalPath| path.interface == Some(LOOPBACK);
+    attempts
+        .filter(|attempt| !attempt.path.is_ok_and(is_local))
+        .collect()
+}
+
+fn network_samples(
+    network: &str,
+    finding: &Finding,
+    result: &PingResult,
+    at: UtcTime,
+) -> [Sample; 2] {
+    let metadata = metadata([
+        ("node", finding.host.as_str().into()),
+        ("network", network.into()),
+        ("address", finding.address.to_string().into()),
+    ]);
+    let connectivity = (meters::HOST_NETWORK_CONNECTIVITY, result.is_up().into());
+    let status = (meters::HOST_NETWORK_STATUS, result.status.code());
+    [connectivity, status].map(|(meter, volume)| {
+        let resource = format!("{}/{network}", finding.host);
+        Sample::new(meter, Volume::Int(volume), resource, at, metadata.clone())
+    })
+}
+
+fn path_to(routes: &mut io::Result<Routes>, target: &Target) -> Result<LocalPath, FailReason> {
+    let routes = routes.as_mut().map_err(|error| reason_of(error))?;
+    let path = routes.path(target.address, None, None);
+    path.map_err(|error| reason_of(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ping::path::PathState;
+    use super::super::ping::round::ProbeTally;
+    use super::*;
+
+    #[test]
+    fn local_path_is_rechecked_after_probe_loss() {
+        // A loopback address, so the second route lookup finds another interface on any test machine.
+        let target = Target {
+            host: Some("a".into()),
+            network: "m".into(),
+            address: "127.0.0.1".parse().unwrap(),
+            is_configured: true,
+        };
+        let attempt = |answered| Attempt {
+            target: target.clone(),
+            address: target.address,
+            path: Ok(LocalPath {
+                state: PathState::Usable,
+                interface: Some(7),
+                mtu: None,
+                route: None,
+            }),
+            tally: Some(ProbeTally {
+                sent: 4,
+                answered,
+                ..ProbeTally::default()
+            }),
+        };
+        let mut attempts = [attempt(0), attempt(3), attempt(4)];
+        let mut routes = Routes::open();
+        look_again(&mut attempts, |attempt| {
+            path_to(&mut routes, &attempt.target)
+        });
+        let is_up = |attempt: &Attempt<Target>| {
+            let verdict = judge::any_reply(attempt.path?.state, attempt.tally.as_ref(), 4);
+            verdict.map(|result| result.is_up())
+        };
+        let ups: Vec<_> = attempts.iter().map(is_up).collect();
+        assert_eq!(ups, [Err(FailReason::NoWitness), Ok(true), Ok(true)]);
+        let interface = attempts[0].path.unwrap().interface;
+        assert_eq!(interface, Some(7), "the interface used for probing is kept");
+    }
+}

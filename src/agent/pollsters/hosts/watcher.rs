@@ -1,0 +1,181 @@
+//! Keeps the targets up to date from the collector's file, on its own thread so that no probe waits for a disk.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::time::Duration;
+
+use super::super::ping::routes::Routes;
+use super::targets::{Observer, Target, select};
+use crate::model::{ProbeTargets, Shared};
+use crate::support::clock;
+use crate::support::log::now_and_then;
+
+const READ_EVERY: Duration = Duration::from_secs(1);
+/// How long the start waits for the first read, so that the first round normally has all targets.
+const FIRST_READ_WAIT: Duration = Duration::from_millis(500);
+/// Maximum size of the targets file, ample for ten thousand hosts. A longer file is reported as invalid.
+const TARGETS_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The number of skipped hosts that the log names.
+const NAMED: usize = 10;
+
+/// The current targets.
+#[derive(Debug)]
+pub(super) struct TargetList {
+    pub(super) targets: Vec<Target>,
+    /// Whether a collector maintains the file, so that an empty list only means that no host has reported yet.
+    pub(super) is_learning: bool,
+}
+
+/// Handle of the watcher thread, which exits when this is dropped.
+pub(super) struct Watcher {
+    pub(super) list: Shared<TargetList>,
+    _running: Sender<()>,
+}
+
+impl Watcher {
+    /// Starts the watcher thread. `gateways` are the storage gateways, which serve as witnesses.
+    pub(super) fn start(observer: Observer, state_path: &Path, gateways: BTreeSet<IpAddr>) -> Self {
+        let configured = select(&observer, &BTreeMap::new(), &BTreeSet::new(), |_| false);
+        let list = Shared::new(TargetList {
+            targets: configured.targets,
+            is_learning: false,
+        });
+        let mut reader = Reader {
+            observer,
+            path: state_path.join(ProbeTargets::FILE),
+            gateways,
+            list: list.clone(),
+            last: None,
+        };
+        let (running, dropped) = mpsc::channel();
+        let (first_read, first_read_done) = mpsc::channel::<()>();
+        let thread = std::thread::Builder::new().name("probe-targets".to_owned());
+        let spawned = thread.spawn(move || {
+            reader.refresh();
+            drop(first_read);
+            while dropped.recv_timeout(READ_EVERY) == Err(RecvTimeoutError::Timeout) {
+                reader.refresh();
+            }
+        });
+        if let Err(error) = spawned {
+            tracing::error!(%error, "failed to start a thread; probing only the configured hosts");
+        }
+        let _ = first_read_done.recv_timeout(FIRST_READ_WAIT);
+        Watcher {
+            list,
+            _running: running,
+        }
+    }
+}
+
+struct Reader {
+    observer: Observer,
+    path: PathBuf,
+    gateways: BTreeSet<IpAddr>,
+    list: Shared<TargetList>,
+    /// The file's text and the witnesses that the list was made from.
+    last: Option<(Option<String>, BTreeSet<IpAddr>)>,
+}
+
+impl Reader {
+    fn refresh(&mut self) {
+        if let Err(error) = self.try_refresh()
+            && let Some(kept_back) = now_and_then("probe_targets_unreadable", "", clock::now())
+        {
+            let file = self.path.display();
+            tracing::warn!(kept_back, %file, %error, "failed to read the probe targets; keeping the previous ones");
+        }
+    }
+
+    fn try_refresh(&mut self) -> io::Result<()> {
+        let text = match File::open(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+            file => Some(io::read_to_string(file?.take(TARGETS_BYTES_MAX))?),
+        };
+        let table = fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let witnesses = routers(&table).chain(self.gateways.iter().copied());
+        let inputs = (text, witnesses.collect());
+        if self.last.as_ref() == Some(&inputs) {
+            return Ok(());
+        }
+        let (text, witnesses) = &inputs;
+        let hosts = text.as_deref().map(decode).transpose()?.unwrap_or_default();
+        let mut routes = Routes::open()?;
+        let is_local = |address| routes.is_ours(address).unwrap_or(false);
+        let selection = select(&self.observer, &hosts, witnesses, is_local);
+        if !selection.skipped.is_empty() {
+            let named = selection.skipped.iter().take(NAMED);
+            let named: Vec<_> = named.map(|(host, why)| format!("{host} ({why})")).collect();
+            let (count, hosts) = (selection.skipped.len(), named.join(", "));
+            tracing::warn!(count, hosts, "some hosts cannot be probed");
+        }
+        if selection.targets != self.list.get().targets {
+            let addresses = selection.targets.len();
+            tracing::info!(addresses, "probe targets changed");
+        }
+        self.list.set(TargetList {
+            targets: selection.targets,
+            is_learning: text.is_some(),
+        });
+        self.last = Some(inputs);
+        Ok(())
+    }
+}
+
+fn decode(text: &str) -> io::Result<BTreeMap<String, Vec<String>>> {
+    let ProbeTargets { version, hosts } = serde_json::from_str(text)?;
+    if version != ProbeTargets::VERSION {
+        let message = format!("unsupported version {version}; upgrade the agent");
+        return Err(io::Error::other(message));
+    }
+    Ok(hosts)
+}
+
+/// The next hops in the text of `/proc/net/route`.
+fn routers(table: &str) -> impl Iterator<Item = IpAddr> {
+    table.lines().filter_map(|line| {
+        let router = u32::from_str_radix(line.split_whitespace().nth(2)?, 16).ok()?;
+        (router != 0).then(|| Ipv4Addr::from(router.to_ne_bytes()).into())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_or_newer_file_keeps_the_previous_targets() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut reader = Reader {
+            observer: Observer {
+                host: "controller".into(),
+                configured: Vec::new(),
+                capacity: 10,
+            },
+            path: directory.path().join(ProbeTargets::FILE),
+            gateways: BTreeSet::new(),
+            list: Shared::new(TargetList {
+                targets: Vec::new(),
+                is_learning: false,
+            }),
+            last: None,
+        };
+        for (text, is_valid) in [
+            (r#"{"version":1,"hosts":{"a":["198.51.100.77/32"]}}"#, true),
+            (r#"{"version":2,"hosts":{}}"#, false),
+            (r#"{"version":1,"ho"#, false),
+        ] {
+            fs::write(&reader.path, text).unwrap();
+            assert_eq!(reader.try_refresh().is_ok(), is_valid, "{text}");
+            assert_eq!(reader.list.get().targets.len(), 1, "{text}");
+        }
+        fs::remove_file(&reader.path).unwrap();
+        reader.try_refresh().unwrap();
+        let list = reader.list.get();
+        assert!(list.targets.is_empty() && !list.is_learning);
+    }
+}

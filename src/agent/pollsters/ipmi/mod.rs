@@ -1,0 +1,143 @@
+//! Polls the local BMC for chassis power and sensors with ipmitool.
+//!
+//! ipmitool keeps the agent's privileges, because the IPMI device belongs to root; the other limits of
+//! [`exec`](super::exec) apply. A node without a BMC or its driver produces no samples and no failure.
+
+mod read;
+
+use std::path::Path;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Once};
+use std::time::{Duration, Instant};
+
+use self::read::Sensor;
+use super::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport, log};
+use super::{Context, Pollster, failed};
+use crate::config::IpmiSettings;
+use crate::model::{FailReason, Sample, UtcTime, metadata, meters};
+use crate::support::clock;
+
+/// The pollster's name, also used in `pollster.failed`.
+pub const NAME: &str = "hardware.ipmi";
+
+/// Maximum output of one ipmitool run; beyond it, ipmitool is killed. A thousand sensors produce 60 KB.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+/// Address space limit for ipmitool, which needs about 10 MB and fails if it hits the limit.
+const MEMORY_BYTES_MAX: u64 = 256 << 20;
+
+/// The device paths at which ipmitool looks for the kernel driver.
+const DEVICES: [&str; 3] = ["/dev/ipmi0", "/dev/ipmi/0", "/dev/ipmidev/0"];
+/// ipmitool's error message when it cannot open any of [`DEVICES`].
+const NO_DEVICE: &str = "Could not open device";
+
+/// Polls the local BMC.
+pub struct Ipmi {
+    host: String,
+    settings: IpmiSettings,
+    time: Duration,
+    ending: Arc<AtomicBool>,
+    /// The previous round's failure, so that each failure is logged only once.
+    last: Option<FailReason>,
+}
+
+/// The failure reason (`None` on agent shutdown) and ipmitool's stderr output.
+type IpmiFailure = (Option<FailReason>, String);
+
+impl Ipmi {
+    /// Creates a pollster for this node's BMC.
+    pub fn new(context: &Context) -> Self {
+        let settings = &context.settings.ipmi;
+        Ipmi {
+            host: context.settings.host.clone(),
+            settings: settings.clone(),
+            time: settings.timeout.min(context.interval),
+            ending: Arc::clone(&context.ending),
+            last: None,
+        }
+    }
+
+    /// Queries chassis power and then the sensors, under one shared deadline. Samples collected before a failure are
+    /// kept.
+    fn query(&mut self, deadline: Instant, samples: &mut Vec<Sample>) -> Result<(), IpmiFailure> {
+        let power = self.ipmitool(&["chassis", "power", "status"], deadline);
+        let is_on = parse_report(&power, read::power)?;
+        let now = clock::utc();
+        let meter = meters::IPMI_CHASSIS_POWER;
+        samples.push(Sample::of_host(meter, is_on.into(), &self.host, now));
+        let sensors = self.ipmitool(&["sdr", "elist", "full"], deadline);
+        let list = parse_report(&sensors, read::sensors)?;
+        let now = clock::utc();
+        let measured = list.measured.into_iter();
+        samples.extend(measured.map(|sensor| self.sensor(sensor, now)));
+        tracing::debug!(left_out = ?list.left_out, "read the BMC sensors");
+        Ok(())
+    }
+
+    fn ipmitool(&self, arguments: &[&str], deadline: Instant) -> CommandReport {
+        let order = CommandOrder {
+            command: &self.settings.command,
+            more: arguments,
+            user: None,
+            limits: CommandLimits {
+                time: deadline.saturating_duration_since(clock::now()),
+                output_bytes: OUTPUT_BYTES_MAX,
+                memory_bytes: MEMORY_BYTES_MAX,
+            },
+        };
+        exec::run(&order, &self.ending)
+    }
+
+    fn sensor(&self, sensor: Sensor, timestamp: UtcTime) -> Sample {
+        let resource = format!("{}-{}", self.host, sensor.id);
+        let metadata = metadata([
+            ("node", self.host.as_str().into()),
+            ("sensor", sensor.name.into()),
+        ]);
+        Sample::new(sensor.meter, sensor.volume, resource, timestamp, metadata)
+    }
+}
+
+impl Pollster for Ipmi {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        let mut samples = Vec::new();
+        let result = self.query(clock::now() + self.time, &mut samples);
+        let (failure, errors) = result.err().unwrap_or_default();
+        if is_absent(&errors) {
+            static LOGGED: Once = Once::new();
+            LOGGED.call_once(|| {
+                tracing::info!(
+                    errors,
+                    "no BMC found on this node; IPMI meters are not reported"
+                );
+            });
+            return samples;
+        }
+        log::log_stderr(NAME, &errors, failure, self.last);
+        self.last = failure;
+        samples.extend(failure.map(|reason| failed(&self.host, NAME, reason, clock::utc())));
+        samples
+    }
+}
+
+/// Parses the output of an ipmitool run. Valid output is accepted despite a non-zero exit status, because many BMCs
+/// fail on an occasional sensor.
+fn parse_report<T>(
+    report: &CommandReport,
+    read: impl Fn(&str) -> Option<T>,
+) -> Result<T, IpmiFailure> {
+    let failure = match report.end {
+        CommandEnd::Exited(status) => match read(&String::from_utf8_lossy(&report.output)) {
+            Some(found) if status == 0 || !report.output.is_empty() => return Ok(found),
+            _ if status != 0 => Some(FailReason::BmcSilent),
+            _ => Some(FailReason::PluginGarbage),
+        },
+        CommandEnd::TimedOut => Some(FailReason::BmcSilent),
+        other => other.failure(),
+    };
+    Err((failure, report.errors.clone()))
+}
+
+/// Whether the node has no IPMI device. A device that exists but cannot be opened is a failure instead.
+fn is_absent(errors: &str) -> bool {
+    errors.contains(NO_DEVICE) && !DEVICES.iter().any(|device| Path::new(device).exists())
+}

@@ -1,0 +1,255 @@
+//! Determines what an instance's disks are stored on, as `KIND:SOURCE` strings.
+//!
+//! Storage may be hung, so only the mount table, sysfs and paths on local disks are read. Whatever cannot be resolved
+//! is `unknown`, never `local`.
+
+mod block;
+mod nova_config;
+mod nova_storage;
+mod rbd;
+
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Component, Path, PathBuf};
+
+use self::block::BlockDevices;
+pub(super) use self::nova_config::NovaConfig;
+pub(super) use self::nova_storage::HostStorage;
+use super::domain::{DiskSource, Domain};
+use crate::agent::pollsters::mounts::Mount;
+
+/// Maximum size of one instance's list, so that its state fits a small datagram. An `unknown` entry replaces the rest.
+const LIST_BYTES_MAX: usize = 320;
+/// Maximum number of symbolic links to follow in one path.
+const LINKS_MAX: usize = 8;
+/// Where Nova mounts volumes, and only while they are in use.
+const NOVA_MOUNTS: &str = "/var/lib/nova/mnt";
+
+/// The backing storage of a disk.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Backing {
+    Rbd(String),
+    Nfs(String),
+    Iscsi(String),
+    Local(String),
+    Unknown(String),
+}
+
+impl Backing {
+    fn unknown(what: &str) -> Vec<Self> {
+        vec![Backing::Unknown(what.to_owned())]
+    }
+
+    fn is_local(&self) -> bool {
+        matches!(self, Backing::Local(_))
+    }
+
+    fn text(&self) -> String {
+        match self {
+            Backing::Rbd(pool) => format!("rbd:{pool}"),
+            Backing::Nfs(export) => format!("nfs:{export}"),
+            Backing::Iscsi(target) => format!("iscsi:{target}"),
+            Backing::Local(disk) => format!("local:{disk}"),
+            Backing::Unknown(what) => format!("unknown:{what}"),
+        }
+    }
+}
+
+/// Returns the backing storage of a file, given its path without symbolic links.
+pub(crate) fn of_mounted_file(path: &Path) -> Vec<String> {
+    let backings = Resolver::new().file_system(path);
+    backings.iter().map(Backing::text).collect()
+}
+
+/// Returns the backing storage of a block device, given as `MAJOR:MINOR`.
+pub(crate) fn of_device(number: &str) -> Vec<String> {
+    let backings = Resolver::new().devices.by_number(number);
+    backings.iter().map(Backing::text).collect()
+}
+
+/// Returns the backing storage of these domains' disks, each with the `HOST[:PORT]` of the servers that the domains
+/// name.
+pub(crate) fn with_servers(domains: &[Domain]) -> BTreeMap<String, BTreeSet<String>> {
+    let resolver = Resolver::new();
+    let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for disk in domains.iter().flat_map(|domain| &domain.disk_sources) {
+        for backing in resolver.resolve(disk) {
+            let known = found.entry(backing.text()).or_default();
+            known.extend(servers(disk));
+        }
+    }
+    found
+}
+
+fn servers(disk: &DiskSource) -> Vec<String> {
+    match disk {
+        DiskSource::Network { servers, .. } => servers.clone(),
+        DiskSource::Block(path) => {
+            let portal = || path.split_once("-iscsi-")?.0.rsplit_once("ip-");
+            Vec::from_iter(portal().map(|(_, portal)| portal.to_owned()))
+        }
+        DiskSource::File(_) | DiskSource::Other(_) => Vec::new(),
+    }
+}
+
+/// The storage details of one instance's disks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct DiskReport {
+    pub(super) disks: Vec<String>,
+    pub(super) rbd_monitors: Vec<String>,
+    /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
+    pub(super) nova_storage: Vec<String>,
+    /// Locations of only those disks that Nova created, which show where it keeps disks on this host.
+    pub(super) host_storage: Vec<String>,
+}
+
+/// The distinct entries, sorted and limited to [`LIST_BYTES_MAX`].
+fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
+    let mut bytes = 0;
+    let texts = BTreeSet::from_iter(entries).into_iter().map(|text| {
+        bytes += text.len() + 2;
+        match bytes <= LIST_BYTES_MAX {
+            true => text,
+            false => "unknown:truncated".to_owned(),
+        }
+    });
+    texts.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+/// Resolves disks against one snapshot of the mount table.
+pub(super) struct Resolver {
+    mounts: OnceCell<Vec<Mount>>,
+    devices: BlockDevices,
+}
+
+impl Resolver {
+    pub(super) fn new() -> Self {
+        Resolver {
+            mounts: OnceCell::new(),
+            devices: BlockDevices::new("/sys".into()),
+        }
+    }
+
+    /// Resolves the backing storage of an instance's disks.
+    pub(super) fn report(&self, domain: &Domain) -> DiskReport {
+        let stores = |disks: &mut dyn Iterator<Item = &DiskSource>| {
+            bounded(disks.flat_map(|disk| self.nova_storage(disk, &domain.uuid)))
+        };
+        let is_named_by_nova = |disk: &&DiskSource| disk.location().contains(&domain.uuid);
+        DiskReport {
+            disks: self.describe(&domain.disk_sources),
+            rbd_monitors: self.rbd_monitors(&domain.disk_sources),
+            nova_storage: stores(&mut domain.nova_disks.iter()),
+            host_storage: stores(&mut domain.nova_disks.iter().filter(is_named_by_nova)),
+        }
+    }
+
+    /// The distinct backings of these disks, sorted, without that of a local swap disk.
+    fn describe(&self, disks: &[DiskSource]) -> Vec<String> {
+        let backings = disks.iter().flat_map(|disk| {
+            let backings = self.resolve(disk).into_iter();
+            backings.filter(|backing| !(disk.is_swap() && backing.is_local()))
+        });
+        bounded(backings.map(|backing| backing.text()))
+    }
+
+    fn resolve(&self, disk: &DiskSource) -> Vec<Backing> {
+        match disk {
+            DiskSource::File(path) => match self.locate(Path::new(path), LINKS_MAX) {
+                Some(path) => self.file_system(&path),
+                None => Backing::unknown("file"),
+            },
+            DiskSource::Block(path) => self.devices.by_path(path),
+            DiskSource::Network {
+                protocol,
+                host,
+                name,
+                ..
+            } => {
+                let backing = network(protocol, host.as_deref(), name);
+                vec![backing.unwrap_or_else(|| Backing::Unknown(protocol.clone()))]
+            }
+            DiskSource::Other(kind) => Backing::unknown(kind),
+        }
+    }
+
+    /// The path after following the links on local disks. None if it seems local but does not exist: libvirt may run in
+    /// a container, where the same path means something else.
+    fn locate(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
+        let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
+        let mut walked = PathBuf::new();
+        let mut components = path.components();
+        while let Some(component) = components.next() {
+            if component == Component::ParentDir {
+                // The part already walked has no links.
+                let parent = walked.parent().unwrap_or(&walked);
+                return self.locate(&parent.join(components), links_left);
+            }
+            walked.push(component);
+            if !is_local(&walked) {
+                break;
+            }
+            let Ok(found) = fs::symlink_metadata(&walked) else {
+                break;
+            };
+            if found.is_symlink() {
+                let (Ok(target), Some(left)) = (fs::read_link(&walked), links_left.checked_sub(1))
+                else {
+                    break;
+                };
+                walked.pop();
+                return self.locate(&walked.join(target).join(components), left);
+            }
+            if walked == path && !walked.starts_with(NOVA_MOUNTS) {
+                return Some(walked);
+            }
+        }
+        (!is_local(path)).then(|| path.to_owned())
+    }
+
+    fn mount(&self, path: &Path) -> Option<&Mount> {
+        let mounts = self.mounts.get_or_init(|| {
+            let table = fs::read("/proc/self/mountinfo").unwrap_or_default();
+            Mount::all(&String::from_utf8_lossy(&table))
+        });
+        Mount::among(path, mounts)
+    }
+
+    fn file_system(&self, path: &Path) -> Vec<Backing> {
+        let Some(mount) = self.mount(path) else {
+            return Backing::unknown("file");
+        };
+        match mount.kind.as_str() {
+            "nfs" | "nfs4" => vec![Backing::Nfs(mount.source.clone())],
+            "ext2" | "ext3" | "ext4" | "xfs" => self.devices.by_number(&mount.device),
+            // Btrfs mounts have anonymous device numbers.
+            "btrfs" => self.devices.by_path(&mount.source),
+            "tmpfs" => vec![Backing::Local("tmpfs".to_owned())],
+            other => Backing::unknown(other),
+        }
+    }
+}
+
+/// Returns the backing storage of a disk that QEMU accesses directly over the network.
+fn network(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
+    match protocol {
+        // POOL/IMAGE
+        "rbd" => Some(Backing::Rbd(name.split_once('/')?.0.to_owned())),
+        // IQN[/LUN]
+        "iscsi" => Some(Backing::Iscsi(name.split('/').next()?.to_owned())),
+        "nfs" => {
+            let host = host?;
+            let (export, _file) = name.rsplit_once('/')?;
+            let export = export.trim_start_matches('/');
+            Some(Backing::Nfs(match host.contains(':') {
+                true => format!("[{host}]:/{export}"),
+                false => format!("{host}:/{export}"),
+            }))
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests;

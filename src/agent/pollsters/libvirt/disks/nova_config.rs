@@ -1,0 +1,116 @@
+//! Reads from nova-compute's configuration where it keeps the disks that are not volumes.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use crate::config::ini::{self, Entry};
+
+/// Maximum bytes read from one file. Nova's sample configuration has 200 kB.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The settings that matter to an evacuation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(in crate::agent::pollsters::libvirt) struct NovaConfig {
+    pub(super) backend: ImageBackend,
+    /// The ID of the Ceph cluster that has the RBD pool.
+    pub(super) ceph_fsid: Option<String>,
+}
+
+/// Nova's `images_type`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum ImageBackend {
+    Rbd {
+        pool: String,
+    },
+    Lvm,
+    /// Files below this directory.
+    Files(PathBuf),
+}
+
+impl NovaConfig {
+    /// Reads Nova's configuration files or, since few users may read them, the excerpt that the systemd unit creates.
+    pub(in crate::agent::pollsters::libvirt) fn read() -> Option<Self> {
+        let excerpt = env::var_os("RUNTIME_DIRECTORY").map(|it| Path::new(&it).join("nova.conf"));
+        Self::read_from(Path::new("/etc/nova"), excerpt.as_deref())
+    }
+
+    pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
+        let own = read_all(directory).ok().filter(|text| !text.is_empty());
+        let text = own.or_else(|| read_file(excerpt?).ok());
+        Some(Self::parse(&text.filter(|text| !text.is_empty())?))
+    }
+
+    fn parse(text: &str) -> Self {
+        let entries = ini::read(text).entries;
+        let get = |section, key, default| value(&entries, section, key).unwrap_or(default);
+        let backend = match get("libvirt", "images_type", "default") {
+            "rbd" => ImageBackend::Rbd {
+                pool: get("libvirt", "images_rbd_pool", "rbd").to_owned(),
+            },
+            "lvm" => ImageBackend::Lvm,
+            _ => {
+                let state = get("DEFAULT", "state_path", "/var/lib/nova");
+                let path = get("DEFAULT", "instances_path", "$state_path/instances");
+                let path = path.replace("${state_path}", state);
+                ImageBackend::Files(path.replace("$state_path", state).into())
+            }
+        };
+        let ceph_conf = get("libvirt", "images_rbd_ceph_conf", "/etc/ceph/ceph.conf");
+        let is_rbd = matches!(backend, ImageBackend::Rbd { .. });
+        NovaConfig {
+            ceph_fsid: is_rbd.then(|| fsid(Path::new(ceph_conf))).flatten(),
+            backend,
+        }
+    }
+}
+
+/// Returns an option's value. The last assignment wins.
+fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> {
+    let is_match = |it: &&Entry| it.section.eq_ignore_ascii_case(section) && it.key == key;
+    let value = entries.iter().rfind(is_match).map(|entry| &*entry.value);
+    value.filter(|value| !value.is_empty())
+}
+
+/// The files that nova-compute reads, in its order. Fails if one is unreadable, since it might override the others.
+fn read_all(directory: &Path) -> io::Result<String> {
+    let mut further = Vec::new();
+    for entry in existing(fs::read_dir(directory.join("nova.conf.d")))?
+        .into_iter()
+        .flatten()
+    {
+        further.push(entry?.path());
+    }
+    further.retain(|path| path.extension().is_some_and(|it| it == "conf"));
+    further.sort();
+    let main = ["nova.conf", "nova-compute.conf"].map(|name| directory.join(name));
+    let mut texts = Vec::new();
+    for path in main.iter().chain(&further) {
+        texts.extend(existing(read_file(path))?);
+    }
+    Ok(texts.join("\n\n"))
+}
+
+fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}
+
+fn read_file(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let file = fs::File::open(path)?;
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Reads the cluster ID from `ceph.conf`. Lines are trimmed first: Ceph allows indentation, which Nova's INI syntax
+/// treats as a continuation.
+fn fsid(ceph_conf: &Path) -> Option<String> {
+    let text = read_file(ceph_conf).ok()?;
+    let lines = Vec::from_iter(text.lines().map(str::trim));
+    let entries = ini::read(&lines.join("\n")).entries;
+    let id = uuid::Uuid::try_parse(value(&entries, "global", "fsid")?);
+    id.ok().map(|id| id.to_string())
+}

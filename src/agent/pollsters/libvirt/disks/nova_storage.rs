@@ -1,0 +1,109 @@
+//! Names the places where Nova keeps the disks that are not volumes, so that two hosts can be compared.
+//!
+//! An evacuation keeps such a disk only if the new host has the same RBD pool or the same shared directory.
+
+use std::collections::BTreeSet;
+use std::path::{Component, Path};
+
+use super::nova_config::{ImageBackend, NovaConfig};
+use super::{Backing, LINKS_MAX, Resolver, bounded};
+use crate::agent::pollsters::libvirt::domain::DiskSource;
+use crate::agent::pollsters::mounts::Mount;
+
+/// Where Nova keeps disks on this host.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(in crate::agent::pollsters::libvirt) struct HostStorage {
+    /// The storage locations; empty if unknown.
+    pub(in crate::agent::pollsters::libvirt) stores: Vec<String>,
+    pub(in crate::agent::pollsters::libvirt) ceph_fsid: Option<String>,
+}
+
+impl Resolver {
+    /// Determines where Nova keeps disks on this host. Existing guest disks take precedence; Nova's configuration is
+    /// the fallback on a host without any.
+    pub(in crate::agent::pollsters::libvirt) fn host_storage<'a>(
+        &self,
+        of_guests: impl Iterator<Item = &'a String>,
+        config: Option<NovaConfig>,
+    ) -> HostStorage {
+        let mut stores = bounded(of_guests.cloned());
+        if stores.is_empty() {
+            stores = match config.as_ref().map(|config| &config.backend) {
+                Some(ImageBackend::Rbd { pool }) => vec![Backing::Rbd(pool.clone()).text()],
+                Some(ImageBackend::Files(directory)) => self.directory(directory, 0),
+                Some(ImageBackend::Lvm) => vec![Backing::Local("lvm".to_owned()).text()],
+                None => Vec::new(),
+            };
+        }
+        let ceph_fsid = config.and_then(|config| config.ceph_fsid);
+        HostStorage { stores, ceph_fsid }
+    }
+
+    /// Returns the storage locations of a disk of the instance with this UUID.
+    pub(super) fn nova_storage(&self, disk: &DiskSource, uuid: &str) -> Vec<String> {
+        match disk {
+            DiskSource::File(path) => {
+                let path = Path::new(path);
+                let is_in_own_directory = path.parent().is_some_and(|it| it.ends_with(uuid));
+                self.directory(path, 1 + usize::from(is_in_own_directory))
+            }
+            DiskSource::Block(_) => self.resolve(disk).iter().map(unshared).collect(),
+            DiskSource::Network { .. } | DiskSource::Other(_) => {
+                self.resolve(disk).iter().map(Backing::text).collect()
+            }
+        }
+    }
+
+    /// Returns the storage locations of the directory `levels` above `path`.
+    fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
+        let Some(path) = self.locate(path, LINKS_MAX) else {
+            return Backing::unknown("file").iter().map(Backing::text).collect();
+        };
+        let shared = self.mount(&path).and_then(|mount| {
+            let below = path.strip_prefix(&mount.point).ok()?;
+            shared_directory(mount, below.ancestors().take(levels + 1).last()?)
+        });
+        match shared {
+            Some(directory) => vec![directory],
+            None => self.file_system(&path).iter().map(unshared).collect(),
+        }
+    }
+}
+
+/// A file system or a logical volume belongs to one host, even if it is on a LUN or a mapped image.
+fn unshared(backing: &Backing) -> String {
+    match backing {
+        Backing::Local(_) | Backing::Unknown(_) => backing.text(),
+        _ => format!("local:{}", backing.text()),
+    }
+}
+
+/// Returns `KIND:SERVER:/DIRECTORY` for a shared directory, independent of which part of the export is mounted.
+fn shared_directory(mount: &Mount, below: &Path) -> Option<String> {
+    let (kind, (server, export)) = match mount.kind.as_str() {
+        "nfs" | "nfs4" => ("nfs", mount.source.split_once(":/")?),
+        "fuse.glusterfs" => ("glusterfs", mount.source.rsplit_once(':')?),
+        // USER@FSID.NAME=/PATH, or MONITORS:/PATH
+        "ceph" => match mount.source.split_once('@') {
+            Some((_user, rest)) => ("cephfs", rest.split_once('=')?),
+            None => ("cephfs", mount.source.split_once(":/")?),
+        },
+        _ => return None,
+    };
+    let servers = Vec::from_iter(BTreeSet::from_iter(server.split(','))).join(",");
+    // A loopback NFS server is a different server on each host.
+    if kind == "nfs" && (server == "localhost" || server.starts_with("127.") || server == "[::1]") {
+        return Some(format!("local:nfs:{server}:/{export}"));
+    }
+    let parts = [Path::new(export), &mount.root, below].into_iter();
+    let names = parts
+        .flat_map(Path::components)
+        .filter_map(|part| match part {
+            Component::Normal(name) => name.to_str(),
+            _ => None,
+        });
+    Some(format!(
+        "{kind}:{servers}:/{}",
+        Vec::from_iter(names).join("/")
+    ))
+}

@@ -1,0 +1,77 @@
+//! Names the Ceph clusters of an instance's RBD disks by their monitors, since pool names are not unique.
+
+use std::collections::BTreeSet;
+
+use super::{Backing, Resolver};
+use crate::agent::pollsters::libvirt::domain::DiskSource;
+
+/// Maximum size of one instance's list, so that its state fits a small datagram. A longer list becomes `unknown`.
+const LIST_BYTES_MAX: usize = 200;
+
+/// Maximum number of monitors listed per disk. One that is still in the cluster is enough to identify it.
+const MONITORS_MAX: usize = 3;
+
+const UNKNOWN: &str = "unknown";
+
+impl Resolver {
+    /// Returns one entry for each distinct list of monitors, sorted. A kernel-mapped disk names no monitors.
+    pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
+        let is_rbd = |disk: &&DiskSource| {
+            let mut backings = self.resolve(disk).into_iter();
+            backings.any(|backing| matches!(backing, Backing::Rbd(_)))
+        };
+        let entry = |disk: &DiskSource| match disk {
+            DiskSource::Network { servers, .. } if !servers.is_empty() => {
+                let sorted = BTreeSet::from_iter(servers.iter().map(String::as_str));
+                Vec::from_iter(sorted.into_iter().take(MONITORS_MAX)).join(",")
+            }
+            _ => UNKNOWN.to_owned(),
+        };
+        let entries = BTreeSet::from_iter(disks.iter().filter(is_rbd).map(entry));
+        match entries.iter().map(String::len).sum::<usize>() <= LIST_BYTES_MAX {
+            true => entries.into_iter().collect(),
+            false => vec![UNKNOWN.to_owned()],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::agent::pollsters::libvirt::domain;
+
+    fn monitors(sources: &[String]) -> Vec<String> {
+        let disks = sources
+            .iter()
+            .map(|it| format!("<disk type='network'>{it}</disk>"));
+        let disks = String::from_iter(disks);
+        let xml =
+            format!("<domain><uuid>u</uuid><name>n</name><devices>{disks}</devices></domain>");
+        Resolver::new().rbd_monitors(&domain::parse(&xml).unwrap().disk_sources)
+    }
+
+    fn source(protocol: &str, hosts: &[&str]) -> String {
+        let hosts = String::from_iter(hosts.iter().map(|host| format!("<host {host}/>")));
+        format!("<source protocol='{protocol}' name='vms/a'>{hosts}</source>")
+    }
+
+    #[test]
+    fn same_named_pools_on_two_clusters_have_different_monitors() {
+        let [a, b] = ["name='10.0.0.1' port='6789'", "name='10.0.0.2'"];
+        let sources = [
+            source("rbd", &[a, b]),
+            source("rbd", &[b, a]),
+            source("rbd", &["name='fd00::1' port='3300'"]),
+            source("rbd", &[]),
+            source("iscsi", &["name='10.0.0.9'"]),
+        ];
+        let expected = ["10.0.0.1:6789,10.0.0.2", "[fd00::1]:3300", "unknown"];
+        assert_eq!(monitors(&sources), expected);
+    }
+
+    #[test]
+    fn a_list_that_is_too_long_is_unknown() {
+        let sources = (0..30).map(|n| source("rbd", &[&format!("name='10.0.0.{n}'")]));
+        assert_eq!(monitors(&Vec::from_iter(sources)), ["unknown"]);
+    }
+}

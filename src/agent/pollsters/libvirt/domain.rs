@@ -1,0 +1,803 @@
+//! Parses libvirt domain XML into Ceilometer's instance metadata.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! It follows Ceilometer 27 (`discover_libvirt_polling` in `compute/discovery.py` and `_get_metadata_from_object` in
+//! `compute/pollsters/util.py`); the tests compare both on the same XML.
+//!
+//! Tenants control names and properties, so all are bounded to keep readings small enough to send.
+
+use roxmltree::{Document, Node, ParsingOptions};
+use sha2::{Digest, Sha224};
+
+use crate::model::{Metadata, Value, metadata as entries};
+
+/// Maximum XML size in bytes. A guest with a hundred disks has 60 KB. Larger XML is rejected, and the instance is
+/// reported with only the data from other libvirt calls.
+const XML_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of elements, texts and comments in one document; beyond it the XML is rejected. A guest with a
+/// hundred disks has 4,000.
+const NODES_MAX: u32 = 65_536;
+
+/// Maximum number of equals signs between one `<` and the next, which bounds an element's attributes; beyond it the XML
+/// is rejected. A real guest has at most 20. Parsing is quadratic in the number of attributes, and could take minutes
+/// within [`XML_BYTES_MAX`].
+const ATTRIBUTES_MAX: usize = 512;
+
+/// Maximum occurrences of `xmlns`; beyond it the XML is rejected. A real guest has two. The parser compares each
+/// namespace with all those in scope.
+const NAMESPACES_MAX: usize = 256;
+
+/// Maximum length in characters of a name, ID or property, matching Nova's columns. Longer text is truncated; a longer
+/// ID, or a property with a longer name, is dropped.
+const TEXT_CHARS_MAX: usize = 255;
+
+/// Maximum number of image or flavor properties, matching Nova's limit. The rest, in document order, are dropped.
+const PROPERTIES_MAX: usize = 128;
+
+/// Maximum total size of an image's or a flavor's properties, so that a message with both fits into a datagram.
+/// Properties that do not fit are dropped.
+const PROPERTIES_BYTES_MAX: usize = 12 * 1024;
+
+/// Maximum number of disks, and of interfaces, per domain; QEMU's PCI buses and Nova's quotas allow fewer. Further
+/// devices are dropped and have no statistics.
+const DEVICES_MAX: usize = 1024;
+
+/// The namespaces of Nova's metadata, the newest first.
+const NOVA_NAMESPACES: [&str; 2] = [
+    "http://openstack.org/xmlns/libvirt/nova/1.1",
+    "http://openstack.org/xmlns/libvirt/nova/1.0",
+];
+
+/// A parsed libvirt domain definition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Domain {
+    /// The domain UUID, which is also the Nova instance ID.
+    pub uuid: String,
+    /// The libvirt domain name, such as `instance-0000002a`.
+    pub name: String,
+    /// Nova's metadata. `None` for a non-Nova guest or if a mandatory field (flavor, owner, name) is missing;
+    /// Ceilometer skips both cases.
+    pub nova: Option<Nova>,
+    /// Target names, such as `vda`, of the disks that have a source. libvirt reports statistics under these names, and
+    /// none for an empty drive.
+    pub disks: Vec<String>,
+    /// The interfaces that have a device name and a MAC address.
+    pub interfaces: Vec<Interface>,
+    /// The writable disks, without the config drive.
+    pub(super) disk_sources: Vec<DiskSource>,
+    /// The writable disks that are neither Cinder volumes nor swap. Nova rebuilds them on a host that does not have
+    /// them.
+    pub(super) nova_disks: Vec<DiskSource>,
+    /// The number of Cinder volumes.
+    pub(super) volumes: usize,
+    pub(super) has_encrypted_volume: bool,
+    pub(super) has_tpm: bool,
+    /// The sample metadata that is independent of host and state.
+    metadata: Metadata,
+}
+
+/// The source of a disk in the domain XML.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) enum DiskSource {
+    File(String),
+    Block(String),
+    Network {
+        protocol: String,
+        host: Option<String>,
+        /// All servers of the disk, each with its port if specified.
+        servers: Vec<String>,
+        name: String,
+    },
+    /// Another type of disk, or one with an incomplete source.
+    Other(String),
+}
+
+impl DiskSource {
+    /// Returns the disk's path or network name.
+    pub(super) fn location(&self) -> &str {
+        match self {
+            DiskSource::File(path) | DiskSource::Block(path) => path,
+            DiskSource::Network { name, .. } => name,
+            DiskSource::Other(_) => "",
+        }
+    }
+
+    /// Whether this is a flavor's swap disk, which holds nothing that survives a reboot.
+    pub(super) fn is_swap(&self) -> bool {
+        self.location().ends_with("disk.swap")
+    }
+}
+
+/// The fields of Nova's domain metadata that are needed outside the sample metadata.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Nova {
+    /// The instance name chosen by its owner.
+    pub display_name: Option<String>,
+    /// The owner's user ID.
+    pub user_id: String,
+    /// The owner's project.
+    pub project_id: String,
+    /// The flavor's root disk size in GiB, computed as in Ceilometer.
+    pub root_disk: i64,
+    /// The flavor's ephemeral disk size in GiB.
+    pub ephemeral: i64,
+}
+
+/// An interface of a domain.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Interface {
+    /// The host device name, such as `tap0d1e2f3a-4b`, under which libvirt reports statistics.
+    pub name: String,
+    /// The name of the interface's network filter.
+    pub fref: Option<String>,
+    /// Metadata for Ceilometer's interface meters: `name`, `mac`, `fref` and `parameters`, which include `interfaceid`
+    /// and `bridge`.
+    pub metadata: Metadata,
+}
+
+/// An error from parsing domain XML.
+#[derive(Debug, thiserror::Error)]
+pub enum DomainError {
+    /// The XML exceeds the size limit.
+    #[error("failed to parse the domain XML: {0} bytes exceed the limit of {XML_BYTES_MAX}")]
+    TooLong(usize),
+    /// The XML has too many attributes or namespaces to parse in reasonable time.
+    #[error(
+        "failed to parse the domain XML: more than {ATTRIBUTES_MAX} attributes in an element or \
+         {NAMESPACES_MAX} namespaces"
+    )]
+    TooIntricate,
+    /// The XML is malformed, has a DTD, or has too many nodes.
+    #[error("failed to parse the domain XML")]
+    Unreadable(#[source] roxmltree::Error),
+    /// A mandatory element is missing, empty or too long.
+    #[error("failed to parse the domain XML: <{0}> is missing or invalid")]
+    Lacks(&'static str),
+}
+
+/// Parses the output of `virDomainGetXMLDesc`.
+pub fn parse(xml: &str) -> Result<Domain, DomainError> {
+    if xml.len() > XML_BYTES_MAX {
+        return Err(DomainError::TooLong(xml.len()));
+    }
+    let mut tags = xml.split('<');
+    if tags.any(|tag| tag.matches('=').count() > ATTRIBUTES_MAX)
+        || xml.matches("xmlns").count() > NAMESPACES_MAX
+    {
+        return Err(DomainError::TooIntricate);
+    }
+    let options = ParsingOptions {
+        allow_dtd: false,
+        nodes_limit: NODES_MAX,
+        entity_resolver: None,
+    };
+    let document = Document::parse_with_options(xml, options).map_err(DomainError::Unreadable)?;
+    let root = document.root_element();
+    if !root.has_tag_name("domain") {
+        return Err(DomainError::Lacks("domain"));
+    }
+    let (uuid, name) = (required(root, "uuid")?, required(root, "name")?);
+    let os_type = path(root, ["os", "type"]);
+    let architecture = os_type.and_then(|os_type| attribute(os_type, "arch"));
+    let (nova, of_nova) = nova_element(root).and_then(nova).unzip();
+    let mut metadata = entries([
+        ("display_name", name.as_str().into()),
+        ("name", name.as_str().into()),
+        ("instance_id", uuid.as_str().into()),
+        ("os_type", or_null(os_type.and_then(text))),
+        ("architecture", or_null(architecture)),
+    ]);
+    metadata.extend(of_nova.unwrap_or_default());
+    let (volumes, others): (Vec<_>, Vec<_>) = devices(root, "disk").partition(is_volume);
+    let others = others.into_iter().filter_map(disk_source);
+    Ok(Domain {
+        nova_disks: others.filter(|disk| !disk.is_swap()).collect(),
+        volumes: volumes.len(),
+        has_encrypted_volume: volumes.iter().any(is_encrypted),
+        has_tpm: devices(root, "tpm").next().is_some(),
+        uuid,
+        name,
+        nova,
+        disks: devices(root, "disk").filter_map(disk).collect(),
+        disk_sources: devices(root, "disk").filter_map(disk_source).collect(),
+        interfaces: devices(root, "interface").filter_map(interface).collect(),
+        metadata,
+    })
+}
+
+impl Domain {
+    /// Returns the instance metadata for Ceilometer's own meters (`instance`, `power.state` and the statistics), as
+    /// current Ceilometer does with `instance_discovery_method = libvirt_metadata`. `host` is this node's name, and
+    /// `state` a `virDomainState`.
+    ///
+    /// There are two differences from Ceilometer:
+    /// - An unknown state from a newer libvirt gives null in `state` and `status`, where Ceilometer fails.
+    /// - A non-Nova guest, which Ceilometer skips, gets `display_name` and `name` (both the domain name),
+    ///   `instance_id`, `instance_host`, `status`, `state`, `os_type` and `architecture`. It has no `host`, which is a
+    ///   hash of the project.
+    pub fn instance_metadata(&self, host: &str, state: i64) -> Metadata {
+        let (status, power_state) = match state {
+            0 => (Some("building"), Some("pending")),
+            1 | 2 => (Some("active"), Some("running")),
+            3 => (Some("paused"), Some("paused")),
+            4 | 5 => (Some("stopped"), Some("shutdown")),
+            6 => (Some("error"), Some("crashed")),
+            7 => (Some("suspended"), Some("suspended")),
+            _ => (None, None),
+        };
+        let mut metadata = self.metadata.clone();
+        metadata.extend(entries([
+            ("instance_host", host.into()),
+            ("status", or_null(status)),
+            ("state", or_null(power_state)),
+        ]));
+        if let Some(nova) = &self.nova {
+            // Nova's `hostId`: equal for all of a project's instances on a host, without revealing the host name.
+            let digest = Sha224::digest(format!("{}{host}", nova.project_id));
+            metadata.insert(
+                "host".to_owned(),
+                base16ct::lower::encode_string(&digest).into(),
+            );
+        }
+        metadata
+    }
+}
+
+fn or_null(text: Option<impl Into<Value>>) -> Value {
+    text.map_or(Value::Null, Into::into)
+}
+
+fn map(entries: Metadata) -> Value {
+    Value::Map(entries.into_iter().collect())
+}
+
+/// Finds Nova's metadata element by namespace only, as libvirt does.
+fn nova_element<'a>(root: Node<'a, 'a>) -> Option<Node<'a, 'a>> {
+    let metadata = child(root, "metadata")?;
+    let within = |namespace: &str| {
+        let mut elements = metadata.children().filter(Node::is_element);
+        elements.find(|node| node.tag_name().namespace() == Some(namespace))
+    };
+    NOVA_NAMESPACES.into_iter().find_map(within)
+}
+
+fn nova(instance: Node<'_, '_>) -> Option<(Nova, Metadata)> {
+    let nova_flavor = child(instance, "flavor")?;
+    // A missing element counts as 0; a non-numeric one gives `None`.
+    let number = |name| match child(nova_flavor, name) {
+        Some(element) => element.text()?.trim().parse::<i64>().ok(),
+        None => Some(0),
+    };
+    let integer = |number: i64| Value::Int(number.into());
+    let (vcpus, ram, swap) = (number("vcpus")?, number("memory")?, number("swap")?);
+    let (disk, ephemeral) = (number("disk")?, number("ephemeral")?);
+    let nova = Nova {
+        display_name: text(child(instance, "name")?),
+        user_id: id(path(instance, ["owner", "user"])?)?,
+        project_id: id(path(instance, ["owner", "project"])?)?,
+        root_disk: disk.saturating_sub(ephemeral),
+        ephemeral,
+    };
+    let name = attribute(nova_flavor, "name")?;
+    let flavor_id = attribute(nova_flavor, "id").filter(|id| !id.is_empty());
+    let mut flavor = entries([
+        // Nova writes the flavor ID only since 2025.2.
+        ("id", flavor_id.unwrap_or_else(|| name.clone()).into()),
+        ("name", name.as_str().into()),
+        ("vcpus", integer(vcpus)),
+        ("ram", integer(ram)),
+        ("disk", integer(disk)),
+        ("ephemeral", integer(ephemeral)),
+        ("swap", integer(swap)),
+    ]);
+    if let Some(specs) = child(nova_flavor, "extraSpecs") {
+        let specs = bounded(named(children(specs, "extraSpec")));
+        flavor.insert("extra_specs".to_owned(), map(specs));
+    }
+    // An instance that boots from a volume has no image.
+    let mut roots = children(instance, "root");
+    let image = roots.find(|root| root.attribute("type") == Some("image"));
+    let image = image.and_then(id);
+    let image_map = image.as_deref().map(|id| map(entries([("id", id.into())])));
+    let mut metadata = entries([
+        ("display_name", or_null(nova.display_name.as_deref())),
+        ("instance_type", name.into()),
+        ("flavor", map(flavor)),
+        ("task_state", "".into()),
+        ("image", or_null(image_map)),
+        ("image_ref", or_null(image)),
+        ("image_ref_url", Value::Null),
+        ("vcpus", integer(vcpus)),
+        ("memory_mb", integer(ram)),
+        ("disk_gb", integer(disk)),
+        ("ephemeral_gb", integer(ephemeral)),
+        ("root_gb", integer(nova.root_disk)),
+    ]);
+    let image_meta = child(instance, "image").map(image_meta).unwrap_or_default();
+    if !image_meta.is_empty() {
+        metadata.insert("image_meta".to_owned(), map(image_meta));
+    }
+    Some((nova, metadata))
+}
+
+fn image_meta(image: Node<'_, '_>) -> Metadata {
+    let base = image.attribute("uuid");
+    let base = base.map(|uuid| ("base_image_ref", Some(uuid)));
+    let about = [
+        ("container_format", "containerFormat"),
+        ("disk_format", "diskFormat"),
+        ("min_disk", "minDisk"),
+        ("min_ram", "minRam"),
+    ];
+    let about = about
+        .into_iter()
+        .filter_map(|(key, name)| child(image, name).map(|node| (key, node.text())));
+    let own = child(image, "properties").into_iter();
+    let own = own.flat_map(|list| named(children(list, "property")));
+    bounded(base.into_iter().chain(about).chain(own))
+}
+
+/// Pairs each element's `name` attribute with its text.
+fn named<'a>(
+    nodes: impl Iterator<Item = Node<'a, 'a>>,
+) -> impl Iterator<Item = (&'a str, Option<&'a str>)> {
+    nodes.filter_map(|node| Some((node.attribute("name")?, node.text())))
+}
+
+/// Collects the properties that fit the limits. For duplicate names, the last one wins.
+fn bounded<'a>(pairs: impl Iterator<Item = (impl Into<String>, Option<&'a str>)>) -> Metadata {
+    let mut kept = Metadata::new();
+    let mut bytes = 0;
+    for (key, text) in pairs {
+        let (key, text) = (key.into(), text.map(cut));
+        let more = key.len() + text.as_ref().map_or(0, String::len);
+        let fits = is_short(&key)
+            && bytes + more <= PROPERTIES_BYTES_MAX
+            && (kept.len() < PROPERTIES_MAX || kept.contains_key(&key));
+        if fits {
+            bytes += more;
+            kept.insert(key, or_null(text));
+        }
+    }
+    kept
+}
+
+fn devices<'a>(root: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
+    let devices = children(root, "devices");
+    devices
+        .flat_map(move |devices| children(devices, name))
+        .take(DEVICES_MAX)
+}
+
+fn disk(node: Node<'_, '_>) -> Option<String> {
+    child(node, "source")?;
+    attribute(child(node, "target")?, "dev").filter(|device| !device.is_empty())
+}
+
+/// Nova gives a volume its ID as the serial number, and its other disks none.
+fn is_volume(disk: &Node<'_, '_>) -> bool {
+    let serial = child(*disk, "serial").and_then(|serial| serial.text());
+    serial.is_some_and(|serial| uuid::Uuid::try_parse(serial).is_ok())
+}
+
+/// QEMU decrypts LUKS version 1 itself. For other formats, os-brick points its link to a dm-crypt device.
+fn is_encrypted(disk: &Node<'_, '_>) -> bool {
+    let device = child(*disk, "source").and_then(|source| source.attribute("dev"));
+    disk.descendants().any(|it| it.has_tag_name("encryption"))
+        || device.is_some_and(|path| path.contains("/os-brick+"))
+}
+
+fn disk_source(disk: Node<'_, '_>) -> Option<DiskSource> {
+    let source = child(disk, "source");
+    let mut locations = ["file", "dev", "name"].into_iter();
+    let location = locations.find_map(|key| attribute(source?, key));
+    // Nova attaches a vfat config drive as a writable disk.
+    let is_config_drive = location.as_deref().is_some_and(|location| {
+        location
+            .trim_end_matches(".rescue")
+            .ends_with("disk.config")
+    });
+    if is_config_drive
+        || matches!(disk.attribute("device"), Some("cdrom" | "floppy"))
+        || child(disk, "readonly").is_some()
+    {
+        return None;
+    }
+    let kind = attribute(disk, "type").unwrap_or_else(|| "file".to_owned());
+    Some(match (kind.as_str(), source.zip(location)) {
+        ("file", Some((_, path))) => DiskSource::File(path),
+        ("block", Some((_, path))) => DiskSource::Block(path),
+        ("network", Some((source, name))) => DiskSource::Network {
+            protocol: attribute(source, "protocol").unwrap_or(kind),
+            host: child(source, "host").and_then(|host| attribute(host, "name")),
+            servers: children(source, "host").filter_map(server).collect(),
+            name,
+        },
+        _ => DiskSource::Other(kind),
+    })
+}
+
+fn server(host: Node<'_, '_>) -> Option<String> {
+    let name = attribute(host, "name")?;
+    Some(match attribute(host, "port") {
+        Some(port) if name.contains(':') && !name.starts_with('[') => format!("[{name}]:{port}"),
+        Some(port) => format!("{name}:{port}"),
+        None => name,
+    })
+}
+
+fn interface(node: Node<'_, '_>) -> Option<Interface> {
+    let name = attribute(child(node, "target")?, "dev")?;
+    let mac = attribute(child(node, "mac")?, "address")?;
+    let fref = child(node, "filterref").and_then(|filter| attribute(filter, "filter"));
+    let filters = children(node, "filterref").flat_map(|filter| children(filter, "parameter"));
+    let mut parameters = bounded(filters.filter_map(|parameter| {
+        let name = parameter.attribute("name")?.to_lowercase();
+        Some((name, parameter.attribute("value")))
+    }));
+    let port = path(node, ["virtualport", "parameters"]);
+    let port_id = port.and_then(|port| attribute(port, "interfaceid"));
+    let bridge = child(node, "source").and_then(|source| attribute(source, "bridge"));
+    parameters.extend(entries([
+        ("interfaceid", or_null(port_id)),
+        ("bridge", or_null(bridge)),
+    ]));
+    let metadata = entries([
+        ("name", name.as_str().into()),
+        ("mac", mac.into()),
+        ("fref", or_null(fref.as_deref())),
+        ("parameters", map(parameters)),
+    ]);
+    Some(Interface {
+        name,
+        fref,
+        metadata,
+    })
+}
+
+/// Returns the children with this name, in their parent's namespace or in none. libvirt strips Nova's namespace before
+/// Ceilometer parses the metadata.
+fn children<'a>(node: Node<'a, 'a>, name: &'static str) -> impl Iterator<Item = Node<'a, 'a>> {
+    let namespace = node.tag_name().namespace();
+    node.children().filter(move |child| {
+        let tag = child.tag_name();
+        let is_same_namespace = tag.namespace().is_none() || tag.namespace() == namespace;
+        child.is_element() && tag.name() == name && is_same_namespace
+    })
+}
+
+fn child<'a>(node: Node<'a, 'a>, name: &'static str) -> Option<Node<'a, 'a>> {
+    children(node, name).next()
+}
+
+/// Returns the first `inner` element within any `outer` child.
+fn path<'a>(node: Node<'a, 'a>, [outer, inner]: [&'static str; 2]) -> Option<Node<'a, 'a>> {
+    children(node, outer).find_map(|outer| child(outer, inner))
+}
+
+fn text(node: Node<'_, '_>) -> Option<String> {
+    node.text().map(cut)
+}
+
+fn attribute(node: Node<'_, '_>, name: &str) -> Option<String> {
+    node.attribute(name).map(cut)
+}
+
+/// Returns the `uuid` attribute. An overlong ID gives `None`, because truncating it would yield a different ID.
+fn id(node: Node<'_, '_>) -> Option<String> {
+    let id = node.attribute("uuid").filter(|id| is_short(id));
+    id.map(str::to_owned)
+}
+
+fn required(root: Node<'_, '_>, name: &'static str) -> Result<String, DomainError> {
+    let found = child(root, name).and_then(|node| node.text());
+    found
+        .map(str::trim)
+        .filter(|text| !text.is_empty() && is_short(text))
+        .map(str::to_owned)
+        .ok_or(DomainError::Lacks(name))
+}
+
+fn is_short(text: &str) -> bool {
+    text.chars().nth(TEXT_CHARS_MAX).is_none()
+}
+
+fn cut(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn document(body: &str) -> String {
+        format!("<domain><name>guest</name><uuid>u-1</uuid>{body}</domain>")
+    }
+
+    fn of_nova(body: &str) -> String {
+        document(&format!(
+            "<metadata><nova:instance xmlns:nova='http://openstack.org/xmlns/libvirt/nova/1.1'>\
+             {body}</nova:instance></metadata>"
+        ))
+    }
+
+    /// Builds a domain with Nova's mandatory metadata, plus extra XML inside the flavor and after the owner.
+    fn complete(in_flavor: &str, trailing: &str) -> String {
+        of_nova(&format!(
+            "<nova:name>n</nova:name><nova:flavor name='f'>{in_flavor}</nova:flavor><nova:owner>\
+             <nova:user uuid='u'/><nova:project uuid='p'/></nova:owner>{trailing}"
+        ))
+    }
+
+    fn nova_of(xml: &str) -> Option<Nova> {
+        parse(xml).unwrap().nova
+    }
+
+    #[test]
+    fn non_nova_guest_has_basic_metadata() {
+        let xml = document("<os><type arch='x86_64'>hvm</type></os>");
+        let domain = parse(&xml).unwrap();
+        assert_eq!(domain.nova, None);
+        let metadata = domain.instance_metadata("n", 3);
+        let expected = entries([
+            ("display_name", "guest".into()),
+            ("name", "guest".into()),
+            ("instance_id", "u-1".into()),
+            ("instance_host", "n".into()),
+            ("status", "paused".into()),
+            ("state", "paused".into()),
+            ("os_type", "hvm".into()),
+            ("architecture", "x86_64".into()),
+        ]);
+        assert_eq!(metadata, expected);
+    }
+
+    #[test]
+    fn unknown_domain_state_is_null() {
+        let domain = parse(&document("")).unwrap();
+        for state in [-1, 8, i64::MAX] {
+            let metadata = domain.instance_metadata("n", state);
+            assert_eq!(metadata["state"], Value::Null);
+            assert_eq!(metadata["status"], Value::Null);
+        }
+    }
+
+    #[test]
+    fn invalid_domain_xml_is_rejected() {
+        let refusals = [
+            ("", "failed to parse the domain XML"),
+            ("<domain>", "failed to parse the domain XML"),
+            (
+                "<!DOCTYPE d [<!ENTITY e 'x'>]><domain><name>&e;</name></domain>",
+                "failed to parse the domain XML",
+            ),
+            (
+                "<network><name>n</name><uuid>u</uuid></network>",
+                "failed to parse the domain XML: <domain> is missing or invalid",
+            ),
+            (
+                "<domain><name>n</name></domain>",
+                "failed to parse the domain XML: <uuid> is missing or invalid",
+            ),
+            (
+                "<domain><uuid>u</uuid><name> </name></domain>",
+                "failed to parse the domain XML: <name> is missing or invalid",
+            ),
+        ];
+        for (xml, message) in refusals {
+            assert_eq!(parse(xml).unwrap_err().to_string(), message, "{xml}");
+        }
+    }
+
+    #[test]
+    fn incomplete_nova_metadata_is_ignored() {
+        let whole = complete("", "");
+        assert!(nova_of(&whole).is_some());
+        let damaged = [
+            ("<nova:name>n</nova:name>", ""),
+            ("name='f'", ""),
+            ("<nova:user uuid='u'/>", ""),
+            ("<nova:project uuid='p'/>", "<nova:project/>"),
+            ("name='f'>", "name='f'><nova:vcpus>two</nova:vcpus>"),
+            (
+                "name='f'>",
+                "name='f'><nova:vcpus>9223372036854775808</nova:vcpus>",
+            ),
+            ("name='f'>", "name='f'><nova:disk/>"),
+            ("nova/1.1", "nova/2.0"),
+        ];
+        for (part, instead) in damaged {
+            assert!(whole.contains(part), "{part}");
+            let xml = whole.replace(part, instead);
+            assert_eq!(nova_of(&xml), None, "{xml}");
+        }
+    }
+
+    #[test]
+    fn xml_size_and_node_count_are_bounded() {
+        let with = |count: usize| document(&" ".repeat(count));
+        let empty = with(0).len();
+        assert!(parse(&with(XML_BYTES_MAX - empty)).is_ok());
+        let too_long = parse(&with(XML_BYTES_MAX - empty + 1)).unwrap_err();
+        assert_eq!(
+            too_long.to_string(),
+            "failed to parse the domain XML: 1048577 bytes exceed the limit of 1048576"
+        );
+        // Six nodes are fixed: the root, `domain`, and `name` and `uuid` with their texts.
+        let with = |count: usize| parse(&document(&"<a/>".repeat(count)));
+        let most = usize::try_from(NODES_MAX).unwrap() - 6;
+        assert!(with(most).is_ok());
+        let too_many = with(most + 1).unwrap_err();
+        assert!(matches!(
+            too_many,
+            DomainError::Unreadable(roxmltree::Error::NodesLimitReached)
+        ));
+    }
+
+    #[test]
+    fn deeply_nested_xml_does_not_overflow_the_stack() {
+        let read = || {
+            let deep = "<a>".repeat(30_000) + &"</a>".repeat(30_000);
+            let plain = parse(&document(&deep)).is_ok();
+            let deep = "<nova:x>".repeat(30_000) + &"</nova:x>".repeat(30_000);
+            (plain, nova_of(&complete("", &deep)).is_some())
+        };
+        let small = std::thread::Builder::new().stack_size(256 * 1024);
+        let found = small.spawn(read).unwrap().join().unwrap();
+        assert_eq!(found, (true, true));
+    }
+
+    #[test]
+    fn attributes_and_namespaces_are_bounded() {
+        let attributes = |count: usize| {
+            let attributes = (0..count).map(|n| format!(" a{n}='x' "));
+            parse(&document(&format!(
+                "<x{}/>",
+                attributes.collect::<String>()
+            )))
+        };
+        assert!(attributes(ATTRIBUTES_MAX).is_ok());
+        let refused = attributes(ATTRIBUTES_MAX + 1).unwrap_err();
+        assert_eq!(
+            refused.to_string(),
+            "failed to parse the domain XML: more than 512 attributes in an element or 256 \
+             namespaces"
+        );
+        let namespaces = |count: usize| {
+            let nested = (0..count).map(|n| format!("<x xmlns:a{n}='b{n}'>"));
+            let nested = nested.collect::<String>() + &"</x>".repeat(count);
+            parse(&document(&nested))
+        };
+        assert!(namespaces(NAMESPACES_MAX).is_ok());
+        assert!(namespaces(NAMESPACES_MAX + 1).is_err());
+    }
+
+    #[test]
+    fn quoting_and_comments_cannot_bypass_the_namespace_limit() {
+        let much = " xmlns:a='=' ".repeat(200);
+        for harmless in [
+            format!("<x>{much}</x>"),
+            format!("<x a=\"{much} >\"/>"),
+            format!("<!-- {much} it's < -->"),
+            format!("<![CDATA[ <a {much} > ' ]]>"),
+            format!("<?x <a {much} ' ?>"),
+        ] {
+            assert!(parse(&document(&harmless)).is_ok(), "{harmless}");
+            let hidden = "<x xmlns:a='b'>".repeat(300) + &"</x>".repeat(300);
+            let both = parse(&document(&(harmless + &hidden)));
+            assert!(matches!(both, Err(DomainError::TooIntricate)));
+        }
+    }
+
+    #[test]
+    fn long_texts_are_truncated_and_long_ids_rejected() {
+        let long = "ż".repeat(TEXT_CHARS_MAX + 1);
+        let xml = complete("", "").replace(">n<", &format!(">{long}<"));
+        let name = nova_of(&xml).unwrap().display_name.unwrap();
+        assert_eq!(name, "ż".repeat(TEXT_CHARS_MAX));
+        let most = complete("", "").replace("'p'", &format!("'{}'", "p".repeat(TEXT_CHARS_MAX)));
+        assert!(nova_of(&most).is_some());
+        let beyond = complete("", "").replace("'p'", &format!("'{long}'"));
+        assert_eq!(nova_of(&beyond), None);
+        assert!(
+            parse(&format!(
+                "<domain><name>n</name><uuid>{long}</uuid></domain>"
+            ))
+            .is_err()
+        );
+    }
+
+    /// Returns the names of the extra specs that survive parsing.
+    fn specs(pairs: impl Iterator<Item = (String, String)>) -> Vec<String> {
+        let specs: String = pairs
+            .map(|(name, text)| format!("<nova:extraSpec name='{name}'>{text}</nova:extraSpec>"))
+            .collect();
+        let xml = complete(&format!("<nova:extraSpecs>{specs}</nova:extraSpecs>"), "");
+        let metadata = parse(&xml).unwrap().metadata;
+        let flavor = metadata["flavor"].as_map().unwrap();
+        let (_, specs) = flavor.iter().find(|(key, _)| key == "extra_specs").unwrap();
+        let specs = specs.as_map().unwrap().iter();
+        specs.map(|(name, _)| name.clone()).collect()
+    }
+
+    #[test]
+    fn properties_are_bounded() {
+        let many = |count: usize| (0..count).map(|n| (format!("k{n:03}"), "v".to_owned()));
+        assert_eq!(specs(many(PROPERTIES_MAX)).len(), PROPERTIES_MAX);
+        let cut = specs(many(PROPERTIES_MAX + 1));
+        assert_eq!(cut.len(), PROPERTIES_MAX);
+        assert!(!cut.contains(&"k128".to_owned()), "the last is left out");
+
+        // 256 bytes each.
+        let large = |count: usize| (0..count).map(|n| (format!("k{n:03}"), "v".repeat(252)));
+        let most = PROPERTIES_BYTES_MAX / 256;
+        assert_eq!(specs(large(most)).len(), most);
+        assert_eq!(specs(large(most + 1)).len(), most);
+
+        let long = |chars: usize| ["ż".repeat(chars)].into_iter().map(|k| (k, "v".to_owned()));
+        assert_eq!(specs(long(TEXT_CHARS_MAX)).len(), 1);
+        assert_eq!(specs(long(TEXT_CHARS_MAX + 1)).len(), 0);
+    }
+
+    #[test]
+    fn metadata_at_its_bounds_fits_into_a_datagram() {
+        let wide = "\u{10ffff}".repeat(TEXT_CHARS_MAX);
+        let list = |element: &str| -> String {
+            let properties = (0..PROPERTIES_MAX)
+                .map(|n| format!("<nova:{element} name='{n:03}'>{wide}</nova:{element}>"));
+            properties.collect()
+        };
+        let specs = format!("<nova:extraSpecs>{}</nova:extraSpecs>", list("extraSpec"));
+        let image = format!(
+            "<nova:image><nova:properties>{}</nova:properties></nova:image>\
+             <nova:root type='image' uuid='{wide}'/>",
+            list("property")
+        );
+        let xml = complete(&specs, &image)
+            .replace(">n<", &format!(">{wide}<"))
+            .replace("'f'", &format!("'{wide}'"))
+            .replace(">guest<", &format!(">{wide}<"));
+        let metadata = parse(&xml).unwrap().instance_metadata("n", 1);
+        assert!(metadata.contains_key("image_meta"));
+        let bytes: usize = metadata
+            .iter()
+            .map(|(key, value)| key.len() + size(value))
+            .sum();
+        assert!(bytes < 40_000, "{bytes}");
+    }
+
+    /// An upper bound of the value's MessagePack size.
+    fn size(value: &Value) -> usize {
+        9 + match value {
+            Value::Text(text) => text.len(),
+            Value::Map(entries) => entries.iter().map(|(k, v)| 5 + k.len() + size(v)).sum(),
+            _ => 0,
+        }
+    }
+
+    #[test]
+    fn devices_are_bounded() {
+        let disks = "<disk><source/><target dev='vda'/></disk>".repeat(DEVICES_MAX + 1);
+        let interface = "<interface><target dev='t'/><mac address='m'/></interface>";
+        let interfaces = interface.repeat(DEVICES_MAX + 1);
+        let xml = document(&format!("<devices>{disks}{interfaces}</devices>"));
+        let domain = parse(&xml).unwrap();
+        assert_eq!(domain.disks.len(), DEVICES_MAX);
+        assert_eq!(domain.interfaces.len(), DEVICES_MAX);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn damaged_xml_never_panics(at in 0..2000usize, cut in 0..80usize, junk in ".{0,12}") {
+            let whole = include_str!("../../../../tests/fixtures/domains/image.xml");
+            let characters: Vec<char> = whole.chars().collect();
+            let head: String = characters.iter().take(at).collect();
+            let tail: String = characters.iter().skip(at + cut).collect();
+            if let Ok(domain) = parse(&(head + &junk + &tail)) {
+                domain.instance_metadata("n", 1);
+            }
+        }
+    }
+}

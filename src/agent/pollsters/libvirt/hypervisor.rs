@@ -1,0 +1,71 @@
+//! Produces `hypervisor.connectivity` by sending libvirtd a minimal request over a dedicated connection.
+//!
+//! A pending request carries over to the next round, so the polling interval can be shorter than the timeout.
+
+use std::time::{Duration, Instant};
+
+use super::super::{Context, Pollster, failed};
+use super::link::{LibvirtLink, Pending};
+use super::sys::LibvirtConnection;
+use crate::model::{FailReason, Sample, meters};
+use crate::support::clock;
+
+/// The pollster's name.
+pub const NAME: &str = "hypervisor";
+
+/// The fraction of the polling interval for which a round waits for a response.
+const WAIT_FRACTION: f64 = 0.8;
+
+/// Checks whether libvirtd responds.
+pub struct Hypervisor {
+    host: String,
+    link: LibvirtLink,
+    pending: Option<Pending<()>>,
+    max_wait: Duration,
+}
+
+impl Hypervisor {
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
+    pub fn new(context: &Context) -> Self {
+        let settings = &context.settings.libvirt;
+        let memory = context.memory.clone();
+        Hypervisor {
+            host: context.settings.host.clone(),
+            link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
+            pending: None,
+            max_wait: context.interval.mul_f64(WAIT_FRACTION),
+        }
+    }
+
+    /// Pings libvirtd. Returns `None` while the request is still pending.
+    fn check(&mut self) -> Option<Result<(), FailReason>> {
+        let until = clock::now() + self.max_wait;
+        let open = self.pending.take().map(Ok);
+        let pending = match open.unwrap_or_else(|| self.link.begin(LibvirtConnection::ping)) {
+            Ok(pending) => pending,
+            Err(reason) => return Some(Err(reason)),
+        };
+        let answer = self.link.finish(&pending, until);
+        self.pending = Some(pending).filter(|_| answer.is_none());
+        answer
+    }
+}
+
+impl Pollster for Hypervisor {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        let meter = meters::HYPERVISOR_CONNECTIVITY;
+        let volume = match self.check() {
+            None => return Vec::new(),
+            Some(Ok(())) => 1,
+            Some(Err(FailReason::HypervisorSilent)) => 0,
+            Some(Err(reason)) => {
+                return vec![failed(&self.host, &meter.name, reason, clock::utc())];
+            }
+        };
+        vec![Sample::of_host(meter, volume, &self.host, clock::utc())]
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        self.link.record(labels);
+    }
+}

@@ -1,0 +1,223 @@
+//! Reports the states of this node's instances, periodically and on libvirt events.
+//!
+//! Events can overtake responses, so each event triggers a new query. The last reading therefore always reflects the
+//! state after the last event.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::super::{Context, Pollster, failed};
+use super::disks::{NovaConfig, Resolver};
+use super::inventory::Inventory;
+use super::link::LibvirtLink;
+use super::read_definition;
+use super::report::{DomainEvent, Event};
+use super::sys::{EventListener, LibvirtConnection};
+use crate::model::{FailReason, Sample, meters};
+use crate::support::clock;
+
+/// The pollster's name.
+pub const NAME: &str = "instances";
+
+/// Capacity of the event queue. A thousand guests starting at once produce a few thousand events. After an overflow, an
+/// immediate complete round restores the state.
+pub const EVENTS_MAX: usize = 4096;
+
+/// Number of domain definitions read per request.
+const CHUNK: usize = 64;
+/// Minimum time between two complete rounds that are triggered by events.
+const SPACING: Duration = Duration::from_millis(250);
+/// Delay before re-querying an instance that has migrated away. libvirt reports it as stopped, and may remove its
+/// definition a moment later without an event.
+const REMOVAL_DELAY: Duration = Duration::from_secs(2);
+
+/// Polls the states of this node's instances.
+pub struct Instances {
+    host: String,
+    timeout: Duration,
+    inventory: Inventory,
+    link: LibvirtLink,
+    events: Receiver<Event>,
+    /// Set when the event queue has overflowed.
+    has_gap: Arc<AtomicBool>,
+    /// Instances that have migrated away, and when to re-query each.
+    leaving: BTreeMap<Uuid, Instant>,
+    /// The time of an extra complete round, if one is needed before the next scheduled round.
+    round_at: Option<Instant>,
+    last_round: Option<Instant>,
+    failed: Option<FailReason>,
+}
+
+impl Instances {
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
+    pub fn new(context: &Context) -> Self {
+        let (sender, events) = sync_channel(EVENTS_MAX);
+        let has_gap = Arc::new(AtomicBool::new(false));
+        let (gap, bell) = (Arc::clone(&has_gap), context.bell.clone());
+        // Queues events for the pollster's thread, and wakes it.
+        let listener: Arc<EventListener> = Arc::new(move |event| {
+            if let Err(TrySendError::Full(_)) = sender.try_send(event) {
+                gap.store(true, Ordering::SeqCst);
+            }
+            bell();
+        });
+        let (settings, memory) = (&context.settings.libvirt, context.memory.clone());
+        let timeout = settings.libvirt_timeout;
+        let mut link = LibvirtLink::new(settings.uri(), timeout, memory);
+        link.listener = Some(listener);
+        Instances {
+            host: context.settings.host.clone(),
+            timeout,
+            inventory: Inventory::new(&context.settings.host, context.interval),
+            link,
+            events,
+            has_gap,
+            leaving: BTreeMap::new(),
+            round_at: None,
+            last_round: None,
+            failed: None,
+        }
+    }
+
+    /// Runs a complete round over all instances.
+    fn round(&mut self) -> Result<Vec<Sample>, FailReason> {
+        let now = clock::now();
+        self.last_round = Some(now);
+        let states = self.link.ask(LibvirtConnection::states);
+        self.round_at = self.link.retry_at;
+        let states = states?;
+        self.failed = None;
+        self.inventory.replace(&states);
+        self.read_definitions(now);
+        let storage = Resolver::new().host_storage(self.inventory.stores(), NovaConfig::read());
+        self.inventory.set_storage(storage);
+        Ok(self.inventory.round(now, clock::utc()))
+    }
+
+    /// Reads the domain definitions that are due, until the round times out or a request fails.
+    fn read_definitions(&mut self, now: Instant) {
+        let resolver = Resolver::new();
+        while clock::now().saturating_duration_since(now) < self.timeout {
+            let uuids = self.inventory.to_read(now, CHUNK);
+            if uuids.is_empty() {
+                return;
+            }
+            let definitions = self.link.ask(move |connection| {
+                let read = uuids.iter().map(|uuid| {
+                    let xml = connection.xml_of(*uuid)?;
+                    // The flag only feeds a warning, so an error must not lose the definition.
+                    let autostart = matches!(connection.autostart_of(*uuid), Ok(Some(true)));
+                    Ok((*uuid, xml, autostart))
+                });
+                read.collect::<Result<Vec<_>, _>>()
+            });
+            let Ok(definitions) = definitions else {
+                // No events arrive until a lost connection is reopened, so schedule a round that reconnects.
+                self.round_at = self.round_at.or(self.link.retry_at);
+                return;
+            };
+            // A domain without XML has vanished in the meantime.
+            for (uuid, xml, autostart) in definitions {
+                if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
+                    self.inventory.set_disks(uuid, resolver.report(&definition));
+                    self.inventory.set_autostart(uuid, autostart);
+                    self.inventory.define(uuid, definition);
+                }
+            }
+        }
+    }
+
+    /// Converts queued events into samples, and re-queries libvirt for the affected instances.
+    fn take_events(&mut self) -> Vec<Sample> {
+        let (mut samples, now) = (Vec::new(), clock::now());
+        let due = self.leaving.iter().filter(|(_, at)| **at <= now);
+        let mut touched: BTreeSet<Uuid> = due.map(|(uuid, _)| *uuid).collect();
+        self.leaving.retain(|uuid, _| !touched.contains(uuid));
+        let received: Vec<Event> = self.events.try_iter().take(EVENTS_MAX).collect();
+        for event in received {
+            let Event::Domain(uuid, name, event) = event else {
+                // The connection has closed, so events are lost until it is reopened.
+                self.want_round();
+                continue;
+            };
+            if event == DomainEvent::MIGRATED_AWAY {
+                self.leaving.insert(uuid, now + REMOVAL_DELAY);
+            }
+            samples.extend(self.inventory.happened(uuid, &name, event, clock::utc()));
+            touched.insert(uuid);
+        }
+        if self.has_gap.swap(false, Ordering::SeqCst) {
+            self.want_round();
+        } else if !touched.is_empty() {
+            samples.extend(self.verify(&touched));
+        }
+        samples
+    }
+
+    fn verify(&mut self, touched: &BTreeSet<Uuid>) -> Vec<Sample> {
+        let Ok(mut states) = self.link.ask(LibvirtConnection::states) else {
+            self.want_round();
+            return Vec::new();
+        };
+        states.retain(|seen| touched.contains(&seen.uuid));
+        if states.len() < touched.len() {
+            // Only a complete round can report that an instance is gone.
+            self.want_round();
+        }
+        let now = clock::now();
+        self.read_definitions(now);
+        let mut samples: Vec<Sample> = states
+            .iter()
+            .filter_map(|seen| self.inventory.verify(seen, clock::utc()))
+            .collect();
+        let touched = touched.iter().copied();
+        samples.extend(self.inventory.changes(touched, now, clock::utc()));
+        samples
+    }
+
+    /// Schedules a complete round, at least [`SPACING`] after the previous one.
+    fn want_round(&mut self) {
+        let now = clock::now();
+        let earliest = self.last_round.map_or(now, |last| now.max(last + SPACING));
+        self.round_at.get_or_insert(earliest);
+    }
+
+    fn failure(&mut self, reason: FailReason) -> Sample {
+        self.failed = Some(reason);
+        let meter = meters::INSTANCE_ROUND;
+        failed(&self.host, &meter.name, reason, clock::utc())
+    }
+}
+
+impl Pollster for Instances {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        self.round()
+            .unwrap_or_else(|reason| vec![self.failure(reason)])
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        self.link.record(labels);
+    }
+
+    fn news(&mut self) -> Vec<Sample> {
+        let mut samples = self.take_events();
+        if self.round_at.is_some_and(|at| at <= clock::now()) {
+            match self.round() {
+                Ok(round) => samples.extend(round),
+                // Report a failure once here; the scheduled rounds repeat it.
+                Err(reason) if self.failed != Some(reason) => samples.push(self.failure(reason)),
+                Err(_) => {}
+            }
+        }
+        samples
+    }
+
+    fn wake_at(&self) -> Option<Instant> {
+        self.leaving.values().copied().chain(self.round_at).min()
+    }
+}

@@ -1,0 +1,631 @@
+//! Tracks the node's instances and decides which samples to emit.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! `instance.state` is emitted in every complete round and on every event. `instance` and `power.state` carry much
+//! metadata, so they are emitted on change and at least every ten minutes. A complete round ends with `instance.round`,
+//! the number of preceding `instance.state` samples, which lets a consumer verify that it has them all.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::disks::{DiskReport, HostStorage};
+use super::domain::Domain;
+use super::report::{DomainEvent, DomainState};
+use super::state::{lifecycle, reason_name};
+use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
+
+/// Interval at which unchanged `instance` and `power.state` samples are repeated.
+const REPEAT: Duration = Duration::from_secs(600);
+/// Interval at which a domain definition is re-read without a change event, because events can be lost.
+const REREAD: Duration = Duration::from_secs(600);
+
+/// How long after its latest I/O error a guest is still reported as having them: two polls at the default interval.
+const IO_ERROR_SECONDS: f64 = 60.0;
+
+/// The instances of one node.
+pub struct Inventory {
+    host: String,
+    interval: Duration,
+    instances: BTreeMap<Uuid, Instance>,
+    storage: HostStorage,
+}
+
+/// The tracked state of one instance.
+#[derive(Debug, Default)]
+struct Instance {
+    uuid: Uuid,
+    /// The libvirt domain name, once an event has supplied it.
+    name: Option<String>,
+    /// State and reason codes; `None` until libvirt has reported them.
+    state: Option<(i64, i64)>,
+    definition: Option<Domain>,
+    /// The backing storage of the disks, once the definition has been read.
+    disks: Option<DiskReport>,
+    /// Whether `disks` changed since it was last reported.
+    has_new_disks: bool,
+    /// Time of the last disk I/O error, cleared when the guest starts, resumes or stops. Nova's guests keep running
+    /// after such errors.
+    io_error_at: Option<UtcTime>,
+    /// Whether libvirt starts the instance when the host boots.
+    autostart: bool,
+    /// When the definition was last requested.
+    read_at: Option<Instant>,
+    /// The time, state and metadata of the last `instance` and `power.state` samples.
+    reported: Option<(Instant, i64, Metadata)>,
+}
+
+impl Inventory {
+    /// Creates an empty inventory for `host`, which is polled every `interval`.
+    pub fn new(host: &str, interval: Duration) -> Self {
+        Inventory {
+            host: host.to_owned(),
+            interval,
+            instances: BTreeMap::new(),
+            storage: HostStorage::default(),
+        }
+    }
+
+    /// Applies the result of a complete round, removing the instances that it does not list.
+    pub fn replace(&mut self, states: &[DomainState]) {
+        let mut before = std::mem::take(&mut self.instances);
+        for seen in states {
+            let uuid = seen.uuid;
+            let mut instance = before.remove(&uuid).unwrap_or(Instance::new(uuid));
+            instance.state = Some((seen.state, seen.reason));
+            self.instances.insert(uuid, instance);
+        }
+    }
+
+    /// Returns the samples of the round last passed to [`Self::replace`].
+    pub fn round(&mut self, now: Instant, at: UtcTime) -> Vec<Sample> {
+        let uuids: Vec<Uuid> = self.instances.keys().copied().collect();
+        let mut samples = self.changes(uuids, now, at);
+        let before = samples.len();
+        for instance in self.instances.values_mut() {
+            instance.has_new_disks = false;
+        }
+        let states = self.instances.values();
+        samples.extend(states.filter_map(|instance| instance.state_sample(&self.host, None, at)));
+        let count = i64::try_from(samples.len() - before).unwrap_or(i64::MAX);
+        let meter = meters::INSTANCE_ROUND;
+        let mut round = Sample::of_host(meter, count, &self.host, at);
+        let HostStorage { stores, ceph_fsid } = &self.storage;
+        let stores = (!stores.is_empty()).then(|| ("nova_storage".to_owned(), list(stores)));
+        let fsid = ceph_fsid
+            .as_deref()
+            .map(|id| ("ceph_fsid".to_owned(), id.into()));
+        round.metadata.extend(stores.into_iter().chain(fsid));
+        samples.push(round);
+        samples
+    }
+
+    /// Returns up to `count` instances whose definitions are due to be read, and marks them as read.
+    pub fn to_read(&mut self, now: Instant, count: usize) -> Vec<Uuid> {
+        let is_old = |at: Instant| now.saturating_duration_since(at) >= REREAD;
+        let instances = self.instances.values_mut();
+        let due = instances.filter(|instance| instance.read_at.is_none_or(is_old));
+        let read = due.take(count).map(|instance| {
+            instance.read_at = Some(now);
+            instance.uuid
+        });
+        read.collect()
+    }
+
+    /// Stores an instance's parsed definition.
+    pub fn define(&mut self, uuid: Uuid, definition: Domain) {
+        if let Some(instance) = self.instances.get_mut(&uuid) {
+            instance.definition = Some(definition);
+        }
+    }
+
+    /// Records the backing storage of an instance's disks.
+    pub(super) fn set_disks(&mut self, uuid: Uuid, disks: DiskReport) {
+        if let Some(instance) = self.instances.get_mut(&uuid) {
+            instance.has_new_disks |= instance.disks.as_ref() != Some(&disks);
+            instance.disks = Some(disks);
+        }
+    }
+
+    /// Returns the locations of the disks that Nova created for the instances.
+    pub(super) fn stores(&self) -> impl Iterator<Item = &String> {
+        let reports = self.instances.values().flat_map(|instance| &instance.disks);
+        reports.flat_map(|report| &report.host_storage)
+    }
+
+    pub(super) fn set_storage(&mut self, storage: HostStorage) {
+        self.storage = storage;
+    }
+
+    pub(super) fn set_autostart(&mut self, uuid: Uuid, autostart: bool) {
+        if let Some(instance) = self.instances.get_mut(&uuid) {
+            instance.autostart = autostart;
+        }
+    }
+
+    /// Applies a domain event. Returns an `instance.state` sample if the instance's state is known.
+    pub fn happened(
+        &mut self,
+        uuid: Uuid,
+        name: &str,
+        event: DomainEvent,
+        at: UtcTime,
+    ) -> Option<Sample> {
+        let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
+        instance.name = Some(name.to_owned());
+        let names = match event {
+            DomainEvent::Lifecycle(event, detail) => {
+                let (name, detail, state) = lifecycle(event, detail);
+                // A start applies pending changes, and its volumes are attached only then.
+                if matches!(name, "defined" | "started") {
+                    instance.read_at = None;
+                }
+                instance.state = state.or(instance.state);
+                (name, detail)
+            }
+            DomainEvent::Named(name, detail) => (name, detail),
+            DomainEvent::MetadataChanged => {
+                instance.read_at = None;
+                return None;
+            }
+        };
+        match names.0 {
+            "io_error" => instance.io_error_at = Some(at),
+            "started" | "resumed" | "stopped" => instance.io_error_at = None,
+            _ => {}
+        }
+        instance.state_sample(&self.host, Some(names), at)
+    }
+
+    /// Applies the state that libvirt reported for an instance after an event. Returns a sample if the state or the
+    /// disks differ from those last reported.
+    pub fn verify(&mut self, seen: &DomainState, at: UtcTime) -> Option<Sample> {
+        let uuid = seen.uuid;
+        let instance = self.instances.entry(uuid).or_insert(Instance::new(uuid));
+        let state = Some((seen.state, seen.reason));
+        let has_changed = std::mem::take(&mut instance.has_new_disks) || instance.state != state;
+        instance.state = state;
+        let sample = instance.state_sample(&self.host, None, at);
+        sample.filter(|_| has_changed)
+    }
+
+    /// Returns `instance` and `power.state` samples for the instances that have changed or are due for a repeat.
+    pub fn changes(
+        &mut self,
+        uuids: impl IntoIterator<Item = Uuid>,
+        now: Instant,
+        at: UtcTime,
+    ) -> Vec<Sample> {
+        // Repeat early if the next round would be too late. The margin is capped: long intervals repeat everything in
+        // each round anyway, and must not cause a repeat at every event in between.
+        let ahead = self.interval.min(REPEAT / 2);
+        let mut samples = Vec::new();
+        for uuid in uuids {
+            let Some(instance) = self.instances.get_mut(&uuid) else {
+                continue;
+            };
+            let Some((state, _)) = instance.state else {
+                continue;
+            };
+            let metadata = instance.metadata(&self.host, state);
+            let is_known =
+                instance
+                    .reported
+                    .as_ref()
+                    .is_some_and(|(reported_at, reported, with)| {
+                        let is_old = now.saturating_duration_since(*reported_at) + ahead > REPEAT;
+                        !is_old && *reported == state && *with == metadata
+                    });
+            if !is_known {
+                samples.extend([
+                    instance.sample(meters::INSTANCE, 1, metadata.clone(), at),
+                    instance.sample(meters::POWER_STATE, state, metadata.clone(), at),
+                ]);
+                instance.reported = Some((now, state, metadata));
+            }
+        }
+        samples
+    }
+}
+
+impl Instance {
+    fn new(uuid: Uuid) -> Self {
+        Instance {
+            uuid,
+            ..Instance::default()
+        }
+    }
+
+    fn metadata(&self, host: &str, state: i64) -> Metadata {
+        match &self.definition {
+            Some(definition) => definition.instance_metadata(host, state),
+            None => metadata([
+                ("instance_id", self.uuid.to_string().into()),
+                ("name", self.name().into()),
+                ("instance_host", host.into()),
+            ]),
+        }
+    }
+
+    /// Builds the `instance.state` sample, with the triggering event and its detail if any; `None` if the state is
+    /// unknown.
+    fn state_sample(&self, host: &str, event: Option<(&str, &str)>, at: UtcTime) -> Option<Sample> {
+        let (state, reason) = self.state?;
+        let nova = self.definition.as_ref().and_then(|of| of.nova.as_ref());
+        let display_name = nova.and_then(|nova| nova.display_name.clone());
+        let (event, detail) = event.unwrap_or_default();
+        let name = display_name.unwrap_or_else(|| self.name());
+        let mut metadata = metadata([
+            ("node", host.into()),
+            ("host", host.into()),
+            ("name", name.into()),
+            ("reason", reason_name(state, reason).into()),
+        ]);
+        let project = nova.map_or("", |nova| &nova.project_id);
+        for (key, text) in [("project", project), ("event", event), ("detail", detail)] {
+            if !text.is_empty() {
+                metadata.insert(key.to_owned(), text.into());
+            }
+        }
+        if let Some(report) = &self.disks {
+            metadata.insert("disks".to_owned(), list(&report.disks));
+            metadata.insert("nova_storage".to_owned(), list(&report.nova_storage));
+            if !report.rbd_monitors.is_empty() {
+                metadata.insert("rbd_monitors".to_owned(), list(&report.rbd_monitors));
+            }
+        }
+        let domain = self.definition.as_ref();
+        if let Some(count @ 1..) = domain.and_then(|it| i64::try_from(it.volumes).ok()) {
+            metadata.insert("volumes".to_owned(), Value::Int(count.into()));
+        }
+        let is_recent = |error_at| at.seconds_since(error_at).abs() < IO_ERROR_SECONDS;
+        for (key, is_set) in [
+            ("autostart", self.autostart),
+            (
+                "encrypted",
+                domain.is_some_and(|it| it.has_encrypted_volume),
+            ),
+            ("tpm", domain.is_some_and(|it| it.has_tpm)),
+            ("io_errors", self.io_error_at.is_some_and(is_recent)),
+        ] {
+            metadata.extend(is_set.then(|| (key.to_owned(), Value::Bool(true))));
+        }
+        Some(self.sample(meters::INSTANCE_STATE, state, metadata, at))
+    }
+
+    fn sample(&self, meter: Meter, volume: i64, metadata: Metadata, at: UtcTime) -> Sample {
+        let nova = self.definition.as_ref().and_then(|of| of.nova.as_ref());
+        Sample {
+            user_id: nova.map(|nova| nova.user_id.clone()),
+            project_id: nova.map(|nova| nova.project_id.clone()),
+            ..Sample::new(meter, Volume::Int(volume), self.uuid, at, metadata)
+        }
+    }
+
+    /// Returns the libvirt domain name, or the UUID while the name is unknown.
+    fn name(&self) -> String {
+        let defined = self.definition.as_ref().map(|definition| &definition.name);
+        let name = defined.or(self.name.as_ref());
+        name.map_or_else(|| self.uuid.to_string(), String::clone)
+    }
+}
+
+fn list(entries: &[String]) -> Value {
+    Value::List(entries.iter().map(|it| it.as_str().into()).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::state::{io_error_reason, watchdog_action};
+    use super::*;
+    use crate::support::clock;
+    use proptest::prelude::*;
+    use virt_sys as sys;
+
+    const A: Uuid = Uuid::from_bytes([0xa; 16]);
+    const B: Uuid = Uuid::from_bytes([0xb; 16]);
+    const A_TEXT: &str = "0a0a0a0a-0a0a-0a0a-0a0a-0a0a0a0a0a0a";
+    const B_TEXT: &str = "0b0b0b0b-0b0b-0b0b-0b0b-0b0b0b0b0b0b";
+    const REBOOT: DomainEvent = DomainEvent::Named("reboot", "");
+    const RUNNING: (i64, i64) = (1, 1);
+    const SHUTOFF: (i64, i64) = (5, 1);
+    const HALF_A_MINUTE: Duration = Duration::from_secs(30);
+
+    fn inventory() -> Inventory {
+        Inventory::new("node-1", HALF_A_MINUTE)
+    }
+
+    fn seen(uuid: Uuid, (state, reason): (i64, i64)) -> DomainState {
+        DomainState {
+            uuid,
+            state,
+            reason,
+        }
+    }
+
+    fn watchdog(action: i32) -> DomainEvent {
+        DomainEvent::Named("watchdog", watchdog_action(action))
+    }
+
+    fn io_error(reason: &str) -> DomainEvent {
+        DomainEvent::Named("io_error", io_error_reason(reason))
+    }
+
+    fn at() -> UtcTime {
+        UtcTime::from_unix_micros(0)
+    }
+
+    fn lifecycle_of(event: u32, detail: u32) -> DomainEvent {
+        DomainEvent::Lifecycle(event.try_into().unwrap(), detail.try_into().unwrap())
+    }
+
+    fn text<'a>(sample: &'a Sample, key: &str) -> &'a str {
+        sample
+            .metadata
+            .get(key)
+            .and_then(Value::as_str)
+            .unwrap_or("")
+    }
+
+    /// Meter and resource of each sample, in order.
+    fn reported(samples: &[Sample]) -> Vec<(&str, &str)> {
+        samples
+            .iter()
+            .map(|sample| (&*sample.meter.name, sample.resource_id.as_str()))
+            .collect()
+    }
+
+    #[test]
+    fn round_ends_with_the_count_of_its_state_samples() {
+        let (mut inventory, now) = (inventory(), clock::now());
+        inventory.replace(&[seen(A, RUNNING), seen(B, SHUTOFF)]);
+        let samples = inventory.round(now, at());
+        let expected = [
+            ("instance", A_TEXT),
+            ("power.state", A_TEXT),
+            ("instance", B_TEXT),
+            ("power.state", B_TEXT),
+            ("instance.state", A_TEXT),
+            ("instance.state", B_TEXT),
+            ("instance.round", "node-1"),
+        ];
+        assert_eq!(reported(&samples), expected);
+        let volumes: Vec<f64> = samples[4..].iter().map(|one| one.volume.as_f64()).collect();
+        assert_eq!(volumes, [1.0, 5.0, 2.0]);
+        assert_eq!(text(&samples[4], "reason"), "booted");
+        assert_eq!(text(&samples[5], "reason"), "shutdown");
+
+        inventory.replace(&[seen(B, SHUTOFF)]);
+        let samples = inventory.round(now + HALF_A_MINUTE, at());
+        let expected = [("instance.state", B_TEXT), ("instance.round", "node-1")];
+        assert_eq!(
+            reported(&samples),
+            expected,
+            "A is gone, and B is unchanged"
+        );
+
+        inventory.replace(&[]);
+        let samples = inventory.round(now + HALF_A_MINUTE * 2, at());
+        assert_eq!(reported(&samples), [("instance.round", "node-1")]);
+        assert_eq!(
+            samples[0].volume,
+            Volume::Int(0),
+            "none, and that is certain"
+        );
+    }
+
+    #[test]
+    fn instance_and_power_state_come_on_change_and_every_ten_minutes() {
+        let (mut inventory, start) = (inventory(), clock::now());
+        let mut reported_at = Vec::new();
+        for round in 0..200 {
+            let now = start + HALF_A_MINUTE * round;
+            let state = if round < 150 { RUNNING } else { SHUTOFF };
+            inventory.replace(&[seen(A, state)]);
+            let samples = inventory.round(now, at());
+            let reported = |meter: Meter| samples.iter().any(|sample| sample.meter == meter);
+            assert_eq!(reported(meters::INSTANCE), reported(meters::POWER_STATE));
+            assert!(reported(meters::INSTANCE_STATE));
+            if reported(meters::INSTANCE) {
+                reported_at.push(now - start);
+            }
+        }
+        assert!(reported_at.contains(&(HALF_A_MINUTE * 150)), "the change");
+        assert!(reported_at.windows(2).all(|two| two[1] - two[0] <= REPEAT));
+        let few = 200 * 30 / 600 + 2;
+        assert!(
+            reported_at.len() <= few,
+            "reported {} times",
+            reported_at.len()
+        );
+    }
+
+    #[test]
+    fn long_intervals_repeat_samples_in_rounds_but_not_on_events() {
+        let (mut inventory, start) = (inventory(), clock::now());
+        inventory.interval = Duration::from_secs(3600);
+        for round in 0..3 {
+            let now = start + inventory.interval * round;
+            inventory.replace(&[seen(A, RUNNING)]);
+            let samples = inventory.round(now, at());
+            assert!(
+                reported(&samples).contains(&("instance", A_TEXT)),
+                "{round}"
+            );
+            let soon = now + HALF_A_MINUTE;
+            assert!(inventory.changes([A], soon, at()).is_empty());
+        }
+    }
+
+    #[test]
+    fn events_are_reported_with_state_reason_and_detail() {
+        let on = |event: u32, detail: u32| lifecycle_of(event, detail);
+        for (what, volume, reason, event, detail) in [
+            (
+                on(
+                    sys::VIR_DOMAIN_EVENT_STOPPED,
+                    sys::VIR_DOMAIN_EVENT_STOPPED_FAILED,
+                ),
+                5,
+                "failed",
+                "stopped",
+                "failed",
+            ),
+            (
+                on(
+                    sys::VIR_DOMAIN_EVENT_STOPPED,
+                    sys::VIR_DOMAIN_EVENT_STOPPED_MIGRATED,
+                ),
+                5,
+                "migrated",
+                "stopped",
+                "migrated",
+            ),
+            (
+                on(
+                    sys::VIR_DOMAIN_EVENT_SUSPENDED,
+                    sys::VIR_DOMAIN_EVENT_SUSPENDED_IOERROR,
+                ),
+                3,
+                "ioerror",
+                "suspended",
+                "ioerror",
+            ),
+            (
+                on(
+                    sys::VIR_DOMAIN_EVENT_SUSPENDED,
+                    sys::VIR_DOMAIN_EVENT_SUSPENDED_WATCHDOG,
+                ),
+                3,
+                "watchdog",
+                "suspended",
+                "watchdog",
+            ),
+            (
+                on(
+                    sys::VIR_DOMAIN_EVENT_CRASHED,
+                    sys::VIR_DOMAIN_EVENT_CRASHED_PANICKED,
+                ),
+                6,
+                "panicked",
+                "crashed",
+                "panicked",
+            ),
+            (REBOOT, 1, "booted", "reboot", ""),
+            (watchdog(2), 1, "booted", "watchdog", "reset"),
+            (watchdog(77), 1, "booted", "watchdog", "unknown"),
+            (io_error("enospc"), 1, "booted", "io_error", "enospc"),
+            (io_error("\u{1b}[2J moon"), 1, "booted", "io_error", "other"),
+            (
+                DomainEvent::Named("control_error", ""),
+                1,
+                "booted",
+                "control_error",
+                "",
+            ),
+            (on(77, 77), 1, "booted", "unknown", "unknown"),
+        ] {
+            let mut inventory = inventory();
+            inventory.replace(&[seen(A, RUNNING)]);
+            let sample = inventory.happened(A, "instance-a", what, at()).unwrap();
+            assert_eq!(sample.meter, meters::INSTANCE_STATE);
+            assert_eq!(sample.volume, Volume::Int(volume), "{what:?}");
+            let names = ["reason", "event", "detail"].map(|key| text(&sample, key));
+            assert_eq!(names, [reason, event, detail], "{what:?}");
+        }
+    }
+
+    #[test]
+    fn a_running_instance_reports_io_errors_for_a_minute_or_until_it_restarts() {
+        let mut inventory = inventory();
+        inventory.replace(&[seen(A, RUNNING)]);
+        let started = lifecycle_of(sys::VIR_DOMAIN_EVENT_STARTED, 0);
+        let steps = [
+            (0, REBOOT, false),
+            (1, io_error(""), true),
+            (60, REBOOT, true),
+            (61, REBOOT, false),
+            (62, io_error(""), true),
+            (63, started, false),
+        ];
+        for (second, event, expected) in steps {
+            let at = UtcTime::from_unix_micros(second * 1_000_000);
+            let sample = inventory.happened(A, "instance-a", event, at).unwrap();
+            assert_eq!(
+                sample.metadata.contains_key("io_errors"),
+                expected,
+                "{second}"
+            );
+        }
+    }
+
+    #[test]
+    fn event_for_an_unknown_instance_waits_for_a_state_query() {
+        let mut inventory = inventory();
+        assert_eq!(inventory.happened(A, "instance-a", REBOOT, at()), None);
+        let sample = inventory.verify(&seen(A, RUNNING), at()).unwrap();
+        assert_eq!(sample.volume, Volume::Int(1));
+        assert_eq!(inventory.verify(&seen(A, RUNNING), at()), None, "unchanged");
+    }
+
+    #[test]
+    fn definitions_are_reread_on_change_and_periodically() {
+        let (mut inventory, now) = (inventory(), clock::now());
+        inventory.replace(&[seen(A, RUNNING), seen(B, RUNNING)]);
+        assert_eq!(inventory.to_read(now, 1), [A]);
+        assert_eq!(inventory.to_read(now, 9), [B]);
+        assert!(inventory.to_read(now, 9).is_empty());
+        inventory.happened(B, "instance-b", DomainEvent::MetadataChanged, at());
+        assert_eq!(inventory.to_read(now, 9), [B]);
+        let defined = lifecycle_of(
+            sys::VIR_DOMAIN_EVENT_DEFINED,
+            sys::VIR_DOMAIN_EVENT_DEFINED_UPDATED,
+        );
+        inventory.happened(A, "instance-a", defined, at());
+        assert_eq!(inventory.to_read(now, 9), [A]);
+        assert_eq!(inventory.to_read(now + REREAD, 9), [A, B]);
+    }
+
+    /// Records the last reported state of each instance.
+    fn note(last: &mut BTreeMap<String, f64>, samples: impl IntoIterator<Item = Sample>) {
+        for sample in samples {
+            if sample.meter == meters::INSTANCE_STATE {
+                last.insert(sample.resource_id.clone(), sample.volume.as_f64());
+            }
+        }
+    }
+
+    proptest! {
+        /// For any sequence of events, an instance's last reading matches libvirt's response to the latest query.
+        #[test]
+        fn last_reading_matches_the_latest_libvirt_query(
+            steps in prop::collection::vec((0..2usize, 0..3u8, 0..12i32, 0..9i32, 0..8i64, 0..4i64), 1..60),
+        ) {
+            let (mut inventory, now) = (inventory(), clock::now());
+            let mut last = BTreeMap::new();
+            let mut queried = BTreeMap::new();
+            for (which, kind, event, detail, state, reason) in steps {
+                let uuid = [A, B][which];
+                let response = seen(uuid, (state, reason));
+                // Each event is followed by a query for the same instance.
+                if kind == 0 {
+                    note(&mut last, inventory.happened(uuid, "instance", DomainEvent::Lifecycle(event, detail), at()));
+                }
+                if kind == 2 {
+                    inventory.replace(std::slice::from_ref(&response));
+                    queried.clear();
+                    note(&mut last, inventory.round(now, at()));
+                } else {
+                    note(&mut last, inventory.verify(&response, at()));
+                }
+                #[allow(clippy::cast_precision_loss)]
+                queried.insert(uuid.to_string(), state as f64);
+                for (uuid, state) in &queried {
+                    prop_assert_eq!(last.get(uuid), Some(state));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Polls Ceilometer's instance statistics over a dedicated libvirt connection.
+//!
+//! These calls contact each guest's QEMU and block if it is frozen, so guests are queried one at a time. After
+//! [`GUEST_LIMIT`], or half of `libvirt_timeout` if less, the thread is abandoned and that guest is skipped until it
+//! responds. Each blocked call also occupies one of libvirtd's twenty workers, so polling pauses while [`THREADS_MAX`]
+//! guests are hung.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use uuid::Uuid;
+
+use super::super::{Context, Pollster, failed};
+use super::link::{LibvirtLink, Pending, THREADS_MAX};
+use super::report::{Counters, DomainState};
+use super::sys::LibvirtConnection;
+use super::{conversion, read_definition};
+use crate::model::{FailReason, Sample};
+use crate::support::clock;
+
+/// The pollster's name, also used in `pollster.failed`. A single guest's failure appends its UUID.
+pub const NAME: &str = "instance.statistics";
+
+/// Timeout for one guest's QEMU, which normally responds within milliseconds.
+const GUEST_LIMIT: Duration = Duration::from_secs(2);
+/// Maximum fraction of `libvirt_timeout` that one guest may use. A slower guest is abandoned before libvirtd itself
+/// would count as unresponsive, which would delay all guests.
+const GUEST_TIMEOUT_FRACTION: f64 = 0.5;
+/// The domain states that have a QEMU process: running, blocked, paused, shutting down, suspended by power management.
+const WITH_QEMU: [i64; 5] = [1, 2, 3, 4, 7];
+
+/// A guest's XML and statistics; `None` if the guest no longer exists.
+type GuestAnswer = Option<(String, Counters)>;
+
+/// Polls the statistics of every running guest.
+pub struct Statistics {
+    host: String,
+    link: LibvirtLink,
+    guest_timeout: Duration,
+    stuck: BTreeMap<Uuid, Pending<GuestAnswer>>,
+}
+
+impl Statistics {
+    /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
+    pub fn new(context: &Context) -> Self {
+        let settings = &context.settings.libvirt;
+        let memory = context.memory.clone();
+        Statistics {
+            host: context.settings.host.clone(),
+            link: LibvirtLink::new(settings.uri(), settings.libvirt_timeout, memory),
+            guest_timeout: GUEST_LIMIT
+                .min(settings.libvirt_timeout.mul_f64(GUEST_TIMEOUT_FRACTION)),
+            stuck: BTreeMap::new(),
+        }
+    }
+
+    /// Queries the statistics of one guest.
+    fn query_guest(&mut self, guest: &DomainState) -> Result<Vec<Sample>, FailReason> {
+        let uuid = guest.uuid;
+        if self.stuck.contains_key(&uuid) {
+            return Err(FailReason::InstanceSilent);
+        }
+        let pending = self.link.begin(move |connection| {
+            let xml = connection.xml_of(uuid)?;
+            Ok(xml.zip(connection.statistics_of(uuid)?))
+        })?;
+        let answer = self
+            .link
+            .finish(&pending, clock::now() + self.guest_timeout);
+        if let Some(answer) = answer {
+            let read = |(xml, counters): (String, _)| self.samples(guest, &xml, &counters);
+            return answer.map(|about| about.map(read).unwrap_or_default());
+        }
+        self.link.abandon();
+        self.stuck.insert(uuid, pending);
+        if !self.is_full() {
+            // Reconnect here, so that the next guest's timeout does not include connecting. This also shows whether
+            // libvirtd hangs rather than the guest.
+            self.link.ask(LibvirtConnection::ping)?;
+        }
+        Err(FailReason::InstanceSilent)
+    }
+
+    fn samples(&self, guest: &DomainState, xml: &str, counters: &Counters) -> Vec<Sample> {
+        let Some(domain) = read_definition(guest.uuid, xml) else {
+            return Vec::new();
+        };
+        let metadata = domain.instance_metadata(&self.host, guest.state);
+        conversion::samples(&domain, counters, &metadata, clock::utc())
+    }
+
+    /// Whether the number of hung guests has reached the thread limit.
+    fn is_full(&self) -> bool {
+        self.stuck.len() >= THREADS_MAX
+    }
+
+    fn failure(&self, name: &str, reason: FailReason) -> Sample {
+        failed(&self.host, name, reason, clock::utc())
+    }
+}
+
+impl Pollster for Statistics {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        // A guest whose late response has arrived can be queried again.
+        self.stuck.retain(|_, pending| pending.is_open());
+        if self.is_full() {
+            return vec![self.failure(NAME, FailReason::InstanceSilent)];
+        }
+        let guests = match self.link.ask(LibvirtConnection::states) {
+            Ok(guests) => guests,
+            Err(reason) => return vec![self.failure(NAME, reason)],
+        };
+        let mut samples = Vec::new();
+        let running = guests.iter();
+        for guest in running.filter(|guest| WITH_QEMU.contains(&guest.state)) {
+            match self.query_guest(guest) {
+                Ok(read) => samples.extend(read),
+                Err(reason @ (FailReason::InstanceSilent | FailReason::HypervisorError)) => {
+                    samples.push(self.failure(&format!("{NAME}/{}", guest.uuid), reason));
+                }
+                // The failure is not specific to this guest, so the remaining queries would fail too.
+                Err(reason) => {
+                    samples.push(self.failure(NAME, reason));
+                    break;
+                }
+            }
+            if self.is_full() {
+                samples.push(self.failure(NAME, FailReason::InstanceSilent));
+                break;
+            }
+        }
+        samples
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        self.link.record(labels);
+    }
+}

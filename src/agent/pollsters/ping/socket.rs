@@ -1,0 +1,494 @@
+//! Wraps an ICMP socket, unprivileged if possible and raw otherwise, with kernel receive timestamps.
+//!
+//! Each probe is sent on a given interface. A socket is used for one round only, so that late replies, pending errors and
+//! drop counts cannot leak into the next.
+
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::{IoSlice, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType,
+    SockaddrStorage, getsockopt, recvmsg, sendmsg, setsockopt, socket, sockopt,
+};
+use rustix::net::sockopt::{
+    Ipv4PathMtuDiscovery, Ipv6PathMtuDiscovery, set_ip_mtu_discover, set_ipv6_mtu_discover,
+};
+use socket2::{SockFilter, SockRef};
+
+use super::icmp::{self, COOKIE_LEN, Family, ProbeReply, SocketKind};
+use super::round::SendFault;
+use crate::model::{FailReason, GatewayStatus};
+use crate::support::clock;
+use crate::support::log::now_and_then;
+
+/// Requested receive buffer size, enough for the replies to thousands of probes.
+pub const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
+/// Size of the read buffer. An ICMP error quotes at most the packet that caused it, and probes are small.
+const PACKET_MAX: usize = 1500;
+/// Maximum send attempts that may fail with errors of earlier probes before the error is attributed to this probe.
+const SEND_TRIES_MAX: usize = 32;
+/// Maximum packets read per drain, so that a flood cannot delay the timers. The rest stay in the buffer for the next
+/// drain.
+const DRAIN_MAX: usize = 8192;
+
+/// The socket option `SO_MEMINFO`, whose ninth and last counter is the number of dropped packets.
+#[derive(Clone, Copy)]
+struct MemInfo;
+
+nix::getsockopt_impl!(
+    MemInfo,
+    libc::SOL_SOCKET,
+    libc::SO_MEMINFO,
+    [u32; 9],
+    sockopt::GetStruct<[u32; 9]>
+);
+
+/// An open ICMP socket.
+pub struct IcmpSocket {
+    pub(super) socket: OwnedFd,
+    family: Family,
+    /// Whether the socket is unprivileged or raw.
+    pub kind: SocketKind,
+    ident: u16,
+    cookie: [u8; COOKIE_LEN],
+    /// The source address of probes; unspecified to let the kernel choose.
+    pub(super) source: IpAddr,
+    /// Padding that brings a probe to the requested size.
+    padding: Vec<u8>,
+    control: Vec<u8>,
+    /// Packets that the kernel dropped because the receive buffer was full.
+    pub(super) dropped: u32,
+    last_read: Instant,
+}
+
+impl IcmpSocket {
+    /// Opens a socket for one family.
+    pub fn open(family: Family) -> Result<Self, FailReason> {
+        keep_timestamps();
+        let to_reason = |errno| reason_of("opening an ICMP socket", errno);
+        let (socket, kind) = open_any(family).map_err(to_reason)?;
+        let cookie = (u128::from(random()) << 64 | u128::from(random())).to_ne_bytes();
+        let [low, high, ..] = cookie;
+        let opened = IcmpSocket {
+            socket,
+            family,
+            kind,
+            ident: u16::from_ne_bytes([low, high]),
+            cookie,
+            source: match family {
+                Family::V4 => Ipv4Addr::UNSPECIFIED.into(),
+                Family::V6 => Ipv6Addr::UNSPECIFIED.into(),
+            },
+            padding: Vec::new(),
+            control: nix::cmsg_space!(libc::timespec, u32, [u8; 64]),
+            dropped: 0,
+            last_read: clock::now(),
+        };
+        opened.prepare().map_err(to_reason)?;
+        Ok(opened)
+    }
+
+    /// Pads subsequent probes to `packet_bytes`, including headers, and forbids fragmentation both locally and by
+    /// routers.
+    pub fn fill_up_to(&mut self, packet_bytes: usize) -> nix::Result<()> {
+        let set = match self.family {
+            Family::V4 => set_ip_mtu_discover(&self.socket, Ipv4PathMtuDiscovery::PROBE),
+            Family::V6 => set_ipv6_mtu_discover(&self.socket, Ipv6PathMtuDiscovery::PROBE),
+        };
+        set.map_err(|error| Errno::from_raw(error.raw_os_error()))?;
+        let ip_header = match self.family {
+            Family::V4 => 20,
+            Family::V6 => 40,
+        };
+        // Zero padding does not change the checksum.
+        self.padding = vec![0; packet_bytes.saturating_sub(ip_header + icmp::PROBE_LEN)];
+        Ok(())
+    }
+
+    /// Sends one probe on this interface.
+    pub fn send(&self, target: IpAddr, interface: u32, seq: u16) -> Result<(), SendFault> {
+        let packet = icmp::echo_request(self.family, self.ident, seq, &self.cookie);
+        let mut tries = 0;
+        loop {
+            let Err(errno) = self.send_packet(&packet, target, interface) else {
+                return Ok(());
+            };
+            tries += 1;
+            // An earlier probe's error is returned by the next socket call, which also clears it. The error queue
+            // attributes it to the right probe, so simply retry here.
+            let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
+            if tries == SEND_TRIES_MAX || !may_be_stale {
+                return Err(fault_of(errno));
+            }
+        }
+    }
+
+    /// Reads all pending errors and then all pending packets, with their arrival times.
+    pub fn drain(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) {
+        let _ = (0..DRAIN_MAX).all(|_| self.read_error(replies));
+        let _ = (0..DRAIN_MAX).all(|_| self.read_packet(replies));
+        // Linux accepts SO_RXQ_OVFL on an unprivileged ICMP socket but never delivers the count.
+        if self.kind == SocketKind::Datagram
+            && let Ok([.., dropped]) = getsockopt(&self.socket, MemInfo)
+        {
+            self.dropped = dropped;
+        }
+        self.last_read = clock::now();
+    }
+
+    fn prepare(&self) -> nix::Result<()> {
+        if setsockopt(&self.socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
+            // Without `CAP_NET_ADMIN`, the size is capped at `net.core.rmem_max`. Bursts are small enough for its
+            // default.
+            setsockopt(&self.socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
+        }
+        setsockopt(&self.socket, sockopt::ReceiveTimestampns, &true)?;
+        setsockopt(&self.socket, sockopt::RxqOvfl, &1)?;
+        // A raw socket also needs this option to learn that the local transmit queue dropped a probe.
+        match self.family {
+            Family::V4 => setsockopt(&self.socket, sockopt::Ipv4RecvErr, &true)?,
+            Family::V6 => setsockopt(&self.socket, sockopt::Ipv6RecvErr, &true)?,
+        }
+        if self.kind == SocketKind::Datagram {
+            return Ok(());
+        }
+        SockRef::from(&self.socket)
+            .attach_filter(&filter(self.family, self.ident))
+            .map_err(|error| Errno::from_raw(error.raw_os_error().unwrap_or(libc::EINVAL)))
+    }
+
+    fn send_packet(&self, packet: &[u8], target: IpAddr, interface: u32) -> nix::Result<()> {
+        let parts = [IoSlice::new(packet), IoSlice::new(&self.padding)];
+        let to = SockaddrStorage::from(SocketAddr::new(target, 0));
+        let (v4, v6);
+        let control = match self.source {
+            IpAddr::V4(source) => {
+                let s_addr = u32::from_ne_bytes(source.octets());
+                v4 = libc::in_pktinfo {
+                    ipi_ifindex: i32::try_from(interface).unwrap_or(0),
+                    ipi_spec_dst: libc::in_addr { s_addr },
+                    ipi_addr: libc::in_addr { s_addr: 0 },
+                };
+                ControlMessage::Ipv4PacketInfo(&v4)
+            }
+            IpAddr::V6(source) => {
+                let s6_addr = source.octets();
+                v6 = libc::in6_pktinfo {
+                    ipi6_addr: libc::in6_addr { s6_addr },
+                    ipi6_ifindex: interface,
+                };
+                ControlMessage::Ipv6PacketInfo(&v6)
+            }
+        };
+        let (fd, flags) = (self.socket.as_raw_fd(), MsgFlags::MSG_DONTWAIT);
+        sendmsg(fd, &parts, &[control], flags, Some(&to)).map(drop)
+    }
+
+    /// Whether an earlier probe's error is queued. The error is left for [`Self::drain`].
+    fn has_queued_error(&self) -> bool {
+        let mut fds = [PollFd::new(self.socket.as_fd(), PollFlags::empty())];
+        let is_read = poll(&mut fds, PollTimeout::ZERO).is_ok();
+        let events = fds.first().and_then(PollFd::revents);
+        is_read && events.is_some_and(|events| events.contains(PollFlags::POLLERR))
+    }
+
+    /// Reads a packet; false if there is none.
+    fn read_packet(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
+        let mut buffer = [0u8; PACKET_MAX];
+        let (bytes, from, control_messages) = match self.receive(&mut buffer, MsgFlags::empty()) {
+            Ok(message) => message,
+            // Any other error belongs to an earlier probe. This call cleared it, and the error queue has a copy.
+            Err(errno) => return errno != Errno::EAGAIN,
+        };
+        let mut stamp = None;
+        for control_message in control_messages {
+            match control_message {
+                ControlMessageOwned::ScmTimestampns(at) => stamp = Some(Duration::from(at)),
+                ControlMessageOwned::RxqOvfl(count) => self.dropped = self.dropped.max(count),
+                _ => {}
+            }
+        }
+        let (family, kind, ident, cookie) = (self.family, self.kind, self.ident, &self.cookie);
+        let reply = from.and_then(|from| icmp::read(family, kind, ident, cookie, from, bytes));
+        replies.extend(reply.map(|reply| (reply, arrival(self.last_read, stamp))));
+        true
+    }
+
+    /// Reads one entry of the error queue, which includes the failed probe. Returns false if the queue is empty.
+    fn read_error(&mut self, replies: &mut Vec<(ProbeReply, Instant)>) -> bool {
+        let mut buffer = [0u8; PACKET_MAX];
+        let (request, target, control_messages) =
+            match self.receive(&mut buffer, MsgFlags::MSG_ERRQUEUE) {
+                Ok(message) => message,
+                Err(errno) => return errno == Errno::EINTR,
+            };
+        let error =
+            control_messages
+                .into_iter()
+                .find_map(|control_message| match control_message {
+                    ControlMessageOwned::Ipv4RecvErr(error, _)
+                    | ControlMessageOwned::Ipv6RecvErr(error, _) => Some(error),
+                    _ => None,
+                });
+        let error = error.and_then(|error| match error.ee_origin {
+            libc::SO_EE_ORIGIN_LOCAL => Some(GatewayStatus::Unreachable),
+            _ => icmp::error_of(self.family, error.ee_type, error.ee_code),
+        });
+        let seq = icmp::sequence_of_request(request);
+        // A raw socket's queue has the errors of all pings on this host, and its own errors also arrive as packets.
+        if self.kind == SocketKind::Datagram
+            && let (Some(address), Some(seq), Some(_)) = (target, seq, error)
+        {
+            let reply = ProbeReply {
+                seq,
+                address,
+                error,
+            };
+            replies.push((reply, clock::now()));
+        }
+        true
+    }
+
+    /// Receives one message, and returns its bytes, address and control messages.
+    fn receive<'b>(
+        &mut self,
+        buffer: &'b mut [u8],
+        flags: MsgFlags,
+    ) -> nix::Result<(&'b [u8], Option<IpAddr>, Vec<ControlMessageOwned>)> {
+        let (length, address, control_messages) = {
+            let mut parts = [IoSliceMut::new(buffer)];
+            let (fd, flags) = (self.socket.as_raw_fd(), flags | MsgFlags::MSG_DONTWAIT);
+            let message =
+                recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut self.control), flags)?;
+            let address = message.address.as_ref().and_then(ip_of);
+            let control_messages = message.cmsgs().into_iter().flatten().collect();
+            (message.bytes, address, control_messages)
+        };
+        Ok((
+            buffer.get(..length).unwrap_or_default(),
+            address,
+            control_messages,
+        ))
+    }
+}
+
+/// Keeps kernel receive timestamps enabled by holding one permanent socket, which is unbound and needs no privilege.
+///
+/// The kernel timestamps arrivals only while some socket requests it, and starts with a delay; earlier packets are
+/// stamped when read. The per-round sockets would hit that delay every time.
+fn keep_timestamps() {
+    static KEPT: OnceLock<nix::Result<OwnedFd>> = OnceLock::new();
+    KEPT.get_or_init(|| {
+        let flags = SockFlag::SOCK_CLOEXEC;
+        let socket = socket(AddressFamily::Inet, SockType::Datagram, flags, None)?;
+        setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
+        Ok(socket)
+    });
+}
+
+/// Returns a random number that an off-path attacker cannot guess.
+pub(crate) fn random() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+/// Converts a kernel receive timestamp to the monotonic clock. A packet must have arrived after the previous read; if a
+/// wall clock step suggests otherwise, the current time is used.
+fn arrival(last_read: Instant, stamp: Option<Duration>) -> Instant {
+    let now = clock::now();
+    let age = stamp.and_then(|stamp| clock::wall().checked_sub(stamp));
+    let age = age.filter(|age| *age <= now.saturating_duration_since(last_read));
+    now.checked_sub(age.unwrap_or_default()).unwrap_or(now)
+}
+
+/// Whether `net.ipv4.ping_group_range` lets this process open ICMP sockets of both families without `CAP_NET_RAW`. An
+/// unsupported family, such as disabled IPv6, counts as allowed.
+pub fn needs_no_privilege() -> bool {
+    let is_granted = |family| match open_as(SockType::Datagram, family) {
+        Ok(_) => true,
+        Err(errno) => errno == Errno::EAFNOSUPPORT,
+    };
+    [Family::V4, Family::V6].into_iter().all(is_granted)
+}
+
+fn open_any(family: Family) -> nix::Result<(OwnedFd, SocketKind)> {
+    match open_as(SockType::Datagram, family) {
+        Ok(socket) => Ok((socket, SocketKind::Datagram)),
+        Err(_) => open_as(SockType::Raw, family).map(|socket| (socket, SocketKind::Raw)),
+    }
+}
+
+fn open_as(kind: SockType, family: Family) -> nix::Result<OwnedFd> {
+    let (domain, protocol) = match family {
+        Family::V4 => (AddressFamily::Inet, SockProtocol::Icmp),
+        Family::V6 => (AddressFamily::Inet6, SockProtocol::IcmpV6),
+    };
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    socket(domain, kind, flags, protocol)
+}
+
+/// The IP address in a socket's address.
+pub(super) fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
+    match (address.as_sockaddr_in(), address.as_sockaddr_in6()) {
+        (Some(address), _) => Some(address.ip().into()),
+        (_, Some(address)) => Some(address.ip().into()),
+        _ => None,
+    }
+}
+
+fn fault_of(errno: Errno) -> SendFault {
+    match errno {
+        Errno::EHOSTUNREACH | Errno::EHOSTDOWN => SendFault::NeighbourSilent,
+        Errno::ENETUNREACH
+        | Errno::ENETDOWN
+        | Errno::ENODEV
+        | Errno::ENXIO
+        | Errno::EADDRNOTAVAIL
+        | Errno::EINVAL => SendFault::LocalPath,
+        // On a send, these errors come from a local output filter, since the socket was opened successfully.
+        Errno::EPERM | Errno::EACCES => SendFault::Ours(FailReason::OutputBlocked),
+        other => SendFault::Ours(reason_of("sending a probe", other)),
+    }
+}
+
+/// Maps a local errno to a failure reason. An errno without a specific reason is logged.
+pub fn reason_of(operation: &'static str, errno: Errno) -> FailReason {
+    let reason = match errno {
+        Errno::EPERM | Errno::EACCES => FailReason::NoPermission,
+        Errno::EMFILE | Errno::ENFILE => FailReason::DescriptorLimit,
+        Errno::ENOBUFS | Errno::ENOMEM | Errno::EAGAIN => FailReason::NoBuffers,
+        _ => FailReason::SystemError,
+    };
+    if reason == FailReason::SystemError {
+        // Rate-limited, because every probe of every gateway may fail in the same way.
+        let error = std::io::Error::from(errno);
+        if let Some(kept_back) = now_and_then(operation, &error.to_string(), clock::now()) {
+            tracing::warn!(operation, %error, kept_back, "ICMP probing failed with a local system error");
+        }
+    }
+    reason
+}
+
+/// Builds a BPF filter for a raw socket, which otherwise receives all ICMP traffic of the host. It accepts only errors
+/// and echo replies with this identifier, so that other traffic causes no wake-ups and cannot fill the buffer.
+fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
+    const X_IS_IP_HEADER: u16 = 0xb1; // BPF_LDX | BPF_B | BPF_MSH
+    const LOAD_BYTE: u16 = 0x50; // BPF_LD | BPF_B | BPF_IND
+    const LOAD_HALF: u16 = 0x48; // BPF_LD | BPF_H | BPF_IND
+    const JUMP_EQUAL: u16 = 0x15; // BPF_JMP | BPF_JEQ | BPF_K
+    const JUMP_GREATER_EQUAL: u16 = 0x35; // BPF_JMP | BPF_JGE | BPF_K
+    const RETURN: u16 = 0x06; // BPF_RET | BPF_K
+    let (request, reply) = family.echo_types();
+    // `errors_end` is the first ICMP type after the error types.
+    let (first, errors_end) = match family {
+        Family::V4 => (Some((X_IS_IP_HEADER, 0, 0, 0)), 13),
+        // No IP header comes with the packet, and X is 0.
+        Family::V6 => (None, 128),
+    };
+    let steps = [
+        (LOAD_BYTE, 0, 0, 0),
+        (JUMP_EQUAL, 0, 2, reply.into()),
+        (LOAD_HALF, 0, 0, 4),
+        (JUMP_EQUAL, 2, 3, ident.into()),
+        (JUMP_GREATER_EQUAL, 2, 0, errors_end),
+        (JUMP_EQUAL, 1, 0, request.into()),
+        (RETURN, 0, 0, u32::MAX),
+        (RETURN, 0, 0, 0),
+    ];
+    let steps = first.into_iter().chain(steps);
+    steps
+        .map(|(code, yes, no, value)| SockFilter::new(code, yes, no, value))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use FailReason::{DescriptorLimit, NoBuffers, NoPermission, OutputBlocked, SystemError};
+    use std::io::Write;
+    use std::sync::{Arc, Mutex};
+
+    #[test]
+    fn send_errors_map_to_neighbour_path_or_local_faults() {
+        use Errno::*;
+        for (errnos, fault) in [
+            (&[EHOSTUNREACH, EHOSTDOWN][..], SendFault::NeighbourSilent),
+            (
+                &[ENETUNREACH, ENETDOWN, ENODEV, ENXIO, EADDRNOTAVAIL, EINVAL],
+                SendFault::LocalPath,
+            ),
+            (&[EPERM, EACCES], SendFault::Ours(OutputBlocked)),
+            (&[EMFILE, ENFILE], SendFault::Ours(DescriptorLimit)),
+            (&[ENOBUFS, ENOMEM, EAGAIN], SendFault::Ours(NoBuffers)),
+            (&[EIO, EMSGSIZE, EBADF], SendFault::Ours(SystemError)),
+        ] {
+            for errno in errnos {
+                assert_eq!(fault_of(*errno), fault, "{errno}");
+            }
+        }
+    }
+
+    #[test]
+    fn socket_open_errors_map_to_failure_reasons() {
+        for errno in [Errno::EPERM, Errno::EACCES] {
+            assert_eq!(reason_of("testing", errno), NoPermission);
+        }
+        assert_eq!(reason_of("testing", Errno::EMFILE), DescriptorLimit);
+        assert_eq!(reason_of("testing", Errno::ENOBUFS), NoBuffers);
+    }
+
+    #[test]
+    fn wall_clock_step_does_not_backdate_a_reply() {
+        let hour = Duration::from_secs(3600);
+        let last_read = clock::now();
+        let wall = clock::wall();
+        for stamped in [wall.saturating_sub(hour), wall + hour] {
+            assert!(
+                arrival(last_read, Some(stamped)) >= last_read,
+                "{stamped:?}"
+            );
+        }
+    }
+
+    #[derive(Clone, Default)]
+    struct Lines(Arc<Mutex<Vec<u8>>>);
+
+    impl Write for Lines {
+        fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
+            self.0.lock().unwrap().write(bytes)
+        }
+
+        fn flush(&mut self) -> std::io::Result<()> {
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn system_errors_are_logged_with_rate_limiting() {
+        let lines = Lines::default();
+        let to = lines.clone();
+        let log = tracing_subscriber::fmt()
+            .with_ansi(false)
+            .with_writer(move || to.clone())
+            .finish();
+        tracing::subscriber::with_default(log, || {
+            for _ in 0..1000 {
+                reason_of("testing the log", Errno::EIO);
+            }
+            reason_of("testing the log", Errno::EBADF);
+        });
+        let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
+        assert_eq!(text.lines().count(), 2, "{text}");
+        for error in ["(os error 5)", "(os error 9)"] {
+            assert!(
+                text.contains("testing the log") && text.contains(error),
+                "{text}"
+            );
+        }
+    }
+}

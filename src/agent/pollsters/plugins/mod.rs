@@ -1,0 +1,131 @@
+//! Runs the external pollsters configured under `[plugins]`.
+//!
+//! A plug-in is an executable that prints [`nagios`] or [`json`] output. It runs unprivileged, with the limits of
+//! [`exec`](super::exec).
+
+mod item;
+mod json;
+mod nagios;
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::Instant;
+
+use self::item::{PluginItem, PluginItems};
+use super::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport, log};
+use super::{Context, Pollster, failed};
+use crate::config::{PluginFormat, PluginSpec};
+use crate::model::{FailReason, Meter, Sample, UtcTime};
+use crate::support::clock;
+use crate::support::metrics::metrics;
+
+/// Metadata keys that the agent itself may set on any reading.
+const OWN_METADATA: [&str; 4] = ["node", "cluster", "interval", "user_metadata"];
+
+metrics! {
+    /// Plug-in metrics.
+    METRICS:
+    REFUSED = Counter::new("ceilometer_ha_plugin_samples_refused_total", &["source", "pollster"],
+        "Plug-in samples rejected as invalid");
+}
+
+/// The pollster that runs one plug-in.
+pub struct Plugin {
+    host: String,
+    spec: PluginSpec,
+    user: String,
+    limits: CommandLimits,
+    reserved: Vec<String>,
+    ending: Arc<AtomicBool>,
+    /// The previous round's failure, so that each failure is logged only once.
+    last: Option<FailReason>,
+    refused: u64,
+}
+
+impl Plugin {
+    /// Creates the pollster for a configured plug-in.
+    pub fn new(spec: &PluginSpec, context: &Context) -> Self {
+        let settings = &context.settings.plugins;
+        let tags = context.settings.compute.host_tags.iter();
+        let own = OWN_METADATA.into_iter().map(str::to_owned);
+        Plugin {
+            host: context.settings.host.clone(),
+            spec: spec.clone(),
+            user: settings.user.clone(),
+            limits: CommandLimits {
+                time: settings.timeout.min(context.interval),
+                output_bytes: settings.output_max << 10,
+                memory_bytes: settings.memory_max << 20,
+            },
+            reserved: own.chain(tags.map(|(key, _)| key.clone())).collect(),
+            ending: Arc::clone(&context.ending),
+            last: None,
+            refused: 0,
+        }
+    }
+
+    /// Parses the result of a run; `None` if the plug-in was killed because the agent is shutting down.
+    fn read(&self, report: &CommandReport) -> Option<Result<PluginItems, FailReason>> {
+        let (name, output) = (&self.spec.name, &report.output);
+        let CommandEnd::Exited(status) = report.end else {
+            return report.end.failure().map(Err);
+        };
+        Some(match self.spec.format {
+            PluginFormat::Nagios => Ok(nagios::read(name, status, output)),
+            // A script that failed midway may have printed incomplete data.
+            PluginFormat::Json if status != 0 => Err(FailReason::PluginCrashed),
+            PluginFormat::Json => Ok(json::read(name, output, &self.reserved)),
+        })
+    }
+
+    fn samples(
+        &mut self,
+        found: PluginItems,
+        timestamp: UtcTime,
+    ) -> Result<Vec<Sample>, FailReason> {
+        self.refused += found.refused;
+        tracing::debug!(name = self.spec.name, refused = ?found.rejections, "parsed plug-in output");
+        if found.is_garbage() {
+            return Err(FailReason::PluginGarbage);
+        }
+        let sample = |item: PluginItem| {
+            let mut metadata = item.metadata;
+            metadata.insert("node".to_owned(), self.host.as_str().into());
+            let meter = Meter {
+                name: item.meter.into(),
+                kind: item.kind,
+                unit: item.unit.into(),
+            };
+            let resource = item.resource.unwrap_or_else(|| self.host.clone());
+            Sample::new(meter, item.volume, resource, timestamp, metadata)
+        };
+        Ok(found.items.into_iter().map(sample).collect())
+    }
+}
+
+impl Pollster for Plugin {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        let order = CommandOrder {
+            command: &self.spec.command,
+            more: &[],
+            user: Some(&self.user),
+            limits: self.limits,
+        };
+        let report = exec::run(&order, &self.ending);
+        let now = clock::utc();
+        let Some(found) = self.read(&report) else {
+            return Vec::new();
+        };
+        let result = found.and_then(|found| self.samples(found, now));
+        let failure = result.as_ref().err().copied();
+        log::log_stderr(&self.spec.name, &report.errors, failure, self.last);
+        self.last = failure;
+        result.unwrap_or_else(|reason| vec![failed(&self.host, &self.spec.name, reason, now)])
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        if self.refused > 0 {
+            REFUSED.add(&labels, std::mem::take(&mut self.refused));
+        }
+    }
+}

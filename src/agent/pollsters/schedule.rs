@@ -1,0 +1,172 @@
+//! Schedules polling rounds at fixed intervals, without drift or overlap, staggered across hosts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::{Hash, Hasher};
+use std::time::{Duration, Instant};
+
+/// Maximum start offset of the first round. It is short, so that a started agent is seen promptly.
+const SPREAD_MAX: Duration = Duration::from_millis(500);
+
+/// The schedule of one pollster in one source: a grid of times one interval apart.
+#[derive(Debug, Clone, Copy)]
+pub struct Schedule {
+    /// When the next round is due.
+    pub due: Instant,
+    interval: Duration,
+}
+
+impl Schedule {
+    /// Creates the schedule of an agent that starts at `now`. The first round is delayed by up to half an interval,
+    /// derived from a hash of `key`, so that agents started together do not send together.
+    pub fn new(now: Instant, interval: Duration, key: impl Hash) -> Self {
+        let mut hasher = std::hash::DefaultHasher::new();
+        key.hash(&mut hasher);
+        let thousandths = u32::try_from(hasher.finish() % 1000).unwrap_or(0);
+        Schedule {
+            due: now + (interval / 2).min(SPREAD_MAX) * thousandths / 1000,
+            interval,
+        }
+    }
+
+    /// Advances to the next grid point after a round, and returns the number of missed rounds. If several points have
+    /// already passed, the latest one is due immediately and the earlier ones are missed.
+    pub fn advance(&mut self, now: Instant) -> u64 {
+        let elapsed = now.saturating_duration_since(self.due).as_nanos();
+        let passed = elapsed / self.interval.as_nanos().max(1);
+        let steps = u32::try_from(passed).unwrap_or(u32::MAX).max(1);
+        self.due += self.interval.saturating_mul(steps);
+        u64::from(steps - 1)
+    }
+
+    /// Changes the interval at `now`. `last` is when the previous round was due, if there was one.
+    ///
+    /// The next round is due at the first multiple of the new interval after `last` that has not passed, which keeps a
+    /// fleet staggered. It is never later than under the old interval.
+    pub fn change(&mut self, now: Instant, last: Option<Instant>, interval: Duration) {
+        let base = last.unwrap_or(now);
+        let elapsed = now.saturating_duration_since(base).as_nanos();
+        let steps = elapsed.div_ceil(interval.as_nanos().max(1)).max(1);
+        let steps = u32::try_from(steps).unwrap_or(u32::MAX);
+        self.due = self.due.min(base + interval.saturating_mul(steps));
+        self.interval = interval;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::clock;
+    use proptest::prelude::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn schedule_does_not_drift() {
+        let mut schedule = Schedule::new(clock::now(), Duration::from_millis(100), "host");
+        let first = schedule.due;
+        for _ in 0..100_000 {
+            assert_eq!(
+                schedule.advance(schedule.due + Duration::from_millis(70)),
+                0
+            );
+        }
+        assert_eq!(schedule.due, first + Duration::from_secs(10_000));
+    }
+
+    #[test]
+    fn a_round_that_ends_a_little_late_starts_the_next_at_once() {
+        let mut schedule = Schedule::new(clock::now(), SECOND, "host");
+        let first = schedule.due;
+        assert_eq!(schedule.advance(first + Duration::from_millis(1005)), 0);
+        assert_eq!(schedule.due, first + SECOND);
+    }
+
+    #[test]
+    fn missed_rounds_are_counted_and_not_repeated() {
+        let mut schedule = Schedule::new(clock::now(), SECOND, "host");
+        let first = schedule.due;
+        assert_eq!(schedule.advance(first + Duration::from_millis(5300)), 4);
+        assert_eq!(schedule.due, first + SECOND * 5);
+        assert_eq!(
+            schedule.advance(schedule.due + Duration::from_millis(600)),
+            0
+        );
+        assert_eq!(schedule.due, first + SECOND * 6);
+    }
+
+    proptest! {
+        /// Repeated interval changes at arbitrary times never postpone a round or schedule one in the past.
+        #[test]
+        fn interval_change_never_postpones_a_round(
+            first in 1..100_000u64,
+            changes in prop::collection::vec((1..100_000u64, 0.0..1.0f64, 0..4u8), 1..20),
+        ) {
+            let ms = Duration::from_millis;
+            let start = clock::now();
+            let mut schedule = Schedule::new(start, ms(first), "host");
+            let (mut last, mut earlier) = (None, start);
+            for (interval, part, rounds) in changes {
+                for _ in 0..rounds {
+                    last = Some(schedule.due);
+                    earlier = schedule.due;
+                    prop_assert_eq!(schedule.advance(earlier), 0);
+                }
+                let before = schedule.due;
+                let now = earlier + (before - earlier).mul_f64(part);
+                earlier = now;
+                schedule.change(now, last, ms(interval));
+                let due = schedule.due;
+                prop_assert!(due <= before, "no later than it would have been");
+                prop_assert!(due >= now.min(before), "not in the past");
+                prop_assert!(due <= now + ms(interval), "within a new interval");
+                if let Some(last) = last.filter(|last| *last + ms(interval) >= now) {
+                    prop_assert!(due <= last + ms(interval));
+                }
+                let mut next = schedule;
+                next.advance(due);
+                prop_assert_eq!(next.due - due, ms(interval));
+            }
+        }
+    }
+
+    #[test]
+    fn unchanged_interval_keeps_the_schedule() {
+        let mut schedule = Schedule::new(clock::now(), SECOND, "host");
+        let first = schedule.due;
+        schedule.advance(first + SECOND / 3);
+        schedule.change(first + SECOND / 3, Some(first), SECOND);
+        assert_eq!(schedule.due, first + SECOND);
+    }
+
+    #[test]
+    fn fleet_stays_staggered_after_an_interval_change() {
+        let (start, now) = (clock::now(), clock::now() + SECOND * 50);
+        let due = |host: u32| {
+            let mut schedule = Schedule::new(start, SECOND * 100, host);
+            let first = schedule.due;
+            schedule.advance(now);
+            schedule.change(now, Some(first), SECOND);
+            (schedule.due - start).as_millis() % 1000
+        };
+        let spread: std::collections::BTreeSet<u128> = (0..100).map(due).collect();
+        assert!(spread.len() > 50, "{spread:?}");
+    }
+
+    #[test]
+    fn start_offsets_are_spread_and_bounded() {
+        let now = clock::now();
+        let offsets: Vec<Duration> = (0..1000)
+            .map(|host| Schedule::new(now, SECOND, host).due - now)
+            .collect();
+        assert!(offsets.iter().all(|offset| *offset <= SPREAD_MAX));
+        let early = offsets
+            .iter()
+            .filter(|offset| **offset < SPREAD_MAX / 2)
+            .count();
+        assert!(
+            (400..600).contains(&early),
+            "{early} of 1000 in the first half"
+        );
+    }
+}

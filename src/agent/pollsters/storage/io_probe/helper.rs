@@ -1,0 +1,194 @@
+//! Implements the I/O probe process: direct reads with a timeout, at most one at a time for each path.
+//!
+//! A read that timed out keeps its thread, and further requests time out at once until it returns. It is abandoned only
+//! if the path has moved to another mount, since a replaced mount may hang forever.
+
+use std::collections::BTreeMap;
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver, TryRecvError};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use nix::errno::Errno;
+use nix::sys::{prctl, stat};
+use parking_lot::Mutex;
+
+use super::messages::{ReadResult, Request, Response};
+use crate::agent::pollsters::libvirt::disks;
+use crate::agent::pollsters::mounts::Mount;
+use crate::agent::pollsters::storage::memory::PathLocation;
+use crate::support::clock;
+
+/// The name of the process.
+pub(super) const NAME: &str = "ha-io-probe";
+
+/// The size and alignment of a read, which suits 512-byte and 4 KiB sectors.
+const BLOCK_BYTES: usize = 4096;
+/// Maximum number of reads of one path that may hang on replaced mounts. Beyond this, the path is unknown.
+const ABANDONED_READS_MAX: usize = 8;
+/// A timeout is waited out in this many steps, so that a pause of this process uses up only one.
+const TIMEOUT_STEPS: u32 = 10;
+
+/// The probe state of one path.
+#[derive(Default)]
+struct PathState {
+    /// The file that the last successful read opened, and its backing storage.
+    known: Option<(Opened, PathLocation)>,
+    stuck: Option<StuckRead>,
+    abandoned: Vec<JoinHandle<()>>,
+}
+
+struct StuckRead {
+    thread: JoinHandle<()>,
+    result: Receiver<io::Result<Opened>>,
+    mount: Option<Mount>,
+}
+
+/// Identifies a file that was read.
+#[derive(PartialEq)]
+struct Opened {
+    /// The path with symbolic links resolved.
+    path: PathBuf,
+    file_system: u64,
+    /// The device number, if the file is a block device.
+    device: Option<u64>,
+}
+
+/// Serves requests until the agent closes the pipe.
+pub(crate) fn run() {
+    if let Ok(name) = std::ffi::CString::new(NAME) {
+        let _ = prctl::set_name(&name);
+    }
+    let mut paths: BTreeMap<PathBuf, Arc<Mutex<PathState>>> = BTreeMap::new();
+    let lines = io::stdin().lines();
+    let requests = lines.map_while(|line| serde_json::from_str(&line.ok()?).ok());
+    for Request { id, path, timeout } in requests {
+        let state = Arc::clone(paths.entry(path.clone()).or_default());
+        let serve = move || respond(id, state.lock().probe(&path, timeout));
+        if let Err(error) = thread::Builder::new().spawn(serve) {
+            respond(id, ReadResult::Inconclusive(error.to_string()));
+        }
+    }
+}
+
+fn respond(id: u64, result: ReadResult) {
+    if let Ok(line) = serde_json::to_string(&Response { id, result }) {
+        let _ = writeln!(io::stdout(), "{line}");
+    }
+}
+
+impl PathState {
+    fn probe(&mut self, path: &Path, timeout: Duration) -> ReadResult {
+        let mount = mount_of(self.known.as_ref().map_or(path, |(file, _)| &file.path));
+        if let Some(stuck) = self.stuck.take()
+            && matches!(stuck.result.try_recv(), Err(TryRecvError::Empty))
+        {
+            if mount.is_none() || mount == stuck.mount {
+                self.stuck = Some(stuck);
+                return ReadResult::TimedOut;
+            }
+            self.abandoned.push(stuck.thread);
+        }
+        self.abandoned.retain(|thread| !thread.is_finished());
+        if self.abandoned.len() >= ABANDONED_READS_MAX {
+            return ReadResult::Inconclusive("too many reads hang on earlier mounts".to_owned());
+        }
+        let (sender, result) = mpsc::channel();
+        let (path, started) = (path.to_owned(), clock::now());
+        let thread = match thread::Builder::new().spawn(move || drop(sender.send(read(&path)))) {
+            Ok(thread) => thread,
+            Err(error) => return ReadResult::Inconclusive(error.to_string()),
+        };
+        let step = timeout / TIMEOUT_STEPS;
+        match (0..TIMEOUT_STEPS).find_map(|_| result.recv_timeout(step).ok()) {
+            Some(Ok(file)) => self.done(file, clock::now() - started),
+            Some(Err(error)) if is_io_error(&error) => ReadResult::IoError(error.to_string()),
+            Some(Err(error)) => ReadResult::Inconclusive(error.to_string()),
+            None => {
+                self.stuck = Some(StuckRead {
+                    thread,
+                    result,
+                    mount,
+                });
+                ReadResult::TimedOut
+            }
+        }
+    }
+
+    fn done(&mut self, file: Opened, took: Duration) -> ReadResult {
+        let known = self.known.take().filter(|(before, _)| *before == file);
+        let Some(location) = known.map(|(_, it)| it).or_else(|| locate(&file)) else {
+            return ReadResult::Inconclusive("failed to read the mount table".to_owned());
+        };
+        self.known = Some((file, location.clone()));
+        ReadResult::Done(took, location)
+    }
+}
+
+fn read(path: &Path) -> io::Result<Opened> {
+    // Checked before opening, which has side effects on some character devices.
+    let kind = fs::metadata(path)?.file_type();
+    if !kind.is_file() && !kind.is_block_device() {
+        return Err(io::Error::other("not a regular file or block device"));
+    }
+    let explain = |error: io::Error| match error.raw_os_error() {
+        Some(libc::EINVAL) => io::Error::other("its file system does not support direct I/O"),
+        _ => error,
+    };
+    let mut options = OpenOptions::new();
+    options.read(true).custom_flags(libc::O_DIRECT);
+    let file = options.open(path).map_err(explain)?;
+    let mut buffer = vec![0; 2 * BLOCK_BYTES];
+    let start = buffer.as_ptr().align_offset(BLOCK_BYTES);
+    let block = buffer.get_mut(start..start.saturating_add(BLOCK_BYTES));
+    let count = file.read_at(block.unwrap_or_default(), 0);
+    if count.map_err(explain)? == 0 {
+        let error = "the file is empty, so reading it does not reach the storage";
+        return Err(io::Error::other(error));
+    }
+    let metadata = file.metadata()?;
+    Ok(Opened {
+        path: fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?,
+        file_system: metadata.dev(),
+        device: kind.is_block_device().then(|| metadata.rdev()),
+    })
+}
+
+/// Whether an error comes from the storage: besides EIO, the forms that it takes in the block layer, on soft NFS
+/// mounts, for blocklisted Ceph clients and after the exit of a FUSE daemon.
+fn is_io_error(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_raw(error.raw_os_error().unwrap_or_default()),
+        Errno::EIO
+            | Errno::EREMOTEIO
+            | Errno::ENOLINK
+            | Errno::ETIMEDOUT
+            | Errno::EHOSTDOWN
+            | Errno::ESHUTDOWN
+            | Errno::ENOTCONN
+            | Errno::ECONNABORTED
+    )
+}
+
+fn mount_of(path: &Path) -> Option<Mount> {
+    let table = fs::read("/proc/self/mountinfo").ok()?;
+    Mount::of(path, &String::from_utf8_lossy(&table))
+}
+
+fn locate(file: &Opened) -> Option<PathLocation> {
+    Some(match file.device {
+        Some(device) => PathLocation {
+            mount_point: None,
+            disks: disks::of_device(&format!("{}:{}", stat::major(device), stat::minor(device))),
+        },
+        None => PathLocation {
+            mount_point: Some(mount_of(&file.path)?.point.to_string_lossy().into_owned()),
+            disks: disks::of_mounted_file(&file.path),
+        },
+    })
+}

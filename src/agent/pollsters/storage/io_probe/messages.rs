@@ -1,0 +1,36 @@
+//! Defines the messages between the agent and its I/O probe process.
+//!
+//! Pure: no I/O and no clock.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::agent::pollsters::storage::memory::PathLocation;
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Request {
+    pub(super) id: u64,
+    pub(super) path: PathBuf,
+    pub(super) timeout: Duration,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Response {
+    pub(super) id: u64,
+    pub(super) result: ReadResult,
+}
+
+/// The result of one direct read.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) enum ReadResult {
+    /// The read succeeded, with this latency and backing storage.
+    Done(Duration, PathLocation),
+    /// The read, or an earlier read of this path, has not returned.
+    TimedOut,
+    /// The storage reported this error.
+    IoError(String),
+    /// The result is not evidence about the storage, for this reason.
+    Inconclusive(String),
+}

@@ -1,0 +1,266 @@
+//! Probes the node's storage gateways, services and paths, and produces `storage_connectivity`.
+//!
+//! Each round probes all gateways concurrently. It also yields three meters per gateway, and `pollster.failed` for
+//! inconclusive results.
+//!
+//! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates the
+//! results and [`memory`] holds the persistent state. `probes` adds the services, which speak a [`protocol`], and the
+//! paths, which `io_probe` reads.
+
+pub(crate) mod io_probe;
+pub mod judge;
+pub mod memory;
+pub(crate) mod mtu;
+pub mod names;
+pub(crate) mod probes;
+pub mod protocol;
+pub mod round;
+
+use std::io;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+pub use memory::{AgentMemory, SharedMemory};
+
+use self::judge::GatewayVerdict;
+use self::memory::{BestRoute, gateway_key};
+use self::probes::Probes;
+use self::probes::verdict::{ProbeReport, Storage, combine};
+use self::round::{Network, Rounds};
+use super::ping::path::{LocalPath, Subnet};
+use super::ping::prober::{self, ProbeResults};
+use super::ping::round::{Plan, ProbeTarget};
+use super::ping::routes::{self, Routes};
+use super::ping::{attempt, reason_of, verdict};
+use super::{Context, Pollster, failed};
+use crate::config::{self, ComputeSettings, StorageProbeSettings};
+use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
+use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
+use crate::support::clock;
+
+/// The pollster's name, also used in `pollster.failed` when there is no verdict.
+pub const VERDICT: &str = "storage_connectivity";
+/// Prefix of the `pollster.failed` resource ID for a single gateway.
+const GATEWAY: &str = "storage_gateway";
+
+/// Probes the storage gateways of one host.
+pub struct StoragePollster {
+    host: String,
+    /// The compute settings, with `storage_server_address` reduced to the pinged gateways.
+    settings: ComputeSettings,
+    interval: Duration,
+    plan: Plan,
+    rounds: Rounds,
+    probes: Probes,
+    is_one_shot: bool,
+}
+
+impl StoragePollster {
+    /// Creates a pollster for the gateways and services of `[compute] storage_server_address`.
+    pub fn new(context: &Context) -> Self {
+        Self::with_probes(context, &StorageProbeSettings::default())
+    }
+
+    /// Like [`Self::new`], with `storage_paths` and the probe timing.
+    pub(crate) fn with_probes(context: &Context, probes: &StorageProbeSettings) -> Self {
+        let mut settings = context.settings.compute.clone();
+        settings.storage_server_address.retain(|name| is_ping(name));
+        StoragePollster {
+            interval: context.interval,
+            probes: Probes::new(context, probes),
+            is_one_shot: false,
+            host: context.settings.host.clone(),
+            plan: Plan {
+                count: settings.ping_count,
+                spacing: settings.ping_interval,
+                timeout: config::effective_timeout(context.interval, &settings),
+                enough: verdict::enough(settings.ping_count, settings.accepted_loss()),
+            },
+            rounds: Rounds::new(settings.clone(), context.memory.clone()),
+            settings,
+        }
+    }
+
+    /// Makes a poll wait for every service and path, for a command that polls only once.
+    pub(crate) fn one_shot(mut self) -> Self {
+        self.is_one_shot = true;
+        self
+    }
+
+    /// Makes every round send all probes, for one-off checks that measure packet loss.
+    #[must_use]
+    pub fn thorough(mut self) -> Self {
+        self.plan.enough = self.plan.count;
+        self.rounds.is_thorough = true;
+        self
+    }
+
+    /// Runs one round. Returns the gateways' verdicts in configuration order, or the reason why the round is void.
+    pub(crate) fn round(&mut self) -> Result<Vec<GatewayVerdict>, FailReason> {
+        if self.settings.storage_server_address.is_empty() {
+            return Err(FailReason::NotConfigured);
+        }
+        let mut node = LocalNetwork {
+            settings: &self.settings,
+            plan: self.plan,
+        };
+        self.rounds.round(&mut node)
+    }
+
+    /// The gateways that are pinged.
+    pub(crate) fn gateways(&self) -> &[String] {
+        &self.settings.storage_server_address
+    }
+
+    /// The verdict of the pings alone.
+    pub(crate) fn ping_verdict(&self, gateways: &[GatewayVerdict]) -> Result<bool, FailReason> {
+        let quorum = self.settings.storage_quorum.among(gateways.len());
+        judge::storage(gateways, quorum).ok_or_else(|| judge::why_no_verdict(gateways))
+    }
+
+    /// Returns how long after its start a round may wait for service and path probes: no longer than unanswered pings
+    /// take, and less than the interval.
+    fn wait_limit(&self) -> Duration {
+        let gaps = u32::from(self.plan.count.saturating_sub(1));
+        (self.plan.spacing * gaps + self.plan.timeout).min(self.interval * 4 / 5)
+    }
+
+    fn verdict_sample(&self, verdict: Result<Storage, FailReason>, at: UtcTime) -> Sample {
+        let verdict = match verdict {
+            Ok(verdict) => verdict,
+            Err(reason) => return failed(&self.host, VERDICT, reason, at),
+        };
+        let volume = (verdict == Storage::Reachable).into();
+        let mut sample = Sample::of_host(meters::STORAGE_CONNECTIVITY, volume, &self.host, at);
+        if let Storage::Lost(lost) = verdict
+            && !lost.is_empty()
+        {
+            let lost = Value::List(lost.into_iter().map(Value::from).collect());
+            sample.metadata.insert(LOST_STORAGE.to_owned(), lost);
+        }
+        sample
+    }
+
+    /// Like a gateway's samples, with the error and without a loss ratio.
+    fn probe_samples(&self, probe: &ProbeReport, at: UtcTime) -> Vec<Sample> {
+        let mut samples = self.gateway_samples(&probe.name, &probe.result, at);
+        samples.retain(|sample| !probe.is_pending && sample.meter != meters::GATEWAY_LOSS_RATIO);
+        for sample in &mut samples {
+            sample.metadata.remove("loss_threshold");
+            let error = probe.error.iter();
+            let error = error.map(|text| ("error".to_owned(), text.as_str().into()));
+            sample.metadata.extend(error);
+            let source = probe
+                .stored_on()
+                .map(|it| ("stored_on".to_owned(), it.into()));
+            sample.metadata.extend(source);
+        }
+        samples
+    }
+
+    fn gateway_samples(&self, name: &str, gateway: &GatewayVerdict, at: UtcTime) -> Vec<Sample> {
+        let result = match gateway.verdict {
+            Ok(result) => result,
+            Err(reason) => {
+                return vec![failed(&self.host, &format!("{GATEWAY}/{name}"), reason, at)];
+            }
+        };
+        let mut metadata = metadata([("node", (&*self.host).into()), ("gateway", name.into())]);
+        // The dashboard plots this threshold. It is a string, like `interval`.
+        let threshold = self.settings.accepted_loss().to_string();
+        metadata.insert("loss_threshold".to_owned(), threshold.into());
+        // For a gateway configured by name, record which address was probed.
+        if let (Some(address), None) = (gateway.address, storage_probe::address(name)) {
+            metadata.insert("address".to_owned(), address.to_string().into());
+        }
+        let rtt = result.rtt.map(|rtt| i64::try_from(rtt.as_micros()));
+        let rtt = rtt.map(|rtt| (meters::GATEWAY_RTT, Volume::Int(rtt.unwrap_or(i64::MAX))));
+        let loss_ratio = Volume::ratio(result.loss_ratio);
+        let measured = [
+            (meters::GATEWAY_STATUS, Volume::Int(result.status.code())),
+            (meters::GATEWAY_LOSS_RATIO, loss_ratio),
+        ];
+        let resource = format!("{}/{name}", self.host);
+        let of_gateway =
+            |(meter, volume)| Sample::new(meter, volume, &*resource, at, metadata.clone());
+        measured.into_iter().chain(rtt).map(of_gateway).collect()
+    }
+}
+
+impl Pollster for StoragePollster {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        let started = clock::now();
+        if !self.is_one_shot {
+            self.probes.begin(started);
+        }
+        let (gateways, pings) = match self.round() {
+            Ok(gateways) => {
+                let pings = self.ping_verdict(&gateways);
+                (gateways, pings)
+            }
+            Err(reason) => (Vec::new(), Err(reason)),
+        };
+        let deadline = started + self.wait_limit();
+        let probes = match self.is_one_shot {
+            true => self.probes.once(),
+            false => self.probes.finish(pings, started, deadline),
+        };
+        let at = clock::utc();
+        let verdict = combine(pings, &probes, self.settings.storage_quorum);
+        let mut samples = vec![self.verdict_sample(verdict, at)];
+        for (name, gateway) in self.gateways().iter().zip(&gateways) {
+            samples.extend(self.gateway_samples(name, gateway, at));
+        }
+        samples.extend(probes.iter().flat_map(|it| self.probe_samples(it, at)));
+        samples
+    }
+
+    fn record(&mut self, labels: [&str; 2]) {
+        attempt::record(std::mem::take(&mut self.rounds.probes), labels);
+    }
+}
+
+/// Looks up the route to a gateway without probing it. Returns the local path under the current settings, including
+/// route details, and the most direct route over which the gateway has answered.
+pub fn check_route(
+    gateway: IpAddr,
+    settings: &ComputeSettings,
+    memory: &SharedMemory,
+) -> io::Result<(LocalPath, Option<BestRoute>)> {
+    let (source, interface) = (settings.source_for(gateway), &settings.storage_interface);
+    let path = Routes::open()?.path_and_route(gateway, source, interface.as_deref())?;
+    let best = memory.best_route(&gateway_key(gateway, settings));
+    Ok((path, best))
+}
+
+/// The real network of this node, for one round.
+struct LocalNetwork<'a> {
+    settings: &'a ComputeSettings,
+    plan: Plan,
+}
+
+impl Network for LocalNetwork<'_> {
+    fn path(&mut self, target: IpAddr, interface: Option<&str>) -> Result<LocalPath, FailReason> {
+        let to_reason = |error: io::Error| reason_of(&error);
+        let mut routes = Routes::open().map_err(to_reason)?;
+        // An isolated node may have taken over the address, and would answer its own pings. Loopback addresses are
+        // allowed for single-machine trials.
+        if !target.is_loopback() && routes.is_ours(target).map_err(to_reason)? {
+            return Err(FailReason::OwnAddress);
+        }
+        let source = self.settings.source_for(target);
+        let path = routes.path_and_route(target, source, interface);
+        path.map_err(to_reason)
+    }
+
+    fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults {
+        prober::probe(self.plan, targets, &self.settings.storage_source_address)
+    }
+
+    fn subnet_of(&mut self, local: IpAddr) -> Subnet {
+        routes::subnet_of(local)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,146 @@
+//! Produces `storage_gateway.mtu` by pinging each gateway at the full MTU of its route.
+//!
+//! A switch that drops jumbo frames lets small pings through while storage I/O hangs. This pollster has its own thread
+//! and sockets, so it neither delays nor changes the storage verdict.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use super::check_route;
+use super::memory::Compared;
+use crate::agent::pollsters::ping::mtu::{self, AT_ONCE, PACKET_BYTES_MAX};
+use crate::agent::pollsters::ping::path::PathState;
+use crate::agent::pollsters::ping::round::{Plan, ProbeTarget};
+use crate::agent::pollsters::ping::routes::LOOPBACK;
+use crate::agent::pollsters::{Context, Pollster};
+use crate::model::{Sample, Volume, metadata, meters};
+use crate::support::clock;
+
+/// The pollster's name.
+pub(crate) const NAME: &str = "storage_gateway.mtu";
+/// How often the gateways are probed.
+pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
+
+/// One attempt. It ends at the first reply, so a healthy gateway gets one ping per poll.
+const PLAN: Plan = Plan {
+    count: 5,
+    spacing: Duration::from_millis(100),
+    timeout: Duration::from_millis(400),
+    enough: 1,
+};
+/// Consecutive failed attempts before a reading of 0.
+const ATTEMPTS: usize = 3;
+
+/// Probes the gateways with full-size packets.
+pub(crate) struct MtuPollster(Context);
+
+/// One address of a gateway.
+struct Target<'a> {
+    gateway: &'a str,
+    probe: ProbeTarget,
+    mtu: u32,
+}
+
+impl MtuPollster {
+    pub(crate) fn new(context: &Context) -> Self {
+        MtuPollster(context.clone())
+    }
+
+    /// Returns the probe target for an address, unless it is local or its usual route is gone.
+    fn target<'a>(&self, gateway: &'a str, address: IpAddr) -> Option<Target<'a>> {
+        let (path, best) = check_route(address, &self.0.settings.compute, &self.0.memory).ok()?;
+        let is_detour = best
+            .zip(path.route)
+            .is_some_and(|(best, route)| best.compare(&route) == Compared::Around);
+        let interface = path.interface.filter(|index| *index != LOOPBACK)?;
+        let mtu = path.mtu?.min(PACKET_BYTES_MAX);
+        (path.state == PathState::Usable && !is_detour).then_some(Target {
+            gateway,
+            probe: ProbeTarget {
+                address,
+                interface,
+                is_well: true,
+            },
+            mtu,
+        })
+    }
+
+    /// Whether full-size packets reach each of these targets, which have the same MTU. Inconclusive ones are omitted.
+    fn check<'t, 'a>(&self, mut suspects: Vec<&'t Target<'a>>) -> Vec<(&'t Target<'a>, bool)> {
+        let mtu = suspects.first().map(|target| target.mtu);
+        let mut results = Vec::new();
+        for _ in 0..ATTEMPTS {
+            let large = self.ping(mtu, &suspects);
+            let with = |answer| large.iter().filter(move |(_, it)| *it == Some(answer));
+            results.extend(with(true).map(|(target, _)| (*target, true)));
+            let unanswered: Vec<_> = with(false).map(|(target, _)| *target).collect();
+            let small = self.ping(None, &unanswered).into_iter();
+            let answered = small.filter(|(_, answer)| *answer == Some(true));
+            suspects = answered.map(|(target, _)| target).collect();
+        }
+        // A router's "packet too big" lowers the route's MTU, which is no fault: the next poll uses the new one.
+        suspects.retain(|old| {
+            let new = self.target(old.gateway, old.probe.address);
+            new.is_some_and(|new| (new.mtu, new.probe) == (old.mtu, old.probe))
+        });
+        results.extend(suspects.into_iter().map(|target| (target, false)));
+        results
+    }
+
+    fn ping<'t, 'a>(
+        &self,
+        packet_bytes: Option<u32>,
+        targets: &[&'t Target<'a>],
+    ) -> Vec<(&'t Target<'a>, Option<bool>)> {
+        if targets.is_empty() || self.0.ending.load(Ordering::Relaxed) {
+            return Vec::new();
+        }
+        let probes = targets.iter().map(|target| target.probe).collect();
+        let sources = &self.0.settings.compute.storage_source_address;
+        let answers = mtu::answers(packet_bytes, PLAN, probes, sources);
+        targets.iter().copied().zip(answers).collect()
+    }
+
+    fn sample(&self, target: &Target<'_>, passes: bool) -> Sample {
+        let host = self.0.settings.host.as_str();
+        let metadata = metadata([
+            ("node", host.into()),
+            ("gateway", target.gateway.into()),
+            ("mtu", u64::from(target.mtu).into()),
+        ]);
+        let resource = format!("{host}/{}", target.gateway);
+        let volume = Volume::Int(passes.into());
+        Sample::new(
+            meters::GATEWAY_MTU,
+            volume,
+            resource,
+            clock::utc(),
+            metadata,
+        )
+    }
+}
+
+impl Pollster for MtuPollster {
+    fn poll(&mut self, _due: Instant) -> Vec<Sample> {
+        let mut by_mtu: BTreeMap<u32, Vec<Target<'_>>> = BTreeMap::new();
+        for gateway in &self.0.settings.compute.storage_server_address {
+            let addresses = self.0.memory.addresses_of(gateway).into_iter();
+            for target in addresses.filter_map(|address| self.target(gateway, address)) {
+                by_mtu.entry(target.mtu).or_default().push(target);
+            }
+        }
+        let groups = by_mtu.values().flat_map(|targets| targets.chunks(AT_ONCE));
+        let mut results: Vec<_> = groups
+            .flat_map(|group| self.check(group.iter().collect()))
+            .collect();
+        // A gateway with several addresses fails if any of them does.
+        results.sort_by_key(|(target, passes)| (target.gateway, *passes));
+        results.dedup_by_key(|(target, _)| target.gateway);
+        let samples = results.into_iter();
+        samples
+            .map(|(target, passes)| self.sample(target, passes))
+            .collect()
+    }
+}

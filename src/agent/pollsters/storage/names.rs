@@ -1,0 +1,77 @@
+//! Resolves gateway host names in the background.
+//!
+//! Probe rounds use only cached addresses, so a hung resolver cannot delay them.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, ToSocketAddrs};
+use std::time::Duration;
+
+use super::SharedMemory;
+use crate::model::storage_probe;
+use crate::support::metrics::metrics;
+
+metrics! {
+    /// Name resolution metrics.
+    METRICS:
+    LOOKUPS = Counter::new("ceilometer_ha_name_lookups_total", &["result"], "DNS lookups of storage gateway names, by result")
+        .last_label_is(|| vec!["done", "failed"]);
+}
+
+/// Interval between lookups when all names resolve.
+pub const REFRESH: Duration = Duration::from_secs(60);
+/// Interval between lookups while any name fails to resolve.
+pub const RETRY: Duration = Duration::from_secs(2);
+
+/// The host names among the `configured` gateways and services.
+pub fn names_in(configured: &[String]) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    let hosts = configured.iter().filter_map(|entry| host_of(entry));
+    hosts
+        .filter(|host| host.parse::<IpAddr>().is_err() && seen.insert(*host))
+        .map(str::to_owned)
+        .collect()
+}
+
+/// The host name or address of a gateway or service, without brackets. A path has none.
+pub(crate) fn host_of(entry: &str) -> Option<&str> {
+    Some(storage_probe::server(entry)?.trim_matches(['[', ']']))
+}
+
+/// Resolves every name once, and returns the delay until the next refresh. Blocks on the resolver.
+pub fn refresh(names: &[String], memory: &SharedMemory) -> Duration {
+    let mut again_in = REFRESH;
+    for name in names {
+        let found = (name.as_str(), 0).to_socket_addrs().into_iter().flatten();
+        let addresses: Vec<IpAddr> = found.map(|address| address.ip()).collect();
+        if addresses.is_empty() {
+            LOOKUPS.inc(&["failed"]);
+            again_in = RETRY;
+        } else {
+            LOOKUPS.inc(&["done"]);
+            memory.resolved(name, &addresses);
+        }
+    }
+    again_in
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_that_stops_resolving_keeps_its_address_and_counts_as_failed() {
+        let memory = SharedMemory::default();
+        let known: IpAddr = "192.0.2.1".parse().unwrap();
+        // A name with an empty label fails without a DNS query.
+        let name = "gateway..invalid";
+        memory.resolved(name, &[known]);
+        assert_eq!(refresh(&[name.to_owned()], &memory), RETRY);
+        assert_eq!(memory.addresses_of(name), [known]);
+        let both = refresh(&["127.0.0.1".to_owned(), name.to_owned()], &memory);
+        assert_eq!(both, RETRY);
+        let counted = ["done", "failed"].map(|result| LOOKUPS.one(&[result]).get());
+        assert_eq!(counted, [1.0, 2.0]);
+        let all_resolved = refresh(&["127.0.0.1".to_owned()], &memory);
+        assert_eq!(all_resolved, REFRESH);
+    }
+}

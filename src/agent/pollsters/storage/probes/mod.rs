@@ -1,0 +1,300 @@
+//! Schedules the service and path probes around each ping round, and reports their latest results.
+//!
+//! While pings succeed, probes run at their own interval and no round waits for them. When pings fail, only a probe
+//! that starts afterwards can tell an ICMP filter from a cut cable. So every round schedules one to start shortly after
+//! its first ping, and cancels it if the pings succeed. The result is then ready when the pings time out.
+
+mod path;
+mod service;
+pub(crate) mod verdict;
+mod worker;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use self::path::PathProbe;
+use self::service::{NO_CONNECTION, ServiceProbe};
+use self::verdict::{Outcome, ProbeReport};
+use self::worker::{Progress, Worker};
+use super::judge::{self, GatewayVerdict};
+use super::memory::{SharedMemory, gateway_key};
+use super::names::host_of;
+use super::protocol::Protocol;
+use crate::agent::pollsters::Context;
+use crate::config::{ComputeSettings, StorageProbeSettings};
+use crate::model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping};
+use crate::model::{FailReason, GatewayStatus};
+use crate::support::clock;
+
+/// How long after the start of a round its probes start, unless the pings have ended by then.
+const PING_HEAD_START: Duration = Duration::from_millis(150);
+
+/// The service and path probes of one pollster.
+pub(crate) struct Probes {
+    entries: Vec<Entry>,
+    compute: ComputeSettings,
+    settings: StorageProbeSettings,
+    memory: SharedMemory,
+    poll_interval: Duration,
+    /// Probes that reached their target since this time veto lost pings.
+    pings_lost_at: Option<Instant>,
+    is_first_round: bool,
+}
+
+/// A configured service or path.
+struct Entry {
+    name: String,
+    /// One for each address of a service, and one without an address for a path.
+    workers: BTreeMap<Option<IpAddr>, io::Result<Worker>>,
+}
+
+impl Probes {
+    pub(crate) fn new(context: &Context, settings: &StorageProbeSettings) -> Self {
+        let compute = &context.settings.compute;
+        let servers = compute.storage_server_address.iter();
+        let services = servers.filter(|name| !is_ping(name)).cloned();
+        let paths = settings.storage_paths.iter();
+        let paths = paths.map(|path| format!("{}{path}", ProbeKind::Path.prefix()));
+        let entry = |name| Entry {
+            name,
+            workers: BTreeMap::new(),
+        };
+        Probes {
+            entries: services.chain(paths).map(entry).collect(),
+            compute: compute.clone(),
+            settings: settings.clone(),
+            memory: context.memory.clone(),
+            poll_interval: context.interval,
+            pings_lost_at: None,
+            is_first_round: true,
+        }
+    }
+
+    /// Call before the pings of a round.
+    pub(crate) fn begin(&mut self, started: Instant) {
+        let mut entries = std::mem::take(&mut self.entries);
+        for entry in &mut entries {
+            let addresses = self.addresses(&entry.name);
+            let workers = &mut entry.workers;
+            workers.retain(|address, worker| addresses.contains(address) && worker.is_ok());
+            for address in addresses {
+                let start = || self.start(&entry.name, address);
+                workers.entry(address).or_insert_with(start);
+            }
+        }
+        self.entries = entries;
+        for worker in self.workers() {
+            worker.schedule(Some(started + PING_HEAD_START));
+        }
+    }
+
+    /// Call after the pings, with their verdict. Waits until `deadline` for results that the verdict depends on.
+    pub(crate) fn finish(
+        &mut self,
+        pings: Result<bool, FailReason>,
+        started: Instant,
+        deadline: Instant,
+    ) -> Vec<ProbeReport> {
+        let (now, pings_are_up) = (clock::now(), pings == Ok(true));
+        match pings {
+            Ok(true) => self.pings_lost_at = None,
+            Ok(false) if self.pings_lost_at.is_none() => {
+                self.pings_lost_at = Some(now.min(started + PING_HEAD_START));
+            }
+            _ => {}
+        }
+        for worker in self.workers() {
+            let progress = worker.progress();
+            let has_started = progress.started.is_some_and(|at| at >= started);
+            let is_due = !pings_are_up || self.is_due(&progress, now);
+            worker.schedule((is_due && !has_started).then_some(now));
+        }
+        if std::mem::take(&mut self.is_first_round) || !pings_are_up {
+            let is_open = |it: &Progress| !it.is_stalled && !is_lost(it);
+            for worker in self.workers() {
+                worker.wait(deadline, is_open);
+            }
+        }
+        self.reports(pings_are_up)
+    }
+
+    /// Probes everything once and waits for the results, for one-shot commands that have just sent their pings.
+    pub(crate) fn once(&mut self) -> Vec<ProbeReport> {
+        let started = clock::now();
+        self.begin(started);
+        for worker in self.workers() {
+            worker.schedule(Some(started));
+        }
+        let deadline = started + self.settings.storage_probe_timeout * 3;
+        for worker in self.workers() {
+            worker.wait(deadline, |progress| progress.last.is_none());
+        }
+        self.reports(true)
+    }
+
+    fn workers(&self) -> impl Iterator<Item = &Worker> {
+        let entries = self.entries.iter();
+        entries.flat_map(|entry| entry.workers.values().flatten())
+    }
+
+    /// A lost target is probed in every round, so that a single failure does not last for several.
+    fn is_due(&self, progress: &Progress, now: Instant) -> bool {
+        let interval = self.settings.storage_probe_interval;
+        let nearest = now + self.poll_interval / 2;
+        is_lost(progress) || progress.started.is_none_or(|at| at + interval <= nearest)
+    }
+
+    fn addresses(&self, name: &str) -> BTreeSet<Option<IpAddr>> {
+        let addresses = host_of(name).map(|host| self.memory.addresses_of(host));
+        addresses.map_or([None].into(), |all| all.into_iter().map(Some).collect())
+    }
+
+    fn start(&self, name: &str, address: Option<IpAddr>) -> io::Result<Worker> {
+        let (timeout, memory) = (self.settings.storage_probe_timeout, self.memory.clone());
+        let kind = ProbeKind::of(name);
+        let Some(ip) = address else {
+            let probe = PathProbe {
+                path: PathBuf::from(name.strip_prefix(kind.prefix()).unwrap_or(name)),
+                name: name.to_owned(),
+                timeout,
+                memory,
+            };
+            return Worker::start(move |attempt| probe.run(attempt));
+        };
+        let probe = ServiceProbe {
+            protocol: match kind {
+                ProbeKind::Ceph => Some(Protocol::Ceph),
+                ProbeKind::Nfs => Some(Protocol::Nfs),
+                ProbeKind::Iscsi => Some(Protocol::Iscsi),
+                ProbeKind::Tcp | ProbeKind::Ping | ProbeKind::Path => None,
+            },
+            address: SocketAddr::new(ip, port_of(name)),
+            key: self.route_key(name, ip),
+            timeout,
+            settings: self.compute.clone(),
+            memory,
+        };
+        Worker::start(move |attempt| probe.run(attempt))
+    }
+
+    /// The key of a service's address among the remembered routes.
+    fn route_key(&self, name: &str, ip: IpAddr) -> String {
+        let (scheme, gateway) = (ProbeKind::of(name).prefix(), gateway_key(ip, &self.compute));
+        format!("{scheme}{gateway} port {}", port_of(name))
+    }
+
+    fn reports(&self, pings_are_up: bool) -> Vec<ProbeReport> {
+        let report = |entry: &Entry| {
+            let workers = entry.workers.iter();
+            let all: Vec<ProbeReport> = workers
+                .map(|(address, worker)| self.report(&entry.name, *address, worker, pings_are_up))
+                .collect();
+            self.merge(&entry.name, &all)
+        };
+        self.entries.iter().map(report).collect()
+    }
+
+    /// The state of one address or path.
+    fn report(
+        &self,
+        name: &str,
+        address: Option<IpAddr>,
+        worker: &io::Result<Worker>,
+        pings_are_up: bool,
+    ) -> ProbeReport {
+        let has_answered = match address {
+            Some(ip) => self.memory.best_route(&self.route_key(name, ip)).is_some(),
+            None => self.memory.path_location(name).is_some(),
+        };
+        let progress = worker.as_ref().map(Worker::progress).unwrap_or_default();
+        let outcome = match worker {
+            Err(error) => Some(Outcome::unknown(
+                FailReason::SystemError,
+                &format!("failed to start a thread: {error}"),
+            )),
+            // An overloaded server also ignores connection requests, so it has the whole timeout while pings succeed.
+            Ok(_) if progress.is_stalled && !pings_are_up => Some(Outcome::failed(
+                GatewayStatus::Silent,
+                NO_CONNECTION,
+                has_answered,
+            )),
+            Ok(_) => progress.last,
+        };
+        let is_pending = outcome.is_none();
+        let outcome = outcome.unwrap_or(Outcome::unknown(FailReason::NoQuorum, "no result yet"));
+        ProbeReport {
+            name: name.to_owned(),
+            result: GatewayVerdict {
+                address,
+                verdict: outcome.verdict,
+                has_answered,
+            },
+            error: outcome.error,
+            is_pending,
+            is_local: outcome.is_local,
+            is_reached: progress.contact.is_some() && progress.contact >= self.pings_lost_at,
+            storage: Vec::new(),
+        }
+    }
+
+    /// Merges the reports of an entry's addresses, by the same rule as for a named gateway.
+    fn merge(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
+        let mut addresses = addresses.to_vec();
+        addresses.sort_by_key(|report| (!report.is_reached, report.is_local));
+        let results = Vec::from_iter(addresses.iter().map(|report| report.result));
+        let speaker = judge::speaker(&results);
+        let chosen = addresses.into_iter().find(|it| Some(&it.result) == speaker);
+        let mut report = chosen.unwrap_or_else(|| ProbeReport {
+            name: name.to_owned(),
+            result: GatewayVerdict {
+                address: None,
+                verdict: Err(FailReason::NameUnresolved),
+                has_answered: false,
+            },
+            error: None,
+            is_pending: false,
+            is_local: false,
+            is_reached: false,
+            storage: Vec::new(),
+        });
+        report.storage = self.storage_of(name);
+        report
+    }
+
+    /// The entries of `lost_storage` for a service or path.
+    fn storage_of(&self, name: &str) -> Vec<String> {
+        match (ProbeKind::of(name), host_of(name)) {
+            (ProbeKind::Nfs, Some(host)) => {
+                let addresses = self.memory.addresses_of(host).into_iter();
+                let spellings = addresses.map(|ip| ip.to_string()).chain([host.to_owned()]);
+                let prefix = |host: String| match host.contains(':') {
+                    true => format!("nfs:[{host}]:"),
+                    false => format!("nfs:{host}:"),
+                };
+                spellings.map(prefix).collect()
+            }
+            (ProbeKind::Path, _) => {
+                let location = self.memory.path_location(name).unwrap_or_default();
+                let known = |disk: String| match disk.starts_with(UNKNOWN_DISK) {
+                    true => ANY_STORAGE.to_owned(),
+                    false => disk,
+                };
+                location.disks.into_iter().map(known).collect()
+            }
+            (kind, _) => vec![kind.disk_prefix().unwrap_or(ANY_STORAGE).to_owned()],
+        }
+    }
+}
+
+fn is_lost(progress: &Progress) -> bool {
+    progress.last.as_ref().is_some_and(Outcome::is_lost)
+}
+
+/// The port in a service's canonical name.
+fn port_of(name: &str) -> u16 {
+    let port = name.rsplit(':').next().and_then(|port| port.parse().ok());
+    port.unwrap_or_default()
+}

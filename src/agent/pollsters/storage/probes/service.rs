@@ -1,0 +1,237 @@
+//! Probes one address of a storage service over a new TCP connection.
+//!
+//! The route rules of pings apply, so a reply over a detour hides no outage.
+
+use std::io::{self, ErrorKind, Read, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use socket2::{Domain, Socket, Type};
+
+use super::verdict::Outcome;
+use super::worker::Attempt;
+use crate::agent::pollsters::ping::path::{Directness, PathState, Route};
+use crate::agent::pollsters::ping::routes::{Routes, subnet_of};
+use crate::agent::pollsters::ping::socket::random;
+use crate::agent::pollsters::storage::memory::{BestRoute, Compared, SharedMemory};
+use crate::agent::pollsters::storage::protocol::{Protocol, Reply};
+use crate::config::ComputeSettings;
+use crate::model::{FailReason, GatewayStatus};
+use crate::support::clock;
+
+/// How long a connection request may go unanswered before the attempt counts as stalled. It covers the first
+/// retransmission, after one second.
+const STALLED_AFTER: Duration = Duration::from_millis(1300);
+/// How long to wait for the response to a logout, which does not affect the result.
+const LOGOUT_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The error of an unanswered connection request.
+pub(super) const NO_CONNECTION: &str = "connection timed out";
+
+/// One address of a service.
+pub(super) struct ServiceProbe {
+    /// None if connecting is the whole probe.
+    pub(super) protocol: Option<Protocol>,
+    pub(super) address: SocketAddr,
+    /// The key of this address among the saved routes.
+    pub(super) key: String,
+    pub(super) timeout: Duration,
+    pub(super) settings: ComputeSettings,
+    pub(super) memory: SharedMemory,
+}
+
+enum Failure {
+    /// A failure of the server or the network.
+    Remote(GatewayStatus, &'static str),
+    /// A failure on this node.
+    Local(io::Error),
+}
+
+const NO_ROUTE: Failure = Failure::Remote(GatewayStatus::LocalPathLost, "no route or link");
+const NO_REPLY: Failure = Failure::Remote(GatewayStatus::Silent, "connected, but no reply");
+const CLOSED: Failure = Failure::Remote(GatewayStatus::Unreachable, "closed without a reply");
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        let unreachable = |text| Failure::Remote(GatewayStatus::Unreachable, text);
+        match errno(&error) {
+            Errno::ECONNREFUSED => unreachable("connection refused"),
+            Errno::EHOSTUNREACH | Errno::EHOSTDOWN | Errno::ENETUNREACH => {
+                unreachable("no route to host")
+            }
+            Errno::ECONNRESET | Errno::EPIPE => CLOSED,
+            Errno::ETIMEDOUT => Failure::Remote(GatewayStatus::Silent, NO_CONNECTION),
+            Errno::ENETDOWN => NO_ROUTE,
+            _ => Failure::Local(error),
+        }
+    }
+}
+
+impl ServiceProbe {
+    /// Makes one attempt. Connecting and the reply may each take the timeout.
+    pub(super) fn run(&self, attempt: &Attempt) -> Outcome {
+        let best = self.memory.best_route(&self.key);
+        match self.probe(attempt, best) {
+            Ok(outcome) => outcome,
+            Err(Failure::Remote(status, error)) => Outcome::failed(status, error, best.is_some()),
+            Err(Failure::Local(error)) => {
+                let reason = match errno(&error) {
+                    Errno::EPERM | Errno::EACCES => FailReason::OutputBlocked,
+                    Errno::EMFILE | Errno::ENFILE => FailReason::DescriptorLimit,
+                    Errno::ENOBUFS | Errno::ENOMEM => FailReason::NoBuffers,
+                    _ => FailReason::SystemError,
+                };
+                Outcome::unknown(reason, &error.to_string())
+            }
+        }
+    }
+
+    fn probe(&self, attempt: &Attempt, best: Option<BestRoute>) -> Result<Outcome, Failure> {
+        let ip = self.address.ip();
+        let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
+        let (interface, route) = match is_local {
+            // Recorded as the least direct route, because a virtual address may move to another host.
+            true => (None, local_route(ip)),
+            false => self.route().inspect_err(|_| attempt.reached(false))?,
+        };
+        let compared = best.filter(|_| !is_local).map(|best| best.compare(&route));
+        let is_detour = matches!(compared, Some(Compared::Around | Compared::Changed));
+        let started = clock::now();
+        let socket = self.connect(interface, attempt);
+        let was_refused = |error: &io::Error| error.kind() == ErrorKind::ConnectionRefused;
+        let is_reached = socket.as_ref().map_or_else(was_refused, Result::is_ok);
+        attempt.reached(is_reached && !is_local && !is_detour);
+        let exchanged = socket
+            .map_err(Failure::from)
+            .and_then(|socket| self.exchange(&socket?, started));
+        let rtt = match (exchanged, compared) {
+            (Ok(_), Some(Compared::Around)) => {
+                let error = "responds only through another network";
+                return Err(Failure::Remote(GatewayStatus::CameAround, error));
+            }
+            (Ok(_), Some(Compared::Changed)) => {
+                let error = "responds over another route than before";
+                return Ok(Outcome::unknown(FailReason::PathChanged, error));
+            }
+            (Err(Failure::Remote(..)), Some(Compared::Around)) => return Err(NO_ROUTE),
+            (exchanged, _) => exchanged?,
+        };
+        if best.is_none() || compared == Some(Compared::Better) {
+            let best = BestRoute {
+                directness: route.directness,
+                subnet: subnet_of(route.from),
+            };
+            self.memory.answered(self.key.clone(), best);
+        }
+        Ok(Outcome::up(rtt, is_local))
+    }
+
+    /// The route to use, and the interface to bind to. Routing decides if `storage_interface` no longer leads there,
+    /// as after a rename or bonding.
+    fn route(&self) -> Result<(Option<&str>, Route), Failure> {
+        let (ip, mut routes) = (self.address.ip(), Routes::open()?);
+        let pinned = self.settings.storage_interface.as_deref();
+        for interface in pinned.map(Some).into_iter().chain([None]) {
+            let path = routes.path_and_route(ip, self.settings.source_for(ip), interface)?;
+            if let (PathState::Usable, Some(route)) = (path.state, path.route) {
+                return Ok((interface, route));
+            }
+        }
+        Err(NO_ROUTE)
+    }
+
+    /// The outer error is the operating system's; the inner one is a timeout or a firewall on the path.
+    fn connect(
+        &self,
+        interface: Option<&str>,
+        attempt: &Attempt,
+    ) -> io::Result<Result<Socket, Failure>> {
+        let domain = Domain::for_address(self.address);
+        let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
+        if let Some(interface) = interface {
+            // Before Linux 5.7 this needs CAP_NET_RAW. Routing then decides, as it does for the storage clients.
+            let _ = socket.bind_device(Some(interface.as_bytes()));
+        }
+        if let Some(source) = self.settings.source_for(self.address.ip()) {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
+        }
+        match socket.connect(&self.address.into()) {
+            Err(error) if errno(&error) != Errno::EINPROGRESS => return Err(error),
+            _ => {}
+        }
+        let started = clock::now();
+        if !is_ready(&socket, PollFlags::POLLOUT, started + STALLED_AFTER)? {
+            attempt.stalled();
+            if !is_ready(&socket, PollFlags::POLLOUT, started + self.timeout)? {
+                return Ok(Err(Failure::Remote(GatewayStatus::Silent, NO_CONNECTION)));
+            }
+        }
+        match socket.take_error()? {
+            None => Ok(Ok(socket)),
+            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
+            Some(error) if errno(&error) == Errno::EACCES => {
+                let error = "connection prohibited";
+                Ok(Err(Failure::Remote(GatewayStatus::Prohibited, error)))
+            }
+            Some(error) => Err(error),
+        }
+    }
+
+    /// Sends the request and reads the reply. Returns the time from `started` to the reply.
+    fn exchange(&self, mut socket: &Socket, started: Instant) -> Result<Duration, Failure> {
+        let Some(protocol) = self.protocol else {
+            return Ok(clock::now() - started);
+        };
+        // iSCSI reserves the task tag with all bits set.
+        let token = u32::try_from(random() >> 33).unwrap_or_default();
+        socket.write_all(&protocol.request(token))?;
+        let deadline = clock::now() + self.timeout;
+        let (mut received, mut chunk) = (Vec::new(), [0; 1024]);
+        let logout = loop {
+            match protocol.reply(token, &received) {
+                Reply::Valid { logout } => break logout,
+                Reply::Invalid => {
+                    let error = "invalid reply for this protocol";
+                    return Err(Failure::Remote(GatewayStatus::Unreachable, error));
+                }
+                Reply::Incomplete if is_ready(socket, PollFlags::POLLIN, deadline)? => {}
+                Reply::Incomplete => return Err(NO_REPLY),
+            }
+            match socket.read(&mut chunk)? {
+                0 => return Err(CLOSED),
+                count => received.extend(chunk.iter().take(count)),
+            }
+        };
+        let now = clock::now();
+        // Targets log sessions that end without a logout.
+        if logout.is_some_and(|logout| socket.write_all(&logout).is_ok()) {
+            let _ = is_ready(socket, PollFlags::POLLIN, now + LOGOUT_TIMEOUT);
+            let _ = socket.read(&mut chunk);
+        }
+        Ok(now - started)
+    }
+}
+
+fn local_route(from: IpAddr) -> Route {
+    let directness = Directness::DefaultRoute;
+    Route { directness, from }
+}
+
+fn errno(error: &io::Error) -> Errno {
+    Errno::from_raw(error.raw_os_error().unwrap_or_default())
+}
+
+/// Waits for an event. The socket is checked after the deadline too, so a paused agent misses no reply.
+fn is_ready(socket: &Socket, event: PollFlags, deadline: Instant) -> io::Result<bool> {
+    loop {
+        let left = deadline.saturating_duration_since(clock::now());
+        let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
+        match poll(&mut [PollFd::new(socket.as_fd(), event)], timeout) {
+            Err(Errno::EINTR) => {}
+            ready => return Ok(ready? > 0),
+        }
+    }
+}

@@ -1,0 +1,242 @@
+//! Combines the results of service and path probes with the ping verdict.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::agent::pollsters::ping::verdict::{PingResult, PingVerdict};
+use crate::agent::pollsters::storage::judge::{self, GatewayVerdict};
+use crate::config::Quorum;
+use crate::model::storage_probe::{ANY_STORAGE, LOCAL_DISK, ProbeKind, backend};
+use crate::model::{FailReason, GatewayStatus};
+
+/// The result of one attempt, after the rule that only an earlier success makes a failure count.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Outcome {
+    pub(super) verdict: PingVerdict,
+    /// The error message, which is more specific than the status or reason.
+    pub(super) error: Option<String>,
+    /// Whether the target is on this node, so that its reply is not evidence about the network.
+    pub(super) is_local: bool,
+}
+
+impl Outcome {
+    pub(super) fn up(rtt: Duration, is_local: bool) -> Self {
+        Outcome {
+            verdict: Ok(PingResult {
+                status: GatewayStatus::Answered,
+                loss_ratio: 0.0,
+                rtt: Some(rtt),
+            }),
+            error: None,
+            is_local,
+        }
+    }
+
+    /// A failure of the target: a loss if it has answered before, else unknown.
+    pub(super) fn failed(status: GatewayStatus, error: &str, has_answered: bool) -> Self {
+        let lost = PingResult {
+            status,
+            loss_ratio: 1.0,
+            rtt: None,
+        };
+        let verdict = has_answered.then_some(lost);
+        Outcome {
+            verdict: verdict.ok_or(FailReason::NeverAnswered),
+            error: Some(error.to_owned()),
+            is_local: false,
+        }
+    }
+
+    pub(super) fn unknown(reason: FailReason, error: &str) -> Self {
+        Outcome {
+            verdict: Err(reason),
+            error: Some(error.to_owned()),
+            is_local: false,
+        }
+    }
+
+    pub(super) fn is_lost(&self) -> bool {
+        self.verdict.is_ok_and(|result| !result.is_up())
+    }
+}
+
+/// A configured service or path after a round.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct ProbeReport {
+    /// The probe's canonical name.
+    pub(crate) name: String,
+    pub(crate) result: GatewayVerdict,
+    /// The error message, which is more specific than the status or reason.
+    pub(crate) error: Option<String>,
+    /// Whether the first attempt is still running, so that there is nothing to report yet.
+    pub(crate) is_pending: bool,
+    /// Whether the target is on this node.
+    pub(crate) is_local: bool,
+    /// Whether the target was reached over the network since the pings were lost.
+    pub(crate) is_reached: bool,
+    /// The entries to add to `lost_storage` if the target is lost.
+    pub(crate) storage: Vec<String>,
+}
+
+impl ProbeReport {
+    /// Identifies the backing storage, so that the decider can check whether two hosts probe the same storage under
+    /// this name.
+    pub(crate) fn stored_on(&self) -> Option<String> {
+        if self.is_local {
+            return Some(LOCAL_DISK.to_owned());
+        }
+        let is_path = ProbeKind::of(&self.name) == ProbeKind::Path;
+        (is_path && !self.storage.is_empty()).then(|| self.storage.join(","))
+    }
+
+    fn is_up(&self) -> bool {
+        self.result.verdict.is_ok_and(|result| result.is_up())
+    }
+
+    fn is_lost(&self) -> bool {
+        self.result.verdict.is_ok_and(|result| !result.is_up())
+    }
+}
+
+/// A conclusive `storage_connectivity`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Storage {
+    Reachable,
+    /// With the entries of `lost_storage`; none if the verdict rests on pings alone.
+    Lost(BTreeSet<String>),
+}
+
+/// The verdict of a round. `pings` is that of the gateways alone.
+pub(crate) fn combine(
+    pings: Result<bool, FailReason>,
+    probes: &[ProbeReport],
+    quorum: Quorum,
+) -> Result<Storage, FailReason> {
+    let mut backends: BTreeMap<&str, Vec<&ProbeReport>> = BTreeMap::new();
+    for probe in probes {
+        let members = backends.entry(backend(&probe.name)).or_default();
+        members.push(probe);
+    }
+    backends.retain(|_, members| is_lost(members, quorum));
+    let failed = backends.values().flatten().filter(|probe| probe.is_lost());
+    let mut lost: BTreeSet<String> = failed.flat_map(|probe| probe.storage.clone()).collect();
+    let any = |is: fn(&ProbeReport) -> bool| probes.iter().any(is);
+    if !backends.is_empty() {
+        // The whole network is gone, and with it storage that has no probe of its own.
+        if pings == Ok(false) && !any(|probe| probe.is_reached) {
+            lost.insert(ANY_STORAGE.to_owned());
+        }
+        return Ok(Storage::Lost(lost));
+    }
+    match pings {
+        Ok(false) if !any(|probe| probe.is_up() && probe.is_reached) => Ok(Storage::Lost(lost)),
+        // A restart or reload during an outage must not report a recovery.
+        _ if any(|probe| probe.is_pending && probe.result.has_answered) => {
+            Err(FailReason::NoQuorum)
+        }
+        Ok(_) => Ok(Storage::Reachable),
+        Err(_) if any(ProbeReport::is_up) => Ok(Storage::Reachable),
+        Err(FailReason::NotConfigured) if !probes.is_empty() => {
+            let results = Vec::from_iter(probes.iter().map(|probe| probe.result));
+            Err(judge::why_no_verdict(&results))
+        }
+        Err(reason) => Err(reason),
+    }
+}
+
+/// Whether a backend misses its quorum. A member on this node, such as a Ceph monitor on a converged host, counts
+/// towards the quorum but cannot satisfy it alone.
+fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
+    let misses = |members: &[&ProbeReport], quorum| {
+        let results = Vec::from_iter(members.iter().map(|probe| probe.result));
+        judge::storage(&results, quorum) == Some(false)
+    };
+    let remote = Vec::from_iter(members.iter().copied().filter(|probe| !probe.is_local));
+    misses(members, quorum.among(members.len())) || misses(&remote, Quorum::Any)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Quorum::{Any, AtLeast, Majority};
+
+    const NO_PINGS: Result<bool, FailReason> = Err(FailReason::NotConfigured);
+
+    /// Probes from words such as `nfs=up`.
+    fn probes(text: &str) -> Vec<ProbeReport> {
+        let probe = |(index, word): (usize, &str)| {
+            let (kind, state) = word.split_once('=').unwrap();
+            let outcome = match state {
+                "up" | "stale" | "local" => Outcome::up(Duration::ZERO, state == "local"),
+                "cut" | "frozen" => Outcome::failed(GatewayStatus::Silent, "", true),
+                "never" => Outcome::failed(GatewayStatus::Silent, "", false),
+                _ => Outcome::unknown(FailReason::SystemError, ""),
+            };
+            ProbeReport {
+                name: match kind {
+                    "path" => format!("path:/{index}"),
+                    _ => format!("{kind}://host:{index}"),
+                },
+                result: GatewayVerdict {
+                    address: None,
+                    verdict: outcome.verdict,
+                    has_answered: state != "never",
+                },
+                error: None,
+                is_pending: state == "pending",
+                is_local: outcome.is_local,
+                is_reached: matches!(state, "up" | "frozen"),
+                storage: vec![kind.to_owned()],
+            }
+        };
+        text.split_whitespace().enumerate().map(probe).collect()
+    }
+
+    #[test]
+    fn verdicts_combine_backends_and_pings() {
+        #[rustfmt::skip]
+        let table = [
+            (Ok(true), "", Any, "1"),
+            (Ok(false), "", Any, "0"),
+            (NO_PINGS, "", Any, "not_configured"),
+            // A lost backend decides, whatever else responds.
+            (Ok(true), "nfs=frozen ceph=up", Any, "0 nfs"),
+            (Ok(true), "path=up path=cut", Any, "0 path"),
+            (Ok(false), "nfs=frozen", Any, "0 nfs"),
+            (Ok(false), "nfs=cut", Any, "0 * nfs"),
+            (Err(FailReason::TimersLate), "nfs=cut", Any, "0 nfs"),
+            // The quorum applies to each backend.
+            (Ok(true), "ceph=cut ceph=cut ceph=up", Any, "1"),
+            (Ok(true), "ceph=cut ceph=cut ceph=up nfs=up nfs=up", Majority, "0 ceph"),
+            (Ok(true), "ceph=cut ceph=up ceph=up", Majority, "1"),
+            (Ok(true), "nfs=cut", AtLeast(2), "0 nfs"),
+            (Ok(true), "nfs=cut nfs=fault", Any, "1"),
+            (Ok(true), "nfs=cut nfs=never", Any, "0 nfs"),
+            // A monitor on this node.
+            (Ok(true), "ceph=local ceph=up ceph=cut", Majority, "1"),
+            (NO_PINGS, "ceph=local ceph=cut ceph=cut", Any, "0 ceph"),
+            // Only a recent reply from another machine is a veto.
+            (Ok(false), "nfs=up", Any, "1"),
+            (Ok(false), "nfs=stale", Any, "0"),
+            (Ok(false), "path=local", Any, "0"),
+            (Ok(false), "nfs=never path=fault nfs=pending", Any, "0"),
+            // Inconclusive probes.
+            (Ok(true), "nfs=never path=fault", Any, "1"),
+            (Ok(true), "nfs=pending", Any, "no_quorum"),
+            (NO_PINGS, "nfs=never", Any, "never_answered"),
+            (NO_PINGS, "nfs=never path=local", Any, "1"),
+            (Err(FailReason::OutputBlocked), "nfs=up", Any, "1"),
+            (Err(FailReason::OutputBlocked), "nfs=fault", Any, "output_blocked"),
+        ];
+        for (pings, text, quorum, expected) in table {
+            let verdict = match combine(pings, &probes(text), quorum) {
+                Ok(Storage::Reachable) => "1".to_owned(),
+                Ok(Storage::Lost(lost)) => format!("0 {}", Vec::from_iter(lost).join(" ")),
+                Err(reason) => reason.to_string(),
+            };
+            assert_eq!(verdict.trim(), expected, "{pings:?}, {text}, {quorum}");
+        }
+    }
+}

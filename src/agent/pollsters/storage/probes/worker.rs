@@ -1,0 +1,115 @@
+//! Runs one service or path probe on request, in its own thread, so that it can block without delaying a ping round.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::verdict::Outcome;
+use crate::support::clock;
+
+const STACK_BYTES: usize = 256 * 1024;
+
+/// The state of a probe.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Progress {
+    /// The result of the latest completed attempt.
+    pub(super) last: Option<Outcome>,
+    /// When the latest attempt began.
+    pub(super) started: Option<Instant>,
+    /// Start time of the latest attempt that reached the server; cleared when a later attempt fails to.
+    pub(super) contact: Option<Instant>,
+    /// The running attempt has had no response to its connection request for an unusually long time.
+    pub(super) is_stalled: bool,
+    is_running: bool,
+    due: Option<Instant>,
+    is_closed: bool,
+}
+
+/// The state that a worker shares with its thread.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
+    progress: Mutex<Progress>,
+    changed: Condvar,
+}
+
+impl Attempt {
+    /// Records whether the running attempt reached the server.
+    pub(super) fn reached(&self, is_reached: bool) {
+        let mut progress = self.progress.lock();
+        progress.contact = progress.started.filter(|_| is_reached);
+        progress.is_stalled &= !is_reached;
+    }
+
+    /// Records that the connection request is still unanswered.
+    pub(super) fn stalled(&self) {
+        let mut progress = self.progress.lock();
+        (progress.contact, progress.is_stalled) = (None, true);
+        self.changed.notify_all();
+    }
+
+    fn serve(&self, mut probe: impl FnMut(&Attempt) -> Outcome) {
+        let mut progress = self.progress.lock();
+        while !progress.is_closed {
+            let now = clock::now();
+            match progress.due {
+                None => self.changed.wait(&mut progress),
+                Some(due) if now < due => drop(self.changed.wait_until(&mut progress, due)),
+                Some(_) => {
+                    (progress.due, progress.started) = (None, Some(now));
+                    progress.is_running = true;
+                    progress.last = Some(MutexGuard::unlocked(&mut progress, || probe(self)));
+                    (progress.is_running, progress.is_stalled) = (false, false);
+                    self.changed.notify_all();
+                }
+            }
+        }
+    }
+}
+
+/// A probe's thread. It ends after the running attempt when this is dropped.
+#[derive(Debug)]
+pub(super) struct Worker(Arc<Attempt>);
+
+impl Worker {
+    pub(super) fn start(
+        probe: impl FnMut(&Attempt) -> Outcome + Send + 'static,
+    ) -> io::Result<Self> {
+        let shared = Arc::new(Attempt::default());
+        let worker = Worker(Arc::clone(&shared));
+        let thread = std::thread::Builder::new().name("storage probe".into());
+        thread
+            .stack_size(STACK_BYTES)
+            .spawn(move || shared.serve(probe))?;
+        Ok(worker)
+    }
+
+    /// Sets or cancels the start of the next attempt, which follows a running one.
+    pub(super) fn schedule(&self, due: Option<Instant>) {
+        self.0.progress.lock().due = due;
+        if due.is_some() {
+            self.0.changed.notify_all();
+        }
+    }
+
+    /// Waits for the scheduled and the running attempt, while `is_needed` holds and until `deadline` at most.
+    pub(super) fn wait(&self, deadline: Instant, is_needed: impl Fn(&Progress) -> bool) {
+        let is_open = |it: &mut Progress| (it.is_running || it.due.is_some()) && is_needed(it);
+        let mut progress = self.0.progress.lock();
+        self.0
+            .changed
+            .wait_while_until(&mut progress, is_open, deadline);
+    }
+
+    pub(super) fn progress(&self) -> Progress {
+        self.0.progress.lock().clone()
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.0.progress.lock().is_closed = true;
+        self.0.changed.notify_all();
+    }
+}

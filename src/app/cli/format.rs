@@ -1,0 +1,58 @@
+//! Prints a command's result as JSON or as a table that fits the terminal.
+
+use std::io::{self, IsTerminal};
+
+use serde::Serialize;
+
+use super::output;
+use crate::app::DaemonError;
+use crate::status::TableOptions;
+use crate::support::text::json;
+
+/// The table width, in columns, if the terminal's width is unknown.
+const WIDTH_DEFAULT: usize = 100;
+
+/// The output format of a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// Human-readable text.
+    Table,
+    /// One JSON document.
+    Json,
+}
+
+/// Prints a command's result to stdout in the chosen format.
+pub(crate) fn print_result(
+    format: Format,
+    value: &impl Serialize,
+    table: impl FnOnce(&TableOptions) -> String,
+) -> Result<(), DaemonError> {
+    output::write(&text(format, value, table)?)
+}
+
+/// Renders a value as human-readable JSON, or as a table sized for stdout.
+pub(crate) fn text(
+    format: Format,
+    value: &impl Serialize,
+    table: impl FnOnce(&TableOptions) -> String,
+) -> Result<String, DaemonError> {
+    match format {
+        Format::Table => Ok(table(&table_options())),
+        Format::Json => json(value).map_err(|error| DaemonError::failed("writing JSON", error)),
+    }
+}
+
+/// Returns the width and colour setting for tables on stdout.
+pub(crate) fn table_options() -> TableOptions {
+    TableOptions {
+        width: width(),
+        colour: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),
+    }
+}
+
+fn width() -> usize {
+    let columns = std::env::var("COLUMNS").ok();
+    let columns = columns.and_then(|columns| columns.parse().ok());
+    let terminal = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
+    columns.or_else(terminal).unwrap_or(WIDTH_DEFAULT)
+}

@@ -1,0 +1,103 @@
+//! Parses the command line, and generates manual pages and shell completions for packages.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::path::Path;
+
+use clap::{Command, Parser};
+use clap_complete::Shell;
+use clap_mangen::Man;
+use roff::{Roff, bold, roman};
+
+use super::output;
+#[cfg(feature = "agent")]
+use crate::agent::pollsters::storage::io_probe;
+use crate::config::options::OPTIONS;
+use crate::config::spec::OptionSpec;
+
+/// A hidden flag for packagers. It writes the manual pages and completions to the directory given after it, and exits.
+const GENERATE: &str = "--generate";
+
+/// The shells whose completions are written.
+const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
+
+/// Parses the program's arguments, and exits on a usage error or a request for help. If the process was started as the
+/// agent's I/O probe helper, runs the helper and never returns.
+pub fn arguments<Arguments: Parser>() -> Arguments {
+    let words: Vec<_> = std::env::args_os().skip(1).collect();
+    #[cfg(feature = "agent")]
+    if words == [io_probe::HELPER_FLAG] {
+        io_probe::helper::run();
+        std::process::exit(0);
+    }
+    if let [word, directory] = &words[..]
+        && word == GENERATE
+    {
+        if let Err(error) = generate(Arguments::command(), Path::new(directory)) {
+            let directory = directory.display();
+            output::print_to_stderr(format_args!(
+                "error: failed to write manual pages and completions to {directory}: {error}"
+            ));
+            std::process::exit(1);
+        }
+        std::process::exit(0);
+    }
+    Arguments::parse()
+}
+
+fn generate(program: Command, directory: &Path) -> io::Result<()> {
+    let mut program = program.disable_help_subcommand(true);
+    let name = program.get_name().to_owned();
+    fs::create_dir_all(directory)?;
+    for shell in SHELLS {
+        clap_complete::generate_to(shell, &mut program, &name, directory)?;
+    }
+    fs::write(directory.join("ceilometer_ha.conf.5"), options_page())?;
+    program.build();
+    pages(&program, directory)
+}
+
+/// Writes a manual page for the command and, recursively, for each subcommand.
+fn pages(command: &Command, directory: &Path) -> io::Result<()> {
+    let page = Man::new(command.clone())
+        .section("8")
+        .manual("ceilometer-ha");
+    let mut file = File::create(directory.join(page.get_filename()))?;
+    page.render(&mut file)?;
+    file.flush()?;
+    let mut subcommands = command.get_subcommands();
+    subcommands.try_for_each(|subcommand| pages(subcommand, directory))
+}
+
+/// Renders the manual page of the configuration file, which lists every option.
+fn options_page() -> String {
+    let mut page = Roff::new();
+    let version = concat!("ceilometer-ha ", env!("CARGO_PKG_VERSION"));
+    page.control("TH", ["ceilometer_ha.conf", "5", "", version, "ceilometer-ha"])
+        .control("SH", ["NAME"])
+        .text([roman("ceilometer_ha.conf - configuration of ceilometer-ha")])
+        .control("SH", ["DESCRIPTION"])
+        .text([roman(
+            "/etc/ceilometer/ceilometer_ha.conf is an INI file in oslo.config syntax. A # in the first column \
+             starts a comment; anywhere else it is part of the value. Run any of the programs with \
+             --check-config to validate the file and print the effective settings.",
+        )]);
+    let mut section = "";
+    for option in OPTIONS {
+        if option.group != section {
+            section = option.group;
+            page.control("SH", [format!("[{section}]").as_str()]);
+        }
+        option_entry(&mut page, option);
+    }
+    page.render()
+}
+
+fn option_entry(page: &mut Roff, option: &OptionSpec) {
+    page.control("TP", []).text([bold(option.name)]);
+    page.text([roman(format!("Value: {}.", option.allowed_values()))]);
+    if !option.default.is_empty() {
+        page.text([roman(format!("Default: {}.", option.default))]);
+    }
+    page.text([roman(option.help)]);
+}

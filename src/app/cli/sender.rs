@@ -1,0 +1,207 @@
+//! Publishes readings for one-shot commands and reports how many were delivered.
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::app::workers::Workers;
+use crate::app::{DaemonError, Stop, files};
+use crate::config::Settings;
+use crate::config::pipeline::Publisher;
+use crate::model::Shared;
+use crate::support::clock;
+use crate::transport::publisher::amqp::delivery::Delivery;
+use crate::transport::publisher::amqp::{self, NotifierPublisher};
+use crate::transport::publisher::queue::{Batch, Queue};
+use crate::transport::publisher::udp::{Outcome, UdpPublisher};
+use crate::transport::wire::{Datagram, Signing};
+
+/// Maximum number of polls queued for the broker. Unlike the agent, a command blocks when the queue is full, so nothing
+/// is lost.
+const WAITING_MAX: usize = 256;
+/// Interval between checks for free space in a full queue.
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Timeout for delivering the remaining queued polls to a broker at exit.
+const FINISH_LIMIT: Duration = Duration::from_secs(10);
+
+/// A set of running publishers, each of which receives every reading.
+pub(crate) struct CommandPublishers {
+    path: String,
+    signing: Shared<Signing>,
+    sent: Arc<Mutex<Sent>>,
+    transports: Vec<Transport>,
+}
+
+enum Transport {
+    Udp(UdpPublisher),
+    Notifier(Arc<Queue>, Workers),
+}
+
+/// Delivery statistics. Each reading counts once per publisher.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Sent {
+    /// The number of readings submitted for sending.
+    pub(crate) given: usize,
+    /// The number of readings sent over UDP or confirmed by a broker.
+    pub(crate) sent: usize,
+    /// The number of datagrams and broker messages.
+    pub(crate) messages: u64,
+    /// The total size of the datagrams and messages, in bytes.
+    pub(crate) bytes: u64,
+    /// The most recent error, if any.
+    pub(crate) last_error: Option<String>,
+}
+
+impl CommandPublishers {
+    /// Starts the publishers. Each broker publisher connects in a thread of its own.
+    pub(crate) fn start(
+        publishers: &[Publisher],
+        settings: &Settings,
+        signing: Signing,
+    ) -> Result<Self, DaemonError> {
+        let (signing, sent) = (Shared::new(signing), Arc::<Mutex<Sent>>::default());
+        let transport = |publisher: &Publisher| match publisher {
+            Publisher::Udp(to) => Ok(Transport::Udp(UdpPublisher::to(to, &signing))),
+            Publisher::Notifier(target) => {
+                let (queue, mut workers) = (Arc::<Queue>::default(), Workers::default());
+                let statistics = Arc::clone(&sent);
+                let publisher = NotifierPublisher::new(
+                    target,
+                    &settings.host,
+                    (&files::usable_broker(settings)?, &signing),
+                    amqp::in_memory(target.policy),
+                    Arc::clone(&queue),
+                    Box::new(move |delivery: &Delivery<'_>| statistics.lock().note(delivery)),
+                );
+                workers.spawn(format!("publish {}", target.path), move || publisher.run())?;
+                Ok(Transport::Notifier(queue, workers))
+            }
+        };
+        let transports: Result<_, DaemonError> = publishers.iter().map(transport).collect();
+        let transports = transports?;
+        let paths = publishers.iter().map(Publisher::path);
+        Ok(CommandPublishers {
+            path: Vec::from_iter(paths).join(" and "),
+            signing,
+            sent,
+            transports,
+        })
+    }
+
+    /// Returns the publishers' delivery paths, joined with "and".
+    pub(crate) fn path(&self) -> &str {
+        &self.path
+    }
+
+    /// Simulates another host from here on: signs with `signing`, and sends datagrams for loopback destinations from
+    /// `source`.
+    pub(crate) fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
+        self.signing.set(signing.clone());
+        for transport in &mut self.transports {
+            if let Transport::Udp(publisher) = transport {
+                publisher.pretend(source);
+            }
+        }
+    }
+
+    /// Sends one poll. Blocks while a broker's queue is full, unless shutdown is requested.
+    pub(crate) fn send(&mut self, batch: &Batch, stop: &Stop) {
+        self.send_together(std::slice::from_ref(batch), stop);
+    }
+
+    /// Sends polls that an agent would have finished at the same time.
+    pub(crate) fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
+        for transport in &mut self.transports {
+            self.sent.lock().given += polls.iter().map(|poll| poll.len()).sum::<usize>();
+            match transport {
+                Transport::Udp(publisher) => {
+                    let outcome = publisher.publish_polls(polls);
+                    self.sent.lock().add(outcome);
+                }
+                Transport::Notifier(queue, _) => {
+                    while queue.len() >= WAITING_MAX
+                        && !stop.wait_until(clock::now() + QUEUE_POLL_INTERVAL)
+                    {
+                    }
+                    for poll in polls {
+                        queue.push(poll.clone());
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the compact frame for these polls, if they fit in exactly one and the only publisher is UDP.
+    pub(crate) fn single_frame(&self, polls: &[Batch]) -> Option<Datagram> {
+        match self.transports.as_slice() {
+            [Transport::Udp(publisher)] => publisher.single_frame(polls),
+            _ => None,
+        }
+    }
+
+    /// Sends a frame that was derived from [`Self::single_frame`].
+    pub(crate) fn send_frame(&mut self, frame: Datagram) {
+        self.sent.lock().given += frame.messages;
+        if let [Transport::Udp(publisher)] = self.transports.as_mut_slice() {
+            let outcome = publisher.send_all(vec![frame]);
+            self.sent.lock().add(outcome);
+        }
+    }
+
+    /// Flushes the broker queues, for at most `FINISH_LIMIT` each, and returns the statistics.
+    pub(crate) fn finish(self) -> Sent {
+        for transport in self.transports {
+            if let Transport::Notifier(queue, workers) = transport {
+                queue.close();
+                workers.join(FINISH_LIMIT);
+            }
+        }
+        self.sent.lock().clone()
+    }
+}
+
+impl Sent {
+    fn add(&mut self, outcome: Outcome) {
+        self.sent += outcome.sent;
+        self.messages += outcome.datagrams;
+        self.bytes += outcome.bytes;
+        let last_error = outcome.error.or(outcome.refused);
+        self.last_error = last_error
+            .map(|it| it.to_string())
+            .or(self.last_error.take());
+    }
+
+    fn note(&mut self, delivery: &Delivery<'_>) {
+        match delivery {
+            Delivery::Confirmed {
+                readings,
+                messages,
+                bytes,
+            } => {
+                self.sent += readings.len();
+                self.messages += messages;
+                self.bytes += bytes;
+            }
+            Delivery::Disconnected { why } => self.last_error = Some((*why).to_owned()),
+            Delivery::Blocked { why } => {
+                self.last_error = Some(format!("the broker is blocking publishers: {why}"));
+            }
+            Delivery::Undelivered { reason, .. } => {
+                self.last_error.get_or_insert_with(|| {
+                    format!("reading not delivered to the broker: {}", reason.as_str())
+                });
+            }
+            Delivery::Connected { .. }
+            | Delivery::Unblocked
+            | Delivery::Lost { .. }
+            | Delivery::Backlog { .. } => {}
+        }
+    }
+
+    /// Returns the number of readings that were not sent or not confirmed.
+    pub(crate) fn failed(&self) -> usize {
+        self.given.saturating_sub(self.sent)
+    }
+}

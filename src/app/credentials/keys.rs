@@ -1,0 +1,287 @@
+//! Loads the host key files, which must be accessible only to their owner.
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use super::key_format::check_version;
+use crate::app::DaemonError;
+use crate::app::files::{decode_text, read_bounded};
+use crate::config::{Problem, Problems, Purpose, Settings, Severity};
+use crate::model::is_host_name;
+use crate::transport::wire::keys::{
+    HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError,
+};
+
+/// The group and other permission bits of a file mode.
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
+
+const HOST_KEY_OPTION: &str = "[publisher] host_key_file";
+const KEY_RING_OPTION: &str = "[collector] host_keys_file";
+
+/// The host keys that a daemon has loaded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Keys {
+    /// The agent's own host key.
+    pub(crate) own: Option<HostKey>,
+    /// The keys with which a collector verifies hosts.
+    pub(crate) ring: KeyRing,
+}
+
+impl Keys {
+    /// Loads the configured keys that this program uses. For an agent, also checks that the host name is valid and not
+    /// generic.
+    pub(crate) fn load(settings: &Settings, purpose: Purpose) -> Result<Self, DaemonError> {
+        let mut keys = Keys::default();
+        let observes = matches!(purpose, Purpose::Agent | Purpose::Everything);
+        if observes && !is_host_name(&settings.host) {
+            let message = format!(
+                "{:?} is not a valid, unique host name, and collectors would reject its readings; \
+                 set it to this host's name in Nova",
+                settings.host
+            );
+            return Err(config_error(
+                Problem::new(Severity::Error, message).about("[DEFAULT] host"),
+            ));
+        }
+        if let Some(path) = &settings.publisher.host_key_file
+            && observes
+        {
+            keys.own = Some(load_host_key(path, &settings.host)?);
+        }
+        if let Some(path) = &settings.collector.trust.host_keys_file
+            && matches!(purpose, Purpose::Collector | Purpose::Everything)
+        {
+            keys.ring = ring(path)?;
+        }
+        Ok(keys)
+    }
+}
+
+/// Loads a host key and checks that it was issued for `host`.
+fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
+    let text = read(path, HOST_KEY_OPTION, HOST_KEY_BYTES_MAX)?;
+    let key = HostKey::parse(&text).map_err(|error| line_error(path, HOST_KEY_OPTION, error))?;
+    if key.host() != host {
+        let message = format!(
+            "the key was issued for {:?}, but [DEFAULT] host is {host:?}",
+            key.host()
+        );
+        return Err(file_error(path, HOST_KEY_OPTION, message));
+    }
+    Ok(key)
+}
+
+/// Loads a collector's key ring.
+pub(crate) fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
+    let text = read(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
+    KeyRing::parse(&text).map_err(|error| line_error(path, KEY_RING_OPTION, error))
+}
+
+fn read(path: &Path, option: &str, bytes_max: usize) -> Result<String, DaemonError> {
+    let failed = |error: io::Error| {
+        file_error(
+            path,
+            option,
+            format!("failed to read the key file: {error}"),
+        )
+    };
+    let found = fs::metadata(path).map_err(failed)?;
+    // Reading a FIFO could block forever.
+    if !found.is_file() {
+        return Err(file_error(path, option, "not a regular file"));
+    }
+    let mode = found.permissions().mode() & 0o7777;
+    if mode & GROUP_AND_OTHER_BITS != 0 {
+        let message =
+            format!("mode {mode:o} gives other users access to the key file; run chmod 600");
+        return Err(file_error(path, option, message));
+    }
+    let bytes = read_bounded(path, bytes_max).map_err(failed)?;
+    if bytes.len() > bytes_max {
+        let message = format!("the key file is too large: more than {bytes_max} bytes");
+        return Err(file_error(path, option, message));
+    }
+    // Concatenated files have a byte order mark at the start of each part.
+    let text = decode_text(bytes).replace("\n\u{feff}", "\n");
+    check_version(&text).map_err(|error| line_error(path, option, error))?;
+    Ok(text)
+}
+
+fn line_error(path: &Path, option: &str, error: KeysError) -> DaemonError {
+    let problem = Problem::new(Severity::Error, error.message);
+    config_error(problem.in_file(path, Some(error.line)).about(option))
+}
+
+fn file_error(path: &Path, option: &str, message: impl Into<String>) -> DaemonError {
+    let problem = Problem::new(Severity::Error, message);
+    config_error(problem.in_file(path, None).about(option))
+}
+
+fn config_error(problem: Problem) -> DaemonError {
+    DaemonError::Config(Problems::new(vec![problem]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::app::key_files::{append, write_host_key, write_private_file};
+    use crate::transport::wire::keys::{master_line, retired_line};
+
+    #[test]
+    fn append_adds_a_whole_line_and_keeps_the_file_mode() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
+        append(&path, &master_line(1, &[1; 32])).unwrap();
+        let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
+        assert_eq!(mode(&path), 0o600);
+        fs::write(&path, fs::read_to_string(&path).unwrap().trim_end()).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o400)).unwrap();
+        append(&path, &master_line(2, &[2; 32])).unwrap();
+        assert_eq!(mode(&path), 0o400);
+        let numbers: Vec<u32> = ring(&path)
+            .unwrap()
+            .masters()
+            .map(|(number, _)| number)
+            .collect();
+        assert_eq!(numbers, [1, 2]);
+        assert_eq!(
+            fs::read_dir(directory.path()).unwrap().count(),
+            1,
+            "no temporary file remains"
+        );
+    }
+
+    #[test]
+    fn insecure_irregular_or_oversized_key_files_are_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("keys");
+        append(&path, &master_line(1, &[1; 32])).unwrap();
+        for mode in [0o640, 0o604, 0o620, 0o601] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+            let error = ring(&path).unwrap_err().to_string();
+            assert!(error.contains("chmod 600"), "{mode:o}: {error}");
+        }
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        ring(&path).unwrap();
+        assert!(ring(directory.path()).is_err(), "a directory");
+        fs::write(&path, vec![b'#'; KEYS_BYTES_MAX + 1]).unwrap();
+        assert!(ring(&path).unwrap_err().to_string().contains("more than"));
+    }
+
+    #[test]
+    fn host_key_issued_for_another_host_is_rejected() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key");
+        write_private_file(&path, &HostKey::new("node-1", 3, [5; 32]).issued()).unwrap();
+        assert_eq!(load_host_key(&path, "node-1").unwrap().number(), 3);
+        let error = load_host_key(&path, "node-2").unwrap_err().to_string();
+        assert!(
+            error.contains("node-1") && error.contains("node-2"),
+            "{error}"
+        );
+        assert!(
+            write_private_file(&path, "").is_err(),
+            "an existing file is not overwritten"
+        );
+    }
+
+    fn private_file(content: impl AsRef<[u8]>) -> tempfile::NamedTempFile {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, content).unwrap();
+        file
+    }
+
+    fn released(commit: &str, name: &str) -> String {
+        let root = env!("CARGO_MANIFEST_DIR");
+        fs::read_to_string(format!("{root}/tests/fixtures/releases/{commit}/{name}")).unwrap()
+    }
+
+    #[test]
+    fn released_key_files_keep_their_keys_and_gain_only_a_comment() {
+        let header = "# ceilometer-ha key file, format 1\n";
+        for commit in ["3bc7489", "f54a2a6"] {
+            let (ring_text, key_text) = (
+                released(commit, "host_keys"),
+                released(commit, "node-1.key"),
+            );
+            let key = load_host_key(private_file(&key_text).path(), "node-1").unwrap();
+            let file = private_file(&ring_text);
+            let added = [master_line(3, &[3; 32]), retired_line(3, None)];
+            for line in &added {
+                let keys = ring(file.path()).unwrap();
+                assert_eq!(keys.find("node-1", 2).as_ref(), Some(&key), "{commit}");
+                assert!(keys.is_retired("node-1", 1) && keys.is_retired("node-2", 2));
+                append(file.path(), line).unwrap();
+            }
+            assert_eq!(
+                fs::read_to_string(&file).unwrap(),
+                format!("{header}{ring_text}{}", added.concat())
+            );
+
+            let directory = tempfile::tempdir().unwrap();
+            let path = directory.path().join("key");
+            write_host_key(&path, &key).unwrap();
+            assert_eq!(load_host_key(&path, "node-1").unwrap(), key);
+            assert_eq!(
+                fs::read_to_string(path).unwrap(),
+                format!("{header}{key_text}")
+            );
+        }
+    }
+
+    #[test]
+    fn a_newer_key_file_is_refused_and_left_unchanged() {
+        let text = "# Ansible managed\n# ceilometer-ha key file, format 2\n";
+        let file = private_file(text);
+        for error in [
+            ring(file.path()).unwrap_err().to_string(),
+            load_host_key(file.path(), "node-1")
+                .unwrap_err()
+                .to_string(),
+            append(file.path(), &master_line(1, &[1; 32]))
+                .unwrap_err()
+                .to_string(),
+        ] {
+            assert!(error.contains("format version 2"), "{error}");
+        }
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    }
+
+    #[test]
+    fn an_invalid_line_is_never_appended() {
+        let text = master_line(1, &[1; 32]);
+        let file = private_file(&text);
+        assert!(append(file.path(), &retired_line(1, Some("node 1"))).is_err());
+        assert_eq!(fs::read_to_string(&file).unwrap(), text);
+    }
+
+    #[test]
+    fn key_files_are_read_in_any_encoding_and_line_ending() {
+        let key = HostKey::new("node-1", 1, [5; 32]);
+        let editors: [fn(&str) -> Vec<u8>; 5] = [
+            |text| format!("# first part\n\u{feff}{text}").into(),
+            |text| format!("\u{feff}{text}").replace('\n', "\r\n").into(),
+            |text| format!("# comment\n{text}").replace('\n', "\r").into(),
+            |text| {
+                format!("\u{feff}{text}")
+                    .encode_utf16()
+                    .flat_map(u16::to_le_bytes)
+                    .collect()
+            },
+            |text| [b"# cl\xe9\n", text.as_bytes()].concat(),
+        ];
+        for save in editors {
+            assert_eq!(
+                load_host_key(private_file(save(&key.issued())).path(), "node-1").unwrap(),
+                key
+            );
+            let file = private_file(save(&format!("key {}", key.issued())));
+            append(file.path(), &master_line(2, &[2; 32])).unwrap();
+            let keys = ring(file.path()).unwrap();
+            assert_eq!(keys.find("node-1", 1).as_ref(), Some(&key));
+            assert_eq!(keys.next_number(), Some(3));
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Provides the telemetry secret, generating a local one if none is configured.
+//!
+//! There is no default secret. A generated one works for an agent and a collector that share a state directory.
+//! Between hosts it fails closed: the collector rejects what it cannot verify.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use crate::app::DaemonError;
+use crate::app::files::decode_text;
+use crate::config::Settings;
+use crate::model::Secret;
+
+/// The name of the file in `state_path` that holds the generated secret.
+const FILE: &str = "telemetry_secret";
+
+const RANDOM_BYTES: usize = 24;
+
+/// Returns the configured secret, or else the locally generated one, creating it if necessary.
+pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonError> {
+    if settings.publisher.telemetry_secret.is_none() {
+        let path = settings.state_path.join(FILE);
+        let file = path.display();
+        create_if_missing(&path).map_err(|error| {
+            DaemonError::failed(format!("generating a secret in {file}"), error)
+        })?;
+        tracing::warn!(
+            %file,
+            "[publisher] telemetry_secret is not set; using a locally generated secret, which other hosts cannot verify"
+        );
+    }
+    known_secret(settings)
+}
+
+/// Returns the configured secret, or else an existing locally generated one. For commands, which must not create one.
+pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
+    if let Some(secret) = &settings.publisher.telemetry_secret {
+        return Ok(secret.clone());
+    }
+    let path = settings.state_path.join(FILE);
+    let what = || format!("reading the generated secret in {}", path.display());
+    let text = fs::read(&path).map(decode_text).map_err(|error| {
+        let why = format!("{error}; [publisher] telemetry_secret is not set");
+        DaemonError::failed(what(), why)
+    })?;
+    match text.trim() {
+        "" => Err(DaemonError::failed(
+            what(),
+            "the file is empty; remove it to generate a new secret",
+        )),
+        text => Ok(Secret::new(text)),
+    }
+}
+
+/// Generates a new telemetry secret, in hexadecimal.
+pub(crate) fn generate() -> io::Result<String> {
+    Ok(base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?))
+}
+
+/// Cryptographically secure random bytes.
+pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
+    let mut random = [0; N];
+    fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
+    Ok(random)
+}
+
+/// Creates the secret file unless it exists. It is written under a temporary name and hard-linked into place, so that
+/// an agent and a collector that start together both read the same complete secret.
+fn create_if_missing(path: &Path) -> io::Result<()> {
+    if path.exists() {
+        return Ok(());
+    }
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let text = generate()?;
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let mut file = OpenOptions::new()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&temporary)?;
+    writeln!(file, "{text}")?;
+    file.sync_all()?;
+    let linked = fs::hard_link(&temporary, path);
+    fs::remove_file(&temporary)?;
+    match linked {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        other => other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::PermissionsExt;
+
+    #[test]
+    fn secret_is_generated_once_with_owner_only_permissions() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(FILE);
+        create_if_missing(&path).unwrap();
+        let first = fs::read_to_string(&path).unwrap();
+        assert_eq!(first.trim().len(), RANDOM_BYTES * 2);
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+        create_if_missing(&path).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), first);
+        assert_eq!(
+            fs::read_dir(directory.path()).unwrap().count(),
+            1,
+            "no temporary file remains"
+        );
+    }
+}

@@ -1,0 +1,169 @@
+//! Serves a daemon's health and metrics endpoints over HTTP.
+//!
+//! Connections are limited in duration and number; at the limit, the oldest is closed.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+
+use crate::app::health::{self, Health};
+
+/// Maximum number of concurrent connections, far more than scrapers, monitors and operators need. At the limit, a new
+/// connection closes the oldest, which is probably idle.
+const CONNECTIONS_MAX: usize = 32;
+/// Maximum lifetime of a connection. A response takes milliseconds and closes it, so this disconnects only clients that
+/// send or read too slowly.
+const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, for example when out of file descriptors.
+const PAUSE: Duration = Duration::from_secs(1);
+
+/// Serves until the runtime shuts down. A failure to bind is only logged, because monitoring must continue without the
+/// HTTP endpoints.
+pub(crate) async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
+    let Some(address) = address else { return };
+    let listener = match TcpListener::bind(address).await {
+        Ok(listener) => listener,
+        Err(error) => {
+            tracing::error!(%address, %error, "failed to bind the HTTP address; /healthz, /readyz and /metrics are unavailable");
+            return;
+        }
+    };
+    if let Ok(address) = listener.local_addr() {
+        tracing::info!(%address, "serving /healthz, /readyz and /metrics");
+    }
+    accept(&listener, &health).await;
+}
+
+async fn accept(listener: &TcpListener, health: &Arc<dyn Health>) -> Infallible {
+    // Open connections, oldest first.
+    let mut open: VecDeque<JoinHandle<()>> = VecDeque::new();
+    loop {
+        let Ok((stream, _)) = listener.accept().await else {
+            tokio::time::sleep(PAUSE).await;
+            continue;
+        };
+        open.retain(|connection| !connection.is_finished());
+        if open.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+            // Wait for the aborted task, so that its file descriptor is closed.
+            let _ = oldest.await;
+        }
+        open.push_back(tokio::spawn(answer(stream, Arc::clone(health))));
+    }
+}
+
+/// Serves one request and closes the connection. Clients that scrape every 15 seconds do not need keep-alive.
+async fn answer(stream: TcpStream, health: Arc<dyn Health>) {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let response = health::answer(health.as_ref(), request.uri().path());
+        async { Ok::<_, Infallible>(response) }
+    });
+    let mut server = http1::Builder::new();
+    let serving = server
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    // Timeouts and disconnects affect only the client, so they are not logged.
+    let _ = tokio::time::timeout(CONNECTION_LIMIT, serving).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::clock;
+    use std::io::{Read, Write};
+    use std::net::TcpStream as Blocking;
+
+    struct Healthy;
+
+    impl Health for Healthy {
+        fn stuck(&self) -> Vec<String> {
+            Vec::new()
+        }
+        fn not_ready(&self) -> Vec<String> {
+            vec!["nothing".to_owned()]
+        }
+        fn metrics(&self, _is_ready: bool) -> String {
+            // Much larger than the socket buffers.
+            "m 1\n".repeat(2 << 20)
+        }
+    }
+
+    fn send_request(address: SocketAddr, path: &str) -> Blocking {
+        let mut stream = Blocking::connect(address).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        stream
+    }
+
+    fn answer(mut stream: &Blocking) -> String {
+        let mut text = String::new();
+        // A connection closed by the server may end with a reset.
+        let _ = stream.read_to_string(&mut text);
+        text
+    }
+
+    /// Covers idle clients, clients that stall mid-request, and clients that never read the response.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn stalled_clients_are_evicted_and_do_not_block_new_ones() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let health: Arc<dyn Health> = Arc::new(Healthy);
+        tokio::spawn(async move { accept(&listener, &health).await });
+        let clients = move || {
+            let idle = |n: usize| match n % 3 {
+                0 => Blocking::connect(address).unwrap(),
+                1 => {
+                    let mut stream = Blocking::connect(address).unwrap();
+                    stream.write_all(b"GET /metr").unwrap();
+                    stream
+                }
+                _ => send_request(address, "/metrics"),
+            };
+            let stuck: Vec<Blocking> = (0..120).map(idle).collect();
+            let started = clock::now();
+            let health = answer(&send_request(address, "/healthz"));
+            let took = clock::now() - started;
+            assert!(
+                took < CONNECTION_LIMIT,
+                "the request must not wait for another connection's timeout: {took:?}"
+            );
+            assert!(health.starts_with("HTTP/1.1 200 OK"), "{health}");
+            // The server closed all but the newest connections, so reading them ends promptly.
+            for stream in &stuck[..stuck.len() - CONNECTIONS_MAX] {
+                stream
+                    .set_read_timeout(Some(Duration::from_secs(30)))
+                    .unwrap();
+                let mut buffer = [0; 1 << 16];
+                let mut stream = stream;
+                while matches!(stream.read(&mut buffer), Ok(read) if read > 0) {}
+            }
+            let ready = answer(&send_request(address, "/readyz"));
+            assert!(ready.starts_with("HTTP/1.1 503"), "{ready}");
+        };
+        tokio::task::spawn_blocking(clients).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn idle_connection_is_closed_after_the_timeout() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let health: Arc<dyn Health> = Arc::new(Healthy);
+        tokio::spawn(async move { accept(&listener, &health).await });
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let mut buffer = [0; 8];
+        let read = tokio::io::AsyncReadExt::read(&mut client, &mut buffer);
+        let read = tokio::time::timeout(CONNECTION_LIMIT * 2, read).await;
+        assert_eq!(read.unwrap().unwrap(), 0);
+    }
+}

@@ -1,0 +1,219 @@
+//! Allows only one agent and one collector per `state_path`, so that they cannot corrupt each other's state.
+//!
+//! The lock is an `flock`, which the kernel releases when the process exits. The PID in the file is informational.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::fcntl::{Flock, FlockArg};
+
+use crate::app::workers::within;
+use crate::app::{DaemonError, Stop};
+use crate::model::closed_list;
+use crate::support::clock;
+
+/// Timeout for taking the lock. If the disk is slower, startup continues without it.
+const DISK_LIMIT: Duration = Duration::from_secs(2);
+/// How long to wait for an exiting predecessor to release the lock, as during a quick restart.
+const PREDECESSOR_LIMIT: Duration = Duration::from_secs(1);
+const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+closed_list! {
+    /// A kind of daemon, of which only one may run per `state_path`.
+    pub(crate) Role {
+        /// An agent.
+        Agent = "agent";
+        /// A collector.
+        Collector = "collector";
+    }
+}
+
+/// Why the lock could not be acquired.
+#[derive(Debug)]
+enum LockError {
+    /// The process with this PID holds the lock.
+    HeldBy(String),
+    /// An I/O error occurred, so it is unknown whether the lock is held.
+    Unknown(io::Error),
+}
+
+/// Acquires the lock for this role until the process exits. If the disk is hung, full or read-only, logs a warning and
+/// succeeds, because monitoring must continue.
+pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
+    let path = state_path.join(format!("{role}.lock"));
+    let (file, deadline) = (path.clone(), clock::now() + PREDECESSOR_LIMIT);
+    let claimed = within("instance", DISK_LIMIT, move || {
+        // Leak the guard, so that the lock is held until the process exits.
+        std::mem::forget(lock_until(&file, deadline)?);
+        if let Err(error) = fs::write(&file, format!("{}\n", std::process::id())) {
+            tracing::debug!(file = %file.display(), %error, "failed to write the PID to the lock file");
+        }
+        Ok(())
+    });
+    let unknown = match claimed {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(LockError::HeldBy(pid))) if is_exiting(&pid) => io::Error::other(format!(
+            "process {pid} is exiting but blocked in the kernel, possibly on an unresponsive disk"
+        )),
+        Ok(Err(LockError::HeldBy(pid))) => {
+            let what = format!(
+                "starting the {role} with state_path {}",
+                state_path.display()
+            );
+            let why = format!("already running as process {pid}");
+            return Err(DaemonError::failed(what, why));
+        }
+        Ok(Err(LockError::Unknown(error))) | Err(error) => error,
+    };
+    tracing::warn!(file = %path.display(), error = %unknown, "cannot determine whether another {role} is using this state_path");
+    Ok(())
+}
+
+/// Returns the PID of the process that holds this role's lock, if any. Does not take the lock, which could make a
+/// starting daemon fail.
+pub(crate) fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
+    use std::os::unix::fs::MetadataExt;
+    let path = state_path.join(format!("{role}.lock"));
+    let inode = match fs::metadata(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => found?.ino(),
+    };
+    let recorded_pid = fs::read_to_string(&path).unwrap_or_default();
+    let locks = fs::read_to_string("/proc/locks")?;
+    Ok(holder_in(&locks, inode, &recorded_pid))
+}
+
+/// Finds the holder of an inode's lock in the text of `/proc/locks`. Some file systems report different inode numbers
+/// there, so it falls back to the PID in the lock file if that process holds any `flock`.
+fn holder_in(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
+    let held: Vec<(u32, u64)> = locks
+        .lines()
+        .filter_map(|line| {
+            let mut words = line.split_whitespace().skip(1);
+            let (kind, pid) = (words.next()?, words.nth(2)?.parse().ok()?);
+            let inode = words.next()?.rsplit(':').next()?.parse().ok()?;
+            (kind == "FLOCK").then_some((pid, inode))
+        })
+        .collect();
+    let recorded_pid: Option<u32> = recorded_pid.trim().parse().ok();
+    let by_inode = held.iter().find(|(_, other)| *other == inode);
+    let by_recorded_pid = || held.iter().find(|(pid, _)| Some(*pid) == recorded_pid);
+    by_inode.or_else(by_recorded_pid).map(|(pid, _)| *pid)
+}
+
+/// Acquires the lock, retrying until `deadline` while another process holds it.
+fn lock_until(path: &Path, deadline: Instant) -> Result<Flock<File>, LockError> {
+    let pause = Stop::default();
+    loop {
+        match try_lock(path) {
+            Err(LockError::HeldBy(_)) if clock::now() < deadline => {
+                pause.wait_until(clock::now() + PREDECESSOR_POLL_INTERVAL);
+            }
+            other => return other,
+        }
+    }
+}
+
+fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
+    let file = open(path).map_err(LockError::Unknown)?;
+    match Flock::lock(file, FlockArg::LockExclusiveNonblock) {
+        Ok(lock) => Ok(lock),
+        Err((_, Errno::EWOULDBLOCK)) => {
+            let holder = fs::read_to_string(path).unwrap_or_default();
+            Err(LockError::HeldBy(holder.trim().to_owned()))
+        }
+        Err((_, error)) => Err(LockError::Unknown(error.into())),
+    }
+}
+
+/// Opens the lock file, read-only if it exists. That suffices for `flock` and works on a read-only disk.
+fn open(path: &Path) -> io::Result<File> {
+    match File::open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        other => return other,
+    }
+    if let Some(directory) = path.parent() {
+        fs::create_dir_all(directory)?;
+    }
+    let mut options = OpenOptions::new();
+    let new = options.write(true).create(true).truncate(false);
+    new.mode(0o640).open(path)
+}
+
+/// Whether a process has exited except for threads that are blocked in the kernel and cannot be killed.
+fn is_exiting(pid: &str) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let after_name = stat.rsplit_once(") ");
+    after_name.is_some_and(|(_, rest)| rest.starts_with(['Z', 'X']))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_is_exclusive_until_released() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("state/agent.lock");
+        let first = try_lock(&path).unwrap();
+        fs::write(&path, "17\n").unwrap();
+        let Err(LockError::HeldBy(pid)) = lock_until(&path, clock::now()) else {
+            panic!("the lock was acquired twice");
+        };
+        assert_eq!(pid, "17");
+        drop(first);
+        try_lock(&path).unwrap();
+    }
+
+    #[test]
+    fn holder_is_found_without_taking_the_lock() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("agent.lock");
+        let holder = || holder(directory.path(), Role::Agent).unwrap();
+        assert_eq!(holder(), None);
+        let held = try_lock(&path).unwrap();
+        assert_eq!(holder(), Some(std::process::id()));
+        drop(held);
+        assert_eq!(holder(), None);
+        let locks = "1: POSIX  ADVISORY  WRITE 5 fe:00:77 0 EOF\n\
+                     2: FLOCK  ADVISORY  WRITE 812 fe:00:78 0 EOF\n\
+                     2: -> FLOCK  ADVISORY  WRITE 9 fe:00:77 0 EOF\n";
+        assert_eq!(holder_in(locks, 78, ""), Some(812));
+        assert_eq!(holder_in(locks, 77, "812\n"), Some(812));
+        assert_eq!(holder_in(locks, 77, "5\n"), None);
+    }
+
+    #[test]
+    fn lock_waits_for_an_exiting_predecessor() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("agent.lock");
+        let first = try_lock(&path).unwrap();
+        let second = path.clone();
+        let waiting = std::thread::spawn(move || {
+            lock_until(&second, clock::now() + Duration::from_secs(60)).is_ok()
+        });
+        drop(first);
+        assert!(waiting.join().unwrap());
+    }
+
+    #[test]
+    fn running_process_is_not_reported_as_exiting() {
+        assert!(!is_exiting(&std::process::id().to_string()));
+        assert!(!is_exiting("") && !is_exiting("no number"));
+    }
+
+    #[test]
+    fn uncreatable_lock_file_gives_an_unknown_result() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        fs::write(&file, "").unwrap();
+        assert!(matches!(
+            try_lock(&file.join("x.lock")),
+            Err(LockError::Unknown(_))
+        ));
+    }
+}

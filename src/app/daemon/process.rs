@@ -1,0 +1,108 @@
+//! Sets up a daemon's process: umask, core dumps, logging, memory locking and the instance lock.
+
+use std::fs;
+use std::path::Path;
+
+use nix::errno::Errno;
+use nix::sys::mman::{MlockAllFlags, mlockall};
+use nix::sys::prctl;
+use nix::sys::resource::{RLIM_INFINITY, Resource, getrlimit, setrlimit};
+use nix::sys::stat::{Mode, umask};
+
+use super::instance_lock::{self, Role};
+use super::process_metrics;
+use crate::app::logging::{self, LogGuard};
+use crate::app::{DaemonError, output};
+use crate::config::Settings;
+
+/// The bit of `CAP_IPC_LOCK` in a capability set.
+const IPC_LOCK: u64 = 1 << 14;
+
+/// Sets up the process, starts logging and acquires the instance lock of each role. `instead_of_stderr` is a log file
+/// to use when the terminal is needed for other output.
+pub(crate) fn begin(
+    settings: &Settings,
+    instead_of_stderr: Option<&Path>,
+    roles: &[Role],
+) -> Result<LogGuard, DaemonError> {
+    process_metrics::begin();
+    keep_files_private();
+    allow_dumps(settings.process.core_dumps);
+    let log = logging::start(&settings.log, instead_of_stderr)?;
+    if settings.process.lock_memory && roles.contains(&Role::Agent) {
+        lock_memory();
+    }
+    for role in roles {
+        instance_lock::claim(&settings.state_path, *role)?;
+    }
+    Ok(log)
+}
+
+/// Sets the umask to 027, so that new files are readable by the group and inaccessible to others.
+pub(crate) fn keep_files_private() {
+    umask(Mode::S_IWGRP | Mode::S_IRWXO);
+}
+
+/// Unless allowed, disables core dumps and inspection by other processes of the same user, because memory holds
+/// secrets. A failure is only a warning, so that monitoring continues.
+fn allow_dumps(is_allowed: bool) {
+    let limited = if is_allowed {
+        Ok(())
+    } else {
+        setrlimit(Resource::RLIMIT_CORE, 0, 0)
+    };
+    if let Err(error) = prctl::set_dumpable(is_allowed).and(limited) {
+        output::print_to_stderr(format_args!(
+            "warning: failed to apply [DEFAULT] core_dumps: {error}"
+        ));
+    }
+}
+
+/// Locks current and future pages as they are faulted in. Without `MCL_ONFAULT`, every thread stack and reserved arena
+/// would be committed at once. Skipped under a finite limit, which could make later allocations fail.
+fn lock_memory() {
+    if !may_lock() {
+        tracing::info!(
+            "memory is not locked: this requires CAP_IPC_LOCK or an unlimited RLIMIT_MEMLOCK"
+        );
+        return;
+    }
+    let on_fault = MlockAllFlags::from_bits_retain(libc::MCL_ONFAULT);
+    let flags = MlockAllFlags::MCL_CURRENT | MlockAllFlags::MCL_FUTURE | on_fault;
+    match mlockall(flags) {
+        Ok(()) => tracing::debug!("memory is locked"),
+        // In a user namespace, the capability is reported but has no effect.
+        Err(Errno::EPERM | Errno::ENOMEM) => {
+            tracing::info!("memory is not locked: mlockall is not permitted");
+        }
+        Err(error) => tracing::warn!(%error, "failed to lock memory"),
+    }
+}
+
+fn may_lock() -> bool {
+    let is_unlimited =
+        getrlimit(Resource::RLIMIT_MEMLOCK).is_ok_and(|(soft, _)| soft == RLIM_INFINITY);
+    is_unlimited
+        || fs::read_to_string("/proc/self/status")
+            .is_ok_and(|status| effective_capabilities(&status) & IPC_LOCK != 0)
+}
+
+/// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.
+pub(crate) fn effective_capabilities(status: &str) -> u64 {
+    let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
+        .unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn effective_capabilities_are_parsed_from_proc_status() {
+        let status = "Name:\tx\nCapPrm:\tffff\nCapEff:\t0000000000004000\nCapBnd:\t0\n";
+        assert_eq!(effective_capabilities(status), IPC_LOCK);
+        assert_eq!(effective_capabilities("Name:\tx\n"), 0);
+        assert_eq!(effective_capabilities("CapEff:\tx\n"), 0);
+    }
+}

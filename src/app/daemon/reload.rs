@@ -1,0 +1,358 @@
+//! Reloads the configuration on SIGHUP or when the pipeline file changes, and applies it to the running daemons.
+//!
+//! Files are read in a separate thread, so a hung disk cannot delay polling, signals or shutdown.
+//!
+//! ```text
+//! SIGHUP (coalesced) ─┐                                  ┌─ rejected: log, metric, /readyz
+//!                     ├─► reload ─► config-load ─► check ┤
+//! pipeline changed ───┘   one at a time, 10 s            └─ applied: daemons, secret, log level
+//! ```
+
+use std::error::Error;
+use std::future::Future;
+use std::iter;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::systemd::Service;
+use crate::app::DaemonError;
+pub(crate) use crate::app::configuration::Reader;
+use crate::app::configuration::{Configuration, PipelineDigest, pipeline_digest};
+use crate::app::health::Health;
+use crate::app::logging::LogGuard;
+use crate::app::signals::Hangups;
+use crate::app::workers::{Workers, within};
+use crate::config::{Change, Problem};
+use crate::model::Secret;
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::support::metrics::metrics;
+
+/// Timeout for reading the files; a healthy disk takes milliseconds. On timeout the reload is reported as failed, and
+/// is retried once the read completes.
+const LOAD_LIMIT: Duration = Duration::from_secs(10);
+
+/// Maximum number of threads blocked reading files. At the limit, a reload fails without starting another thread.
+const LOADERS_MAX: usize = 4;
+
+/// A component that accepts a new configuration while running.
+pub(crate) trait Part: Send + Sync + 'static {
+    /// Applies the configuration. On failure, the component keeps running with the previous one.
+    fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError>;
+}
+
+/// Maximum number of problems logged for one rejected configuration, which could have thousands. `--check-config` shows
+/// the rest.
+const PROBLEMS_LOGGED_MAX: usize = 100;
+
+metrics! {
+    /// Reload metrics. The log names changed options but omits their values, which may be secrets.
+    METRICS:
+    RELOADS = Counter::new("ceilometer_ha_config_reloads_total", &["result"],
+        "Configuration reloads by result: applied, unchanged (no reloadable setting changed) or refused")
+        .last_label_is(|| vec!["applied", "unchanged", "refused"]);
+    LAST_SUCCESS = Gauge::new("ceilometer_ha_config_last_reload_success_timestamp_seconds", &[],
+        "Unix time of the last successful configuration load, including the one at startup");
+    IS_SUCCESSFUL = Gauge::new("ceilometer_ha_config_last_reload_successful", &[],
+        "1 if the last reload succeeded, 0 if the previous configuration is still in use");
+    PENDING = Gauge::new("ceilometer_ha_config_restart_pending", &[],
+        "Number of changed settings that need a restart to take effect");
+}
+
+/// A handle to the reload thread.
+pub(crate) struct Reloads {
+    requests: SyncSender<Request>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
+}
+
+/// The trigger of a reload.
+#[derive(Debug, Clone, Copy)]
+enum Request {
+    /// The process received SIGHUP.
+    Hangup,
+    /// A file read that had timed out has completed.
+    Late,
+}
+
+/// The most recent reload failure, kept until a reload succeeds.
+struct FailedReload {
+    since: Instant,
+    problems: usize,
+    first: String,
+}
+
+impl Reloads {
+    /// Starts the reload thread, which is never joined.
+    pub(crate) fn start(
+        reader: Reader,
+        configuration: Configuration,
+        (log, service): (&Arc<LogGuard>, &Arc<Service>),
+        parts: Vec<Arc<dyn Part>>,
+    ) -> Result<Self, DaemonError> {
+        accepted(0);
+        let failure = Arc::default();
+        // A capacity of one coalesces all requests made during a reload into one further reload.
+        let (requests, queue) = sync_channel(1);
+        let reloader = Reloader {
+            requests: requests.clone(),
+            alive: Arc::default(),
+            queue,
+            digest: configuration.digest,
+            reader,
+            configuration,
+            log: Arc::downgrade(log),
+            service: Arc::clone(service),
+            parts,
+            failure: Arc::clone(&failure),
+        };
+        Workers::default().spawn("reload".into(), move || reloader.run())?;
+        Ok(Reloads { requests, failure })
+    }
+
+    /// Returns a future that requests a reload on each SIGHUP.
+    pub(crate) fn at(&self, mut hangups: Hangups) -> impl Future<Output = ()> + Send + use<> {
+        let requests = self.requests.clone();
+        async move {
+            while hangups.next().await {
+                // A full channel means that a reload is already pending.
+                let _ = requests.try_send(Request::Hangup);
+            }
+        }
+    }
+
+    /// Wraps a daemon's health so that a failed reload also makes it not ready.
+    pub(crate) fn watch(&self, daemon: Arc<dyn Health>) -> Arc<dyn Health> {
+        Arc::new(HealthWithReloads {
+            daemon,
+            failure: Arc::clone(&self.failure),
+        })
+    }
+}
+
+/// The state of the reload thread.
+struct Reloader {
+    queue: Receiver<Request>,
+    requests: SyncSender<Request>,
+    /// A token whose reference count is the number of file-reading threads, plus one for the reloader.
+    alive: Arc<()>,
+    reader: Reader,
+    configuration: Configuration,
+    /// The digest of the pipeline file at the last load.
+    digest: PipelineDigest,
+    /// A weak reference, because the log is flushed when the daemon drops the last strong one at exit.
+    log: Weak<LogGuard>,
+    service: Arc<Service>,
+    parts: Vec<Arc<dyn Part>>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
+}
+
+/// The result of reading the configuration files for a reload.
+type Loaded = (Configuration, Change, Secret);
+
+impl Reloader {
+    fn run(mut self) {
+        while let Some(because) = self.next() {
+            self.begin(because);
+            let loaded = self.load();
+            let outcome = loaded.and_then(|loaded| self.apply(loaded));
+            self.end(outcome);
+        }
+    }
+
+    /// Blocks until a reload is needed, and returns the reason.
+    fn next(&self) -> Option<&'static str> {
+        loop {
+            let request = match self.configuration.settings.pipeline_refresh() {
+                Some(period) => self.queue.recv_timeout(period),
+                None => self.queue.recv().map_err(RecvTimeoutError::from),
+            };
+            match request {
+                Ok(Request::Hangup) => return Some("SIGHUP"),
+                Ok(Request::Late) => return Some("configuration files are readable again"),
+                Err(RecvTimeoutError::Timeout) if self.pipeline_changed() => {
+                    return Some("pipeline file changed");
+                }
+                Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) => return None,
+            }
+        }
+    }
+
+    fn begin(&self, because: &str) {
+        self.service.reloading();
+        tracing::info!(because, "reloading the configuration");
+    }
+
+    fn end(&self, outcome: Result<Change, DaemonError>) {
+        match outcome {
+            Ok(Change { live, pending }) => {
+                *self.failure.lock() = None;
+                self.service.reloaded("running");
+                report_success(&live, &pending);
+            }
+            Err(error) => {
+                let problems = problems_of(&error);
+                IS_SUCCESSFUL.set(&[], false);
+                let failure = FailedReload {
+                    since: clock::now(),
+                    problems: problems.len(),
+                    first: problems.first().cloned().unwrap_or_default(),
+                };
+                let message = failure.message();
+                // Record the failure before announcing it, because a client that waits for the reload then queries
+                // /readyz for the outcome.
+                *self.failure.lock() = Some(failure);
+                RELOADS.inc(&["refused"]);
+                for problem in problems.iter().take(PROBLEMS_LOGGED_MAX) {
+                    tracing::error!("configuration rejected: {problem}");
+                }
+                tracing::error!(
+                    problems = problems.len(),
+                    "reload failed; keeping the previous configuration"
+                );
+                self.service.reloaded(&message);
+            }
+        }
+    }
+
+    fn load(&mut self) -> Result<Loaded, DaemonError> {
+        let (reader, running) = (self.reader.clone(), self.configuration.clone());
+        self.digest = None;
+        let (digest, loaded) = self.within_limit(move || {
+            // Take the digest before reading, so that the next check detects any later change.
+            let digest = pipeline_digest(&running.settings);
+            let loaded = reader.read_again(&running).and_then(|(new, change)| {
+                let secret = reader.secret(&new.settings)?;
+                Ok((new, change, secret))
+            });
+            (digest, loaded)
+        })?;
+        self.digest = loaded.as_ref().map_or(digest, |(new, _, _)| new.digest);
+        loaded
+    }
+
+    fn apply(&mut self, loaded: Loaded) -> Result<Change, DaemonError> {
+        let (configuration, change, secret) = loaded;
+        for part in &self.parts {
+            part.reload(&configuration, &secret)?;
+        }
+        if let Some(log) = self.log.upgrade() {
+            log.set_level(&configuration.settings.log);
+        }
+        let previous_warnings = &self.configuration.warnings;
+        let is_new = |problem: &&Problem| !previous_warnings.contains(problem);
+        for problem in configuration.warnings.iter().filter(is_new) {
+            tracing::warn!("configuration: {problem}");
+        }
+        self.configuration = configuration;
+        Ok(change)
+    }
+
+    /// Whether the pipeline file's digest differs from that of the last load. A failed or timed-out read yields no
+    /// digest, and a read that completes late requests a reload.
+    fn pipeline_changed(&self) -> bool {
+        let running = self.configuration.clone();
+        let digest = self.within_limit(move || pipeline_digest(&running.settings));
+        digest.ok().flatten() != self.digest
+    }
+
+    /// Runs `work` in a thread and waits at most `LOAD_LIMIT`. Work that finishes later requests a reload.
+    fn within_limit<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, DaemonError> {
+        if Arc::strong_count(&self.alive) > LOADERS_MAX {
+            return Err(unreadable(format!(
+                "{LOADERS_MAX} earlier attempts are still blocked"
+            )));
+        }
+        let (requests, alive) = (self.requests.clone(), Arc::clone(&self.alive));
+        let begun = clock::now();
+        let answer = within("config-load", LOAD_LIMIT, move || {
+            let done = work();
+            // Release the count before returning the result, so that a finished thread does not count as blocked while
+            // it exits.
+            drop(alive);
+            if clock::now() - begun >= LOAD_LIMIT {
+                let _ = requests.try_send(Request::Late);
+            }
+            done
+        });
+        answer.map_err(unreadable)
+    }
+}
+
+/// Logs and counts a successful reload. `changes` lists the applied changes to options and the pipeline, and `pending`
+/// the options that need a restart.
+fn report_success(changes: &[String], pending: &[String]) {
+    let is_unchanged = changes.is_empty();
+    RELOADS.inc(&[if is_unchanged { "unchanged" } else { "applied" }]);
+    accepted(pending.len());
+    for what in changes {
+        tracing::info!(what, "configuration changed");
+    }
+    for option in pending {
+        tracing::warn!(option, "changed option requires a restart");
+    }
+    tracing::info!(
+        changes = changes.len(),
+        restart_pending = pending.len(),
+        "configuration reloaded"
+    );
+}
+
+fn accepted(pending: usize) {
+    LAST_SUCCESS.set(&[], clock::wall().as_secs());
+    IS_SUCCESSFUL.set(&[], true);
+    PENDING.set(&[], pending);
+}
+
+fn unreadable(why: impl Into<Box<dyn Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("reading the configuration files", why)
+}
+
+fn problems_of(error: &DaemonError) -> Vec<String> {
+    match error {
+        DaemonError::Config(problems) => problems.errors().map(ToString::to_string).collect(),
+        other => iter::once(Chain(other).to_string()).collect(),
+    }
+}
+
+/// A daemon's health combined with the outcome of the last reload.
+struct HealthWithReloads {
+    daemon: Arc<dyn Health>,
+    failure: Arc<Mutex<Option<FailedReload>>>,
+}
+
+impl Health for HealthWithReloads {
+    fn stuck(&self) -> Vec<String> {
+        self.daemon.stuck()
+    }
+
+    fn not_ready(&self) -> Vec<String> {
+        let mut all = self.daemon.not_ready();
+        all.extend(self.failure.lock().as_ref().map(FailedReload::message));
+        all
+    }
+
+    fn metrics(&self, is_ready: bool) -> String {
+        self.daemon.metrics(is_ready)
+    }
+}
+
+impl FailedReload {
+    fn message(&self) -> String {
+        let FailedReload {
+            since,
+            problems,
+            first,
+        } = self;
+        let seconds = clock::now().saturating_duration_since(*since).as_secs();
+        format!(
+            "reload failed {seconds} s ago, still using the previous configuration; problems: {problems}, first: {first}"
+        )
+    }
+}

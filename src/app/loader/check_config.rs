@@ -1,0 +1,94 @@
+//! Prints the parts of the `--check-config` report that all programs share: database, secret, logging and changed options.
+
+use super::files;
+use crate::app::ConfigArgs;
+use crate::app::{DaemonError, output};
+use crate::config::DatabaseSettings;
+use crate::config::SetOption;
+use crate::config::{Loaded, Purpose};
+use crate::config::{LogSettings, Settings};
+
+/// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
+/// `None`.
+pub(crate) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Option<Loaded>, DaemonError> {
+    let loaded = files::load_settings(args, purpose)?;
+    if args.check_config {
+        print_connection(&loaded.settings.database)?;
+        print_options(&loaded.options)?;
+        return Ok(None);
+    }
+    Ok(Some(loaded))
+}
+
+/// Prints the sections common to all daemons: secret, logging and options.
+pub(crate) fn print_daemon(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
+    print_secret(settings)?;
+    print_log(&settings.log)?;
+    print_options(options)
+}
+
+/// Prints the database URL, without the password.
+pub(crate) fn print_connection(settings: &DatabaseSettings) -> Result<(), DaemonError> {
+    output::print_line!("database {}", settings.shown())
+}
+
+/// Prints the source of the telemetry secret.
+fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
+    let path = settings.state_path.display();
+    match settings.publisher.telemetry_secret {
+        Some(_) => output::print_line!("secret from [publisher] telemetry_secret"),
+        None => output::print_line!(
+            "secret generated locally in {path}: [publisher] telemetry_secret is not set"
+        ),
+    }
+}
+
+/// Prints the log level and destinations.
+pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
+    let level = match (settings.debug, settings.verbose) {
+        (true, _) => "debug",
+        (false, true) => "info",
+        (false, false) => "warning",
+    };
+    let form = if settings.use_json { " as JSON" } else { "" };
+    let mut destinations: Vec<String> = Vec::new();
+    if settings.use_journal {
+        destinations.push("the journal".to_owned());
+    }
+    if let Some(facility) = &settings.syslog_facility {
+        destinations.push(format!("syslog as {facility}"));
+    }
+    if let Some(file) = &settings.file {
+        destinations.push(format!("{}{form}", file.display()));
+    }
+    // Logging falls back to stderr if no other destination is configured.
+    if settings.use_stderr || destinations.is_empty() {
+        destinations.push(format!("standard error{form}"));
+    }
+    output::print_line!("log at level {level} to {}", destinations.join(", "))
+}
+
+/// Prints the options that differ from their default.
+pub(crate) fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
+    let mut changed = options
+        .iter()
+        .filter(|option| !option.is_default)
+        .peekable();
+    if changed.peek().is_none() {
+        return output::print_line!("every option has its default");
+    }
+    output::print_line!("options that differ from their default")?;
+    for option in changed {
+        let default = match option.spec.default {
+            "" => "unset",
+            text => text,
+        };
+        output::print_line!(
+            "  {} = {}\n    default {default}, set in {}",
+            option.spec.title(),
+            option.shown,
+            option.origin
+        )?;
+    }
+    Ok(())
+}

@@ -1,0 +1,259 @@
+//! Routes log records to standard error, a file, syslog or the journal.
+//!
+//! Each destination has its own bounded queue and thread. A stalled destination drops and counts lines instead of
+//! blocking the caller.
+
+mod capture;
+mod file;
+mod journal;
+mod queue;
+mod record;
+mod socket;
+mod stderr;
+mod stream;
+mod syslog;
+mod writer;
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
+use tracing_subscriber::registry::Registry;
+use tracing_subscriber::reload;
+
+pub(crate) use self::capture::capture_logs;
+use self::file::LogFile;
+pub(crate) use self::queue::METRICS;
+use self::queue::Queue;
+use self::record::{Form, Record};
+use self::stderr::Stderr;
+use self::syslog::Syslog;
+use super::workers::within;
+use super::{DaemonError, output};
+use crate::config::LogSettings;
+use crate::support::clock;
+
+/// Timeout for opening the log file at startup. After it, startup continues and the file is opened once the disk
+/// responds.
+const OPEN_LIMIT: Duration = Duration::from_secs(1);
+/// Total time allowed at exit for all destinations to write their queued lines.
+const DRAIN_LIMIT: Duration = Duration::from_secs(1);
+
+/// A handle to the running log. Dropping it flushes queued lines, for at most a second.
+// A one-shot command never changes its log level, but a daemon does on reload.
+pub(crate) struct LogGuard {
+    queues: Vec<Arc<Queue>>,
+    level: reload::Handle<LevelFilter, Registry>,
+}
+
+/// Starts logging as configured. `instead_of_stderr` is a file that replaces stderr when the terminal is needed for
+/// other output.
+pub(super) fn start(
+    settings: &LogSettings,
+    instead_of_stderr: Option<&Path>,
+) -> Result<LogGuard, DaemonError> {
+    let mut queues = Vec::new();
+    let file = settings.file.as_deref().or(instead_of_stderr);
+    let mut to_stderr = instead_of_stderr.is_none()
+        && add_syslog_and_journal(&mut queues, settings, file.is_some())?;
+    let form = if settings.use_json {
+        Form::Json
+    } else {
+        Form::Text
+    };
+    let open_error = file.and_then(try_open);
+    if let Some(path) = file {
+        let mut file = LogFile::new(path, form);
+        add(&mut queues, "file", move |record| file.write(record))?;
+    }
+    // Fall back to stderr if the log file cannot be opened.
+    to_stderr |= open_error.is_some() && instead_of_stderr.is_none();
+    if to_stderr {
+        let mut stderr = Stderr::new(form);
+        add(&mut queues, "stderr", move |record| stderr.write(record))?;
+    }
+    let (filter, level) = reload::Layer::new(level_of(settings));
+    let recorder = Recorder {
+        queues: queues.clone(),
+    };
+    let subscriber = Registry::default().with(filter).with(recorder);
+    tracing::subscriber::set_global_default(subscriber)
+        .map_err(|error| DaemonError::failed("initializing logging", error))?;
+    if let (Some(path), Some(why)) = (file, open_error) {
+        report_open_failure(path, &why, to_stderr);
+    }
+    abort_on_panic(queues.clone(), to_stderr);
+    Ok(LogGuard { queues, level })
+}
+
+/// Starts logging for an interactive command, which prints its own output. Logs only to a configured file, syslog or
+/// journal.
+pub(crate) fn start_for_command(settings: &LogSettings) -> Result<Option<LogGuard>, DaemonError> {
+    let settings = LogSettings {
+        use_stderr: false,
+        use_journal: settings.use_journal && journal::is_available(),
+        ..settings.clone()
+    };
+    let has_destination =
+        settings.file.is_some() || settings.syslog_facility.is_some() || settings.use_journal;
+    has_destination.then(|| start(&settings, None)).transpose()
+}
+
+impl LogGuard {
+    /// Applies the log level from these settings.
+    pub(super) fn set_level(&self, settings: &LogSettings) {
+        if let Err(error) = self.level.reload(level_of(settings)) {
+            tracing::error!(%error, "failed to change the log level");
+        }
+    }
+}
+
+impl Drop for LogGuard {
+    fn drop(&mut self) {
+        flush(&self.queues);
+    }
+}
+
+/// Starts the syslog and journal destinations, and returns whether to log to stderr as well. Stderr is the fallback if
+/// there is no other destination.
+fn add_syslog_and_journal(
+    queues: &mut Vec<Arc<Queue>>,
+    settings: &LogSettings,
+    has_file: bool,
+) -> Result<bool, DaemonError> {
+    if let Some(facility) = &settings.syslog_facility {
+        let syslog = Syslog::new(facility);
+        add(queues, "syslog", move |record| syslog.write(record))?;
+    }
+    let has_journal = settings.use_journal && journal::is_available();
+    if has_journal {
+        add(queues, "journal", journal::write)?;
+    } else if settings.use_journal {
+        output::print_to_stderr(format_args!(
+            "warning: [DEFAULT] use_journal: journald is not listening on {}; logging to standard error",
+            journal::SOCKET
+        ));
+    }
+    let has_other = has_file || has_journal || settings.syslog_facility.is_some();
+    let is_requested = settings.use_stderr || settings.use_journal;
+    Ok(!has_journal && (is_requested || !has_other))
+}
+
+fn add(
+    queues: &mut Vec<Arc<Queue>>,
+    name: &'static str,
+    write: impl FnMut(&Record) -> io::Result<()> + Send + 'static,
+) -> Result<(), DaemonError> {
+    let queue = Arc::new(Queue::new(name));
+    writer::start(name, write, Arc::clone(&queue))
+        .map_err(|error| DaemonError::failed(format!("starting the {name} log writer"), error))?;
+    queues.push(queue);
+    Ok(())
+}
+
+/// The target prefix of log events from the AMQP client library.
+const BROKER_CLIENT: &str = "lapin";
+
+/// Converts each event to a record and queues it for every destination.
+struct Recorder {
+    queues: Vec<Arc<Queue>>,
+}
+
+impl<S: Subscriber> Layer<S> for Recorder {
+    fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
+        // Drop lapin's events. It also returns its connection errors, which the caller logs once, and it would log the
+        // entire body of a returned message.
+        if event.metadata().target().starts_with(BROKER_CLIENT) {
+            return;
+        }
+        let record = Arc::new(Record::of(event, clock::utc()));
+        for queue in &self.queues {
+            queue.push(Arc::clone(&record));
+        }
+    }
+}
+
+fn level_of(settings: &LogSettings) -> LevelFilter {
+    match (settings.debug, settings.verbose) {
+        (true, _) => LevelFilter::DEBUG,
+        (false, true) => LevelFilter::INFO,
+        (false, false) => LevelFilter::WARN,
+    }
+}
+
+/// Returns the error if the log file cannot be opened. This is not fatal: the writer thread keeps retrying, and lines
+/// are queued while there is room.
+fn try_open(path: &Path) -> Option<String> {
+    let path = path.to_owned();
+    let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
+    opened.flatten().err().map(|error| error.to_string())
+}
+
+fn report_open_failure(path: &Path, why: &str, has_stderr: bool) {
+    let path = path.display();
+    tracing::error!("failed to open log file {path}: {why}; retrying");
+    if !has_stderr {
+        output::print_to_stderr(format_args!(
+            "error: failed to open log file {path}: {why}; retrying"
+        ));
+    }
+}
+
+/// Installs a panic hook that aborts the process, so that the service manager restarts it. Otherwise a panicked thread
+/// would leave the daemon running but partly broken. The final flush has a timeout, because writing could block
+/// forever.
+fn abort_on_panic(queues: Vec<Arc<Queue>>, has_stderr: bool) {
+    std::panic::set_hook(Box::new(move |info| {
+        let name = std::thread::current().name().unwrap_or("?").to_owned();
+        let backtrace = std::backtrace::Backtrace::capture();
+        tracing::error!("thread {name} panicked, exiting: {info}");
+        tracing::debug!("{backtrace}");
+        if !has_stderr {
+            output::print_to_stderr(format_args!("thread {name} panicked: {info}"));
+        }
+        flush(&queues);
+        std::process::abort();
+    }));
+}
+
+/// Waits until the queued lines are written, for at most `DRAIN_LIMIT`.
+fn flush(queues: &[Arc<Queue>]) {
+    let deadline = clock::now() + DRAIN_LIMIT;
+    for queue in queues {
+        queue.flush(deadline);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn log_level_follows_the_latest_settings() {
+        let mut settings = LogSettings::default();
+        let queue = Arc::new(Queue::default());
+        let (filter, level) = reload::Layer::new(level_of(&settings));
+        let queues = vec![Arc::clone(&queue)];
+        let recorder = Recorder {
+            queues: queues.clone(),
+        };
+        let log = LogGuard { queues, level };
+        tracing::subscriber::with_default(Registry::default().with(filter).with(recorder), || {
+            let logs_debug = || {
+                tracing::debug!("round");
+                queue.next(clock::now()).is_some()
+            };
+            assert!(!logs_debug());
+            settings.debug = true;
+            log.set_level(&settings);
+            assert!(logs_debug());
+            settings.debug = false;
+            log.set_level(&settings);
+            assert!(!logs_debug());
+        });
+    }
+}

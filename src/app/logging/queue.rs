@@ -1,0 +1,151 @@
+//! The bounded queue of one log destination. When it is full, new lines are dropped and replaced by their count.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::record::Record;
+use crate::support::clock;
+use crate::support::metrics::metrics;
+
+/// Maximum number of lines (a few megabytes) queued for a slow disk or a full pipe. Further lines are dropped, so that
+/// logging never delays a probe.
+pub(super) const LINES_MAX: usize = 16_384;
+
+metrics! {
+    /// Metrics for each log destination.
+    METRICS:
+    LOST = Counter::new("ceilometer_ha_log_lines_lost_total", &["destination"],
+        "Log lines dropped because the destination was too slow or unavailable");
+}
+
+/// An item in a log queue.
+#[derive(Debug, PartialEq)]
+pub(super) enum Entry {
+    /// A record to write.
+    Line(Arc<Record>),
+    /// A marker for this many lines that were dropped at this position.
+    Lost(u64),
+}
+
+/// A log queue with a single consumer.
+#[derive(Debug, Default)]
+pub(super) struct Queue {
+    inner: Mutex<Inner>,
+    changed: Condvar,
+    destination: &'static str,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    entries: VecDeque<Entry>,
+    is_writing: bool,
+    is_failing: bool,
+}
+
+impl Queue {
+    /// Creates an empty queue for the named destination.
+    pub(super) fn new(destination: &'static str) -> Self {
+        LOST.add(&[destination], 0_u32);
+        Queue {
+            destination,
+            ..Queue::default()
+        }
+    }
+
+    /// Queues a line, or counts it as lost if the queue is full. Never blocks.
+    pub(super) fn push(&self, record: Arc<Record>) {
+        let mut inner = self.inner.lock();
+        if inner.entries.len() < LINES_MAX {
+            inner.entries.push_back(Entry::Line(record));
+            self.changed.notify_all();
+            return;
+        }
+        match inner.entries.back_mut() {
+            Some(Entry::Lost(lines)) => *lines += 1,
+            _ => inner.entries.push_back(Entry::Lost(1)),
+        }
+        drop(inner);
+        LOST.inc(&[self.destination]);
+    }
+
+    /// Waits for the next entry, at most until `until`. Calling it marks the previous entry as written.
+    pub(super) fn next(&self, until: Instant) -> Option<Entry> {
+        let mut inner = self.inner.lock();
+        if std::mem::take(&mut inner.is_writing) {
+            inner.is_failing = false;
+        }
+        self.changed.notify_all();
+        self.wait_while(&mut inner, until, |inner| inner.entries.is_empty());
+        let entry = inner.entries.pop_front();
+        inner.is_writing = entry.is_some();
+        entry
+    }
+
+    /// Marks the destination as failing. Returns true if it was not failing before.
+    pub(super) fn mark_failing(&self) -> bool {
+        self.changed.notify_all();
+        !std::mem::replace(&mut self.inner.lock().is_failing, true)
+    }
+
+    /// Waits until all lines are written, the destination fails, or `deadline` passes.
+    pub(super) fn flush(&self, deadline: Instant) {
+        self.wait_while(&mut self.inner.lock(), deadline, |inner| {
+            !inner.is_failing && (inner.is_writing || !inner.entries.is_empty())
+        });
+    }
+
+    fn wait_while(
+        &self,
+        inner: &mut MutexGuard<'_, Inner>,
+        until: Instant,
+        condition: impl Fn(&mut Inner) -> bool,
+    ) {
+        let left = until.saturating_duration_since(clock::now());
+        self.changed.wait_while_for(inner, condition, left);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::UtcTime;
+    use std::time::Duration;
+
+    #[test]
+    fn dropped_lines_are_counted_and_marked_at_their_position() {
+        let queue = Queue::new("test");
+        let line = Arc::new(Record::lost(0, UtcTime::from_unix_micros(0)));
+        for _ in 0..LINES_MAX + 5 {
+            queue.push(Arc::clone(&line));
+        }
+        assert_eq!(LOST.one(&["test"]).get(), 5.0);
+        let next = || queue.next(clock::now());
+        assert_eq!(next(), Some(Entry::Line(Arc::clone(&line))));
+        assert_eq!(next(), Some(Entry::Line(Arc::clone(&line))));
+        queue.push(Arc::clone(&line));
+        let rest: Vec<Entry> = std::iter::from_fn(next).collect();
+        assert_eq!(rest.len(), LINES_MAX - 2 + 2);
+        assert_eq!(rest[LINES_MAX - 2], Entry::Lost(5));
+        assert_eq!(rest[LINES_MAX - 1], Entry::Line(line));
+    }
+
+    #[test]
+    fn flush_times_out_on_a_hung_writer_and_skips_a_failing_one() {
+        let queue = Queue::default();
+        queue.push(Arc::new(Record::lost(0, UtcTime::from_unix_micros(0))));
+        let soon = clock::now() + Duration::from_millis(20);
+        queue.flush(soon);
+        assert!(clock::now() >= soon);
+        // A flush returns immediately if the destination is failing.
+        assert!(
+            queue.mark_failing() && !queue.mark_failing(),
+            "only the first failure is reported"
+        );
+        let late = clock::now() + Duration::from_secs(60);
+        queue.flush(late);
+        assert!(clock::now() < late);
+    }
+}

@@ -1,0 +1,79 @@
+//! Creates the Tokio runtime and handles the shutdown and reload signals.
+
+use tokio::runtime::{Builder, Runtime};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use crate::app::DaemonError;
+use crate::app::Stop;
+
+/// Handlers for SIGTERM and SIGINT. They are installed on creation, so a signal during startup is not lost.
+pub(crate) struct ShutdownSignals {
+    term: Signal,
+    interrupt: Signal,
+}
+
+impl ShutdownSignals {
+    /// Installs the handlers on `runtime`. Until then, the signals terminate the process by default.
+    pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
+        let _inside = runtime.enter();
+        ShutdownSignals::here()
+    }
+
+    /// Installs the handlers on the current runtime.
+    pub(crate) fn here() -> Result<Self, DaemonError> {
+        let listen = |kind| {
+            signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
+        };
+        Ok(ShutdownSignals {
+            term: listen(SignalKind::terminate())?,
+            interrupt: listen(SignalKind::interrupt())?,
+        })
+    }
+
+    /// Waits for SIGTERM or SIGINT.
+    pub(crate) async fn wait(mut self) {
+        tokio::select! {
+            _ = self.term.recv() => tracing::info!("SIGTERM: draining"),
+            _ = self.interrupt.recv() => tracing::info!("SIGINT: draining"),
+        }
+    }
+}
+
+/// Returns a [`Stop`] that SIGTERM or SIGINT sets, for programs that work on threads.
+pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
+    let (end, stop) = (ShutdownSignals::listen(runtime)?, Stop::default());
+    let on_signal = stop.clone();
+    runtime.spawn(async move {
+        end.wait().await;
+        on_signal.stop();
+    });
+    Ok(stop)
+}
+
+/// The SIGHUP handler, installed at the very start because the default action terminates the process. Signals that
+/// arrive before the next wait are kept and coalesced.
+pub(crate) struct Hangups(Signal);
+
+impl Hangups {
+    /// Installs the handler on `runtime`.
+    pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
+        let _inside = runtime.enter();
+        signal(SignalKind::hangup())
+            .map(Hangups)
+            .map_err(|error| DaemonError::failed("installing signal handlers", error))
+    }
+
+    /// Waits for SIGHUP. Returns false if no more signals can arrive.
+    pub(crate) async fn next(&mut self) -> bool {
+        self.0.recv().await.is_some()
+    }
+}
+
+/// Builds the program's Tokio runtime. Tasks that are still running at shutdown are abandoned.
+pub(crate) fn runtime() -> Result<Runtime, DaemonError> {
+    Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .map_err(|error| DaemonError::failed("starting the async runtime", error))
+}

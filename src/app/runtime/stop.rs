@@ -1,0 +1,118 @@
+//! The shutdown flag that all threads share, with sleeps that it interrupts.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex};
+
+use crate::support::clock;
+
+/// A shutdown flag, shared by all threads that must stop together.
+#[derive(Debug, Clone, Default)]
+pub struct Stop {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    flag: Arc<AtomicBool>,
+    since: OnceLock<Instant>,
+    lock: Mutex<()>,
+    changed: Condvar,
+}
+
+/// Why a sleep ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Woken {
+    /// Shutdown was requested.
+    Stop,
+    /// The deadline passed.
+    Due,
+    /// Another thread called [`Stop::ring`].
+    Rung,
+}
+
+impl Stop {
+    /// Requests shutdown and wakes all sleeping threads.
+    pub fn stop(&self) {
+        let _guard = self.inner.lock.lock();
+        self.inner.since.get_or_init(clock::now);
+        self.inner.flag.store(true, Ordering::SeqCst);
+        self.inner.changed.notify_all();
+    }
+
+    /// Whether shutdown was requested.
+    pub fn is_set(&self) -> bool {
+        self.inner.flag.load(Ordering::SeqCst)
+    }
+
+    /// Returns the time at which shutdown was first requested.
+    pub fn since(&self) -> Option<Instant> {
+        self.inner.since.get().copied()
+    }
+
+    /// Returns the raw flag, for loops that poll it.
+    pub fn flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.inner.flag)
+    }
+
+    /// Sleeps until `when`. Returns true as soon as shutdown is requested.
+    pub fn wait_until(&self, when: Instant) -> bool {
+        self.wait_until_or(when, &AtomicBool::new(false)) == Woken::Stop
+    }
+
+    /// Sets the wake-up flag `rung` and wakes any thread that waits on it in [`Stop::wait_until_or`].
+    pub fn ring(&self, rung: &AtomicBool) {
+        let _guard = self.inner.lock.lock();
+        rung.store(true, Ordering::SeqCst);
+        self.inner.changed.notify_all();
+    }
+
+    /// Sleeps until `when`, shutdown, or the wake-up flag `rung`, which it then clears. Shutdown takes priority over
+    /// the deadline, and the deadline over the flag.
+    pub fn wait_until_or(&self, when: Instant, rung: &AtomicBool) -> Woken {
+        let mut guard = self.inner.lock.lock();
+        loop {
+            if self.is_set() {
+                return Woken::Stop;
+            }
+            let left = when.saturating_duration_since(clock::now());
+            if left.is_zero() {
+                return Woken::Due;
+            }
+            if rung.swap(false, Ordering::SeqCst) {
+                return Woken::Rung;
+            }
+            self.inner.changed.wait_for(&mut guard, left);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    #[test]
+    fn wake_up_fires_once_and_is_kept_until_the_next_wait() {
+        let (stop, rung) = (Stop::default(), Arc::new(AtomicBool::new(false)));
+        stop.ring(&rung);
+        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
+        assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
+        let (other, flag) = (stop.clone(), Arc::clone(&rung));
+        let ringer = std::thread::spawn(move || other.ring(&flag));
+        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);
+        ringer.join().unwrap();
+    }
+
+    #[test]
+    fn shutdown_and_deadline_take_priority_over_a_wake_up() {
+        let (stop, rung) = (Stop::default(), AtomicBool::new(true));
+        assert_eq!(stop.wait_until_or(clock::now(), &rung), Woken::Due);
+        stop.stop();
+        assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Stop);
+    }
+}

@@ -1,0 +1,65 @@
+//! Spawns named threads and waits for them with a timeout.
+
+use std::io;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
+use std::time::Duration;
+
+use crate::app::DaemonError;
+use crate::support::clock;
+
+/// Runs `work` in a named thread and waits at most `limit`. For operations that can hang forever, such as disk or
+/// resolver calls: only that thread stays blocked.
+pub(crate) fn within<T: Send + 'static>(
+    name: &str,
+    limit: Duration,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    begin(name, work)?.recv_timeout(limit).map_err(|_| {
+        let why = format!("timed out after {limit:?}");
+        io::Error::new(io::ErrorKind::TimedOut, why)
+    })
+}
+
+/// Runs `work` in a named thread. Returns a receiver for the result, which the caller may ignore.
+pub(crate) fn begin<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<Receiver<T>> {
+    let (sender, done) = channel();
+    let thread = std::thread::Builder::new().name(name.to_owned());
+    // The send fails if the caller has stopped waiting, which is harmless.
+    thread.spawn(move || drop(sender.send(work())))?;
+    Ok(done)
+}
+
+/// A set of threads that stop on request. Holds each thread's name and a receiver that signals its exit.
+#[derive(Debug, Default)]
+pub(crate) struct Workers(Vec<(String, Receiver<()>)>);
+
+impl Workers {
+    /// Starts a thread.
+    pub(crate) fn spawn(
+        &mut self,
+        name: String,
+        work: impl FnOnce() + Send + 'static,
+    ) -> Result<(), DaemonError> {
+        // Reloads start and stop threads, so remove those that have exited.
+        let runs = |end: &Receiver<()>| end.try_recv() == Err(TryRecvError::Empty);
+        self.0.retain(|(_, end)| runs(end));
+        let end = begin(&name, work)
+            .map_err(|error| DaemonError::failed(format!("starting thread {name}"), error))?;
+        self.0.push((name, end));
+        Ok(())
+    }
+
+    /// Waits at most `limit` for all threads, and returns the names of those still running.
+    pub(crate) fn join(self, limit: Duration) -> Vec<String> {
+        let deadline = clock::now() + limit;
+        let is_busy = |(_, end): &(String, Receiver<()>)| {
+            let left = deadline.saturating_duration_since(clock::now());
+            end.recv_timeout(left) == Err(RecvTimeoutError::Timeout)
+        };
+        let busy = self.0.into_iter().filter(is_busy);
+        busy.map(|(name, _)| name).collect()
+    }
+}

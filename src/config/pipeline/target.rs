@@ -1,0 +1,414 @@
+//! Parses publisher URLs.
+//!
+//! Pure: no I/O and no clock.
+
+use super::amqp_target::NotifierTarget;
+use crate::config::nearest::nearest;
+use crate::config::{host_in, joined};
+
+/// Maximum length of a URL parameter name that a message quotes. Ceilometer's longest is half as long.
+const OPTION_CHARS_MAX: usize = 32;
+
+/// The default UDP port, which is that of Ceilometer's own collector.
+pub const DEFAULT_UDP_PORT: u16 = 4952;
+
+/// The URL suffix that selects compact frames.
+pub(crate) const COMPACT: &str = "?format=compact";
+
+/// A destination of a sink's readings.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Publisher {
+    /// Signed datagrams to one address.
+    Udp(UdpTarget),
+    /// Signed messages to a topic of the message broker.
+    Notifier(NotifierTarget),
+}
+
+/// The destination of a UDP publisher.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct UdpTarget {
+    /// Address or host name, without brackets.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+    /// `udp://host:port`, an IPv6 address in brackets, followed by `?format=compact` if that is
+    /// selected. [`Publisher::path`] returns it without the option.
+    pub path: String,
+}
+
+/// An invalid or unsupported publisher URL. Messages quote only parts that cannot be a password.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum PublisherError {
+    #[error("unsupported publisher {0}://, expected udp://host:port or notifier://{1}")]
+    Foreign(&'static str, &'static str),
+    #[error("unknown publisher {0}://, expected udp://host:port or notifier://{1}")]
+    Unknown(String, &'static str),
+    #[error("invalid publisher URL, expected udp://host:port or notifier://")]
+    NoUrl,
+    #[error(
+        "udp:// takes no credentials; use udp://host:port and set [publisher] telemetry_secret"
+    )]
+    User,
+    #[error("invalid host in udp:// publisher, expected udp://host:port (IPv6 in brackets)")]
+    Host,
+    #[error("invalid port {0:?} in udp:// publisher, expected 1 to 65535")]
+    Port(String),
+    #[error("invalid format {0:?} in udp:// publisher, expected compact or ceilometer")]
+    Format(String),
+    #[error(
+        "notifier:// takes no broker address; use notifier://?topic=TOPIC and set [DEFAULT] \
+         transport_url"
+    )]
+    OwnBroker,
+    #[error("notifier:// takes one topic; add a separate publisher for each")]
+    Topics,
+    #[error(
+        "invalid notifier:// topic in ?topic= or [publisher_notifier] metering_topic, expected up \
+         to 200 letters, digits, '.', '_' and '-'"
+    )]
+    Topic,
+    #[error("invalid {name} {found:?} in notifier:// publisher, expected {expected}")]
+    Option {
+        name: &'static str,
+        found: String,
+        expected: &'static str,
+    },
+}
+
+/// Ceilometer's other publishers, each with a hint at the alternative if there is one.
+const FOREIGN: &[(&str, &str)] = &[
+    ("rpc", "; notifier:// replaces rpc://"),
+    ("kafka", "; RabbitMQ is the only supported message broker"),
+    ("direct", "; the collector writes to the database"),
+    ("database", "; the collector writes to the database"),
+    (
+        "gnocchi",
+        "; set meter_dispatchers = gnocchi on the collector",
+    ),
+    ("zaqar", ""),
+    ("http", ""),
+    ("https", ""),
+    (
+        "prometheus",
+        "; scrape the agent's own metrics at [agent] http_listen",
+    ),
+    ("opentelemetryhttp", ""),
+    ("opentelemetryhttps", ""),
+    ("tcp", ""),
+    ("file", ""),
+    ("test", ""),
+];
+
+/// A parsed publisher URL.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct ParsedUrl {
+    /// The publisher that the URL describes.
+    pub(super) publisher: Publisher,
+    /// Warnings about ignored parts of the URL.
+    pub(super) warnings: Vec<UrlWarning>,
+}
+
+/// A non-fatal problem in a publisher URL.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum UrlWarning {
+    /// A description of a part that is ignored.
+    Ignored(String),
+    /// The `driver` parameter, which is ignored because only RabbitMQ is supported.
+    Driver,
+    /// An unknown policy name.
+    Policy(String),
+}
+
+impl UrlWarning {
+    /// Creates the warning for an unknown parameter. Text that does not look like a name may be a password and is not
+    /// quoted.
+    pub(super) fn option(name: &str) -> Self {
+        let is_name = (1..=OPTION_CHARS_MAX).contains(&name.len())
+            && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
+        UrlWarning::Ignored(if is_name {
+            format!("unknown option {name}")
+        } else {
+            "unexpected text".to_owned()
+        })
+    }
+}
+
+impl Publisher {
+    /// Parses a URL given outside a pipeline file, and discards any warnings. `topic` is the default topic.
+    pub fn read(url: &str, topic: &str) -> Result<Publisher, String> {
+        let found = Publisher::parse(url, topic).map_err(|error| error.to_string())?;
+        Ok(found.publisher)
+    }
+
+    /// Parses a publisher URL. `topic` is the default topic.
+    pub(super) fn parse(url: &str, topic: &str) -> Result<ParsedUrl, PublisherError> {
+        let (scheme, rest) = match url.split_once("://") {
+            Some(parts) => parts,
+            // Ceilometer's oldest files give only the scheme name.
+            None => (url, ""),
+        };
+        match scheme.to_ascii_lowercase().as_str() {
+            "udp" => {}
+            "notifier" => return NotifierTarget::parse(rest, topic),
+            _ => return Err(unsupported_scheme(scheme)),
+        }
+        let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+        let (authority, surplus) = rest.split_at_checked(end).unwrap_or((rest, ""));
+        let mut target = UdpTarget::parse(authority)?;
+        let (is_compact, warning) = udp_options(surplus)?;
+        if is_compact {
+            target.path += COMPACT;
+        }
+        Ok(ParsedUrl {
+            publisher: Publisher::Udp(target),
+            warnings: warning.into_iter().collect(),
+        })
+    }
+
+    /// Returns the delivery path that readings record.
+    pub fn path(&self) -> &str {
+        match self {
+            Publisher::Udp(target) => target.without_options(),
+            Publisher::Notifier(target) => &target.path,
+        }
+    }
+
+    /// Returns the canonical URL: the path plus the options that distinguish this publisher.
+    pub fn url(&self) -> String {
+        match self {
+            Publisher::Udp(target) => target.path.clone(),
+            Publisher::Notifier(target) => target.url(),
+        }
+    }
+}
+
+impl UdpTarget {
+    /// Whether the target receives compact frames instead of Ceilometer messages.
+    pub(crate) fn is_compact(&self) -> bool {
+        self.path.ends_with(COMPACT)
+    }
+
+    /// Returns the path used in readings, metrics and messages.
+    pub(crate) fn without_options(&self) -> &str {
+        self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
+    }
+
+    fn parse(authority: &str) -> Result<Self, PublisherError> {
+        if authority.contains('@') {
+            return Err(PublisherError::User);
+        }
+        let (host, port) = match authority.rsplit_once(':') {
+            Some((host, port)) if !port.contains(']') => (host, parse_port(port)?),
+            _ => (authority, DEFAULT_UDP_PORT),
+        };
+        // Reject an IPv6 address without brackets, which was split at its last colon.
+        let is_whole = host.starts_with('[') || !host.contains(':');
+        let host = host_in(host).filter(|_| is_whole);
+        let host = host.ok_or(PublisherError::Host)?.to_ascii_lowercase();
+        let path = format!("udp://{}", joined(&host, port));
+        Ok(UdpTarget { host, port, path })
+    }
+}
+
+fn parse_port(text: &str) -> Result<u16, PublisherError> {
+    let digits = text.chars().all(|c| c.is_ascii_digit());
+    text.parse()
+        .ok()
+        .filter(|port| digits && *port > 0)
+        .ok_or_else(|| PublisherError::Port(text.chars().take(8).collect()))
+}
+
+/// Returns the error for an unsupported scheme. Text that does not look like a scheme may be a password and is not
+/// quoted.
+fn unsupported_scheme(scheme: &str) -> PublisherError {
+    let lower = scheme.to_ascii_lowercase();
+    if let Some((name, alternative)) = FOREIGN.iter().find(|(name, _)| *name == lower) {
+        return PublisherError::Foreign(name, alternative);
+    }
+    let is_scheme = |c: char| c.is_ascii_lowercase() || c == '+';
+    if !(1..=16).contains(&lower.len()) || !lower.chars().all(is_scheme) {
+        return PublisherError::NoUrl;
+    }
+    let hint = match nearest(&lower, ["udp", "notifier"]) {
+        Some("udp") => "; did you mean udp",
+        Some(_) => "; did you mean notifier",
+        None => "",
+    };
+    PublisherError::Unknown(scheme.to_owned(), hint)
+}
+
+/// Parses the text after the host and port. Returns whether the format is compact, and a warning for the first ignored
+/// part.
+fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherError> {
+    let (before, fragment) = surplus.split_once('#').unzip();
+    let before = before.unwrap_or(surplus);
+    let (path, query) = before.split_once('?').unwrap_or((before, ""));
+    let (mut is_compact, mut warning) = (false, None);
+    for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+        match (&*name, value.to_ascii_lowercase().as_str()) {
+            ("format", "compact") => is_compact = true,
+            ("format", "ceilometer") => is_compact = false,
+            ("format", _) => return Err(PublisherError::Format(value.chars().take(16).collect())),
+            _ => warning = warning.or(Some(UrlWarning::option(&name))),
+        }
+    }
+    let has_other_text = !matches!(path, "" | "/") || fragment.is_some();
+    Ok((
+        is_compact,
+        warning.or(has_other_text.then(|| UrlWarning::option(""))),
+    ))
+}
+
+/// The options of a `udp://` URL without a host, which stands for all collectors; None for any other URL.
+pub(super) fn options_for_all_collectors(url: &str) -> Option<&str> {
+    let (scheme, rest) = url.split_once("://")?;
+    let has_no_host = rest.is_empty() || rest.starts_with('?');
+    (scheme.eq_ignore_ascii_case("udp") && has_no_host).then_some(rest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    #[test]
+    fn udp_urls_are_normalised() {
+        for (url, host, port, path) in [
+            (
+                "udp://192.168.0.6:4953",
+                "192.168.0.6",
+                4953,
+                "udp://192.168.0.6:4953",
+            ),
+            (
+                "udp://192.168.0.6",
+                "192.168.0.6",
+                4952,
+                "udp://192.168.0.6:4952",
+            ),
+            (
+                "udp://192.168.0.6:4953/",
+                "192.168.0.6",
+                4953,
+                "udp://192.168.0.6:4953",
+            ),
+            (
+                "udp://Controller-1.example:99",
+                "controller-1.example",
+                99,
+                "udp://controller-1.example:99",
+            ),
+            (
+                "udp://[FD00:0::1]:4953",
+                "fd00::1",
+                4953,
+                "udp://[fd00::1]:4953",
+            ),
+            ("udp://[fd00::1]", "fd00::1", 4952, "udp://[fd00::1]:4952"),
+        ] {
+            let target = UdpTarget {
+                host: host.into(),
+                port,
+                path: path.into(),
+            };
+            let found = ParsedUrl {
+                publisher: Publisher::Udp(target),
+                warnings: vec![],
+            };
+            assert_eq!(Publisher::parse(url, ""), Ok(found), "{url}");
+        }
+    }
+
+    #[test]
+    fn text_after_the_port_is_ignored_with_a_warning() {
+        for (url, words) in [
+            ("udp://h:1/x", "unexpected text"),
+            ("udp://h:1?a=b", "unknown option a"),
+            ("udp://h:1/?copies=2&x=y", "unknown option copies"),
+            ("udp://h:1?pass word", "unexpected text"),
+            ("udp://h:1#x", "unexpected text"),
+        ] {
+            let warnings = Publisher::parse(url, "").unwrap().warnings;
+            assert_eq!(warnings, [UrlWarning::Ignored(words.to_owned())], "{url}");
+        }
+    }
+
+    #[test]
+    fn invalid_urls_are_rejected_with_a_specific_error() {
+        use PublisherError::*;
+        let near = "; did you mean udp";
+        for (url, error) in [
+            ("rpc", Foreign("rpc", "; notifier:// replaces rpc://")),
+            (
+                "notifer://",
+                Unknown("notifer".into(), "; did you mean notifier"),
+            ),
+            ("file:///var/log/x", Foreign("file", "")),
+            (
+                "gnocchi://u:hunter2@h",
+                Foreign(
+                    "gnocchi",
+                    "; set meter_dispatchers = gnocchi on the collector",
+                ),
+            ),
+            ("upd://h", Unknown("upd".into(), near)),
+            ("carrier+pigeon://h", Unknown("carrier+pigeon".into(), "")),
+            ("hunter2@h", NoUrl),
+            ("", NoUrl),
+            ("udp", Host),
+            ("udp://", Host),
+            ("udp://:4953", Host),
+            ("udp://a b:4953", Host),
+            ("udp://fd00::1", Host),
+            ("udp://[fd00::1", Host),
+            ("udp://[fd00::1]4953", Host),
+            ("udp://[10.0.0.1]:4953", Host),
+            ("udp://10.0.0.300:4953", Host),
+            ("udp://u:p@h:4953", User),
+            ("udp://h:0", Port("0".into())),
+            ("udp://h:+1", Port("+1".into())),
+            ("udp://h:65536", Port("65536".into())),
+            ("udp://h:", Port(String::new())),
+        ] {
+            assert_eq!(Publisher::parse(url, "t"), Err(error), "{url}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn path_parses_to_the_same_publisher(url in "udp://([a-z]{1,5}|10\\.0\\.0\\.[0-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?") {
+            let found = Publisher::parse(&url, "").unwrap();
+            prop_assert_eq!(Publisher::parse(found.publisher.path(), ""), Ok(found));
+        }
+
+        #[test]
+        fn arbitrary_urls_never_panic(url in any::<String>()) {
+            let _ = Publisher::parse(&url, "t");
+            let _ = Publisher::parse(&format!("udp://{url}"), "t");
+        }
+    }
+
+    #[test]
+    fn the_format_is_part_of_the_url_but_not_of_the_path() {
+        let read = |options: &str| Publisher::parse(&format!("udp://h:1{options}"), "topic");
+        for (options, url, warning_count) in [
+            ("", "udp://h:1", 0),
+            ("?format=ceilometer", "udp://h:1", 0),
+            ("/?format=Compact", "udp://h:1?format=compact", 0),
+            ("?formt=compact", "udp://h:1", 1),
+            ("?x=1&format=compact", "udp://h:1?format=compact", 1),
+        ] {
+            let ParsedUrl {
+                publisher,
+                warnings,
+            } = read(options).unwrap();
+            assert_eq!(
+                (publisher.url().as_str(), warnings.len()),
+                (url, warning_count)
+            );
+            assert_eq!(publisher.path(), "udp://h:1");
+        }
+        let error = read("?format=small").unwrap_err().to_string();
+        assert!(error.ends_with("expected compact or ceilometer"), "{error}");
+    }
+}

@@ -1,0 +1,150 @@
+//! The [`Database`] handle: opens and closes the reader and writer connections.
+
+use std::fmt;
+use std::sync::Arc;
+
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::connection::ManagedConnection;
+use super::error::{StoreError, StoreErrorKind};
+use super::plan::listening::Receptions;
+use super::session::{Access, DbTarget};
+use super::write::writer::Writer;
+use crate::config::HistorySettings;
+use crate::model::{Secret, Shared};
+
+/// Runs a query on the reader connection. This is a macro because an async closure that borrows the
+/// session cannot be bounded by `Send`.
+macro_rules! with_reader {
+    ($database:ident, |$session:ident| $fetch:expr) => {{
+        let mut reader = $database.reader.lock().await;
+        let (mut session, _) = reader.take().await?;
+        let $session = &mut session;
+        let answer = $fetch.await;
+        reader.put_back(session, answer).await
+    }};
+}
+
+/// Runs an operation in its own write transaction, which a dry run rolls back.
+macro_rules! with_writer {
+    ($database:ident, $is_dry:expr, |$transaction:ident| $done:expr) => {{
+        let mut writer = $database.writer()?.await;
+        let mut $transaction = writer.begin().await?;
+        let result = $done.await;
+        match $is_dry {
+            true => writer.undo($transaction, result).await,
+            false => writer.end($transaction, result).await,
+        }
+    }};
+}
+
+pub(crate) use {with_reader, with_writer};
+
+/// An open database. Reads and writes use separate connections, so a read never waits for a write.
+/// Each connection is reopened after a failure.
+pub struct Database {
+    pub(super) target: DbTarget,
+    writer: Option<Mutex<Writer>>,
+    pub(crate) reader: Mutex<ManagedConnection>,
+    history: Shared<HistorySettings>,
+    pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
+}
+
+impl Database {
+    /// Opens a database for reading and writing, given its SQLAlchemy URL.
+    ///
+    /// Fails if the schema needs [`Database::dbsync`].
+    pub async fn open(connection: &Secret) -> Result<Database, StoreError> {
+        let database = Database::new(connection, true)?;
+        database.connect().await?;
+        Ok(database)
+    }
+
+    /// Like [`Database::open`], but tolerates an unavailable server: the transient error is
+    /// returned with the handle, which connects on first use.
+    pub async fn open_or_wait(
+        connection: &Secret,
+    ) -> Result<(Database, Option<StoreError>), StoreError> {
+        let database = Database::new(connection, true)?;
+        match database.connect().await {
+            Ok(()) => Ok((database, None)),
+            Err(error) if error.kind() == StoreErrorKind::Passing => Ok((database, Some(error))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Opens a database for reading only.
+    pub async fn open_read_only(connection: &Secret) -> Result<Database, StoreError> {
+        let database = Database::new(connection, false)?;
+        database.connect().await?;
+        Ok(database)
+    }
+
+    /// Creates a handle that connects on first use.
+    pub(crate) fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
+        let target = DbTarget::of(connection)?;
+        let history = Shared::new(HistorySettings::EVERYTHING);
+        let receptions = Arc::default();
+        let writer = || Writer::new(target.clone(), history.clone(), Arc::clone(&receptions));
+        let writer = is_written.then(|| Mutex::new(writer()));
+        let reader = Mutex::new(ManagedConnection::new(target.clone(), Access::Read));
+        Ok(Database {
+            target,
+            writer,
+            reader,
+            history,
+            receptions,
+        })
+    }
+
+    async fn connect(&self) -> Result<(), StoreError> {
+        if let Some(writer) = &self.writer {
+            writer.lock().await.connect().await?;
+        }
+        self.reader.lock().await.connect().await
+    }
+
+    /// Locks the writer connection.
+    pub(super) fn writer(
+        &self,
+    ) -> Result<impl Future<Output = MutexGuard<'_, Writer>>, StoreError> {
+        let writer = self.writer.as_ref().ok_or(StoreError::ReadOnly)?;
+        Ok(writer.lock())
+    }
+
+    /// Attributes stored readings to the collector with this name.
+    #[must_use]
+    pub fn of_collector(mut self, name: &str) -> Database {
+        if let Some(writer) = &mut self.writer {
+            name.clone_into(&mut writer.get_mut().collector);
+        }
+        self
+    }
+
+    /// Sets downsampling and retention. By default every sample is stored and kept forever.
+    pub fn set_history(&self, history: HistorySettings) {
+        self.history.set(history);
+    }
+
+    /// The current downsampling and retention settings.
+    pub fn history(&self) -> HistorySettings {
+        *self.history.get()
+    }
+
+    /// Closes the connections. Errors are ignored, because all writes are already committed.
+    pub async fn close(&self) {
+        self.reader.lock().await.close().await;
+        if let Some(writer) = &self.writer {
+            writer.lock().await.close().await;
+        }
+    }
+}
+
+impl fmt::Debug for Database {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Database")
+            .field("database", &self.target.shown())
+            .field("read_only", &self.writer.is_none())
+            .finish_non_exhaustive()
+    }
+}

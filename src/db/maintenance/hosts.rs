@@ -1,0 +1,353 @@
+//! Implements the `forget` and `reset-identity` commands.
+//!
+//! Both keep history and deduplication records, so a replayed reading cannot restore removed state.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::config::nearest::all_nearest;
+use crate::db::error::StoreError;
+use crate::db::plan::probed_host;
+use crate::db::plan::rounds;
+use crate::db::plan::seq_set::SeqSet;
+use crate::db::schema;
+use crate::db::session::{OnConflict, SqlTable, table, values};
+use crate::db::write::transaction::{RETIRED, Transaction, seen_of};
+use crate::model::{UtcTime, meters};
+
+/// A host seen within this many seconds counts as active, and its next reading would recreate it: four polls at 15 s,
+/// Ceilometer's shortest usual interval. Two epochs that were both seen within this time belong to two agents.
+const RECENTLY_SEEN_SECONDS: f64 = 60.0;
+
+/// Stores the sequence number up to which each epoch no longer updates current state. The deduplication records are
+/// kept.
+const RETIRED_EPOCHS: SqlTable = table(
+    "ha_seen",
+    "failed to retire the host's agent epochs",
+    OnConflict::Update(&["observer", "epoch", "runs", "seen_at"]),
+);
+
+/// Options for removing a host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct ForgetOptions {
+    /// Remove the host even if it was seen recently.
+    pub force: bool,
+    /// Report the outcome without changing anything.
+    pub dry_run: bool,
+}
+
+/// The outcome of the `forget` command.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Forgetting {
+    /// The host was removed, or would be in a dry run.
+    Forgotten(Forgotten),
+    /// Nothing was changed, because the host reported or was probed recently.
+    HeardLately {
+        /// The agent that reported: the host's own, or one that probes it.
+        observer: String,
+        /// The age of that report.
+        age_seconds: f64,
+    },
+    /// No host has this name.
+    Unknown {
+        /// The most similar known names.
+        nearest: Vec<String>,
+    },
+}
+
+/// The number of rows that were removed, by kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub struct Forgotten {
+    /// States that the host reported.
+    pub states: u64,
+    /// States that other hosts reported about the host.
+    pub states_of_others: u64,
+    /// Paths over which the host's readings were received.
+    pub paths: u64,
+    /// The host's instance polling rounds.
+    pub rounds: u64,
+    /// The host's rows in `ha_observer`.
+    pub observers: u64,
+    /// The age of the newest stored reading from or about the host.
+    pub last_heard_seconds: f64,
+}
+
+/// The outcome of the `reset-identity` command, which makes a lower epoch current. This is needed when a host lost its
+/// state directory while its clock was behind.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Resetting {
+    /// The identity was reset, or would be in a dry run.
+    Reset(Reset),
+    /// Nothing was changed, because the most recently seen epoch is already the highest.
+    NotNeeded {
+        /// The current epoch.
+        epoch: i64,
+        /// How long ago that epoch was last seen.
+        age_seconds: f64,
+    },
+    /// Nothing was changed, because the highest epoch was also seen recently.
+    StillThere {
+        /// The highest epoch.
+        epoch: i64,
+        /// How long ago that epoch was last seen.
+        age_seconds: f64,
+    },
+    /// No host of this name has reported.
+    Unknown {
+        /// The most similar known names.
+        nearest: Vec<String>,
+    },
+}
+
+/// The changes made by an identity reset.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Reset {
+    /// The new current epoch.
+    pub epoch: i64,
+    /// How long ago the new current epoch was last seen.
+    pub age_seconds: f64,
+    /// The previous current epoch.
+    pub was_epoch: i64,
+    /// The number of retired epochs, which no longer update current state.
+    pub retired: usize,
+    /// The number of states that were removed.
+    pub states: u64,
+}
+
+/// What the database records about one epoch of an observer.
+#[derive(Debug, Clone, Copy, Default)]
+struct KnownEpoch {
+    /// The highest sequence number in the deduplication records or in current state.
+    last: i64,
+    /// When a reading of the epoch was last stored; 0 if the epoch appears only in current state.
+    seen_at: i64,
+    /// The sequence number up to which readings no longer update current state.
+    retired_seq: i64,
+}
+
+impl Transaction {
+    /// Removes a host's current state, unless the host is unknown or was seen recently.
+    pub(crate) async fn forget_host(
+        &mut self,
+        host: &str,
+        force: bool,
+    ) -> Result<Forgetting, StoreError> {
+        let mut sightings = self.known_observers().await?;
+        let mut names: BTreeSet<String> = sightings.iter().map(|(name, _)| name.clone()).collect();
+        sightings.retain(|(observer, _)| observer == host);
+        let text = "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
+             FROM ha_state AS state LEFT JOIN ha_round AS round \
+             ON round.observer = state.observer AND round.round = state.round \
+             WHERE meter IN (?,?,?,?,?)";
+        let meters = probed_host::METERS.map(Into::into).into();
+        let fetch = self
+            .session
+            .fetch_all("failed to look up the host", text, meters);
+        let probes: Vec<(String, String, String, i64, Option<i64>)> = fetch.await?;
+        // Observers stop probing the addresses that an agent reported once it is removed.
+        let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
+        let values = values![host, &*meters::HOST.name];
+        let fetch = self
+            .session
+            .fetch_one("failed to look up the host", text, values);
+        let reported: i64 = fetch.await?;
+        let mut of_others = Vec::new();
+        for (observer, meter, resource_id, own, shared) in probes {
+            let at = own.max(shared.unwrap_or(own));
+            match probed_host::host_of(&observer, &meter, &resource_id) {
+                Some(about) if about == host => {
+                    sightings.extend((reported == 0).then(|| (observer.clone(), at)));
+                    of_others.push((observer, meter, resource_id));
+                }
+                Some(about) => drop(names.insert(about.to_owned())),
+                None => {}
+            }
+        }
+        let last = sightings
+            .into_iter()
+            .max_by_key(|(observer, at)| (*at, observer.clone()));
+        let Some((observer, at)) = last else {
+            let nearest = nearest(host, &names);
+            return Ok(Forgetting::Unknown { nearest });
+        };
+        let age_seconds = self.age(at);
+        if age_seconds < RECENTLY_SEEN_SECONDS && !force {
+            return Ok(Forgetting::HeardLately {
+                observer,
+                age_seconds,
+            });
+        }
+        // Record the silence, so that timelines still show it afterwards.
+        let text = "INSERT INTO ha_change \
+             (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
+             SELECT ?, state.observer, meter, resource_id, heartbeat.epoch, first_seq + round_place, volume, volume, \
+             heartbeat.received_at FROM ha_state AS state JOIN ha_round AS heartbeat \
+             ON heartbeat.observer = state.observer AND heartbeat.round = state.round \
+             WHERE state.observer = ? AND meter = 'compute.heartbeat' AND heartbeat.round = ? \
+             AND heartbeat.received_at < ? - heartbeat.believed_for";
+        let values = values![self.now, host, rounds::HEARTBEAT_ROUND, self.now];
+        self.session
+            .run("failed to delete the host's current state", text, values)
+            .await?;
+        // Retire the known readings, so that no replay restores the host, through `store` or `store_states`.
+        self.retire(host, |_, last| last).await?;
+        self.delete_from("ha_host_key", host).await?;
+        let mut forgotten = Forgotten {
+            last_heard_seconds: age_seconds,
+            ..Forgotten::default()
+        };
+        // These include the host's probes of itself, which are deleted and counted only here.
+        for (observer, meter, resource_id) in of_others {
+            let count = match observer == host {
+                true => &mut forgotten.states,
+                false => &mut forgotten.states_of_others,
+            };
+            let text = "DELETE FROM ha_state WHERE observer = ? AND meter = ? AND resource_id = ?";
+            let values = values![observer, meter, resource_id];
+            *count += self
+                .session
+                .run("failed to delete the host's current state", text, values)
+                .await?
+                .changed;
+        }
+        forgotten.states += self.delete_from("ha_state", host).await?;
+        forgotten.paths = self.delete_from("ha_path", host).await?;
+        forgotten.rounds = self.delete_from("ha_instance_round", host).await?;
+        forgotten.observers = self.delete_from("ha_observer", host).await?;
+        self.delete_from("ha_round", host).await?;
+        for table in ["ha_liveness", "ha_maintenance", "ha_host_alias"] {
+            let dropped = self.delete_from(table, host).await;
+            schema::unless_outdated(&mut self.session, dropped).await?;
+        }
+        Ok(Forgetting::Forgotten(forgotten))
+    }
+
+    /// Makes an observer's most recently seen epoch the current one. Readings of its other epochs are stored only as
+    /// history from then on.
+    pub(crate) async fn reset_identity(&mut self, host: &str) -> Result<Resetting, StoreError> {
+        let mut epochs = self.epochs(host).await?;
+        epochs.retain(|_, known| known.retired_seq < RETIRED);
+        let newest = epochs.last_key_value();
+        let last = epochs
+            .iter()
+            .max_by_key(|(epoch, known)| (known.seen_at, **epoch));
+        let (Some((&newest, top)), Some((&epoch, known))) = (newest, last) else {
+            let observers = self.known_observers().await?;
+            let names = observers.into_iter().map(|(name, _)| name).collect();
+            let nearest = nearest(host, &names);
+            return Ok(Resetting::Unknown { nearest });
+        };
+        let (age_seconds, age_of_newest) = (self.age(known.seen_at), self.age(top.seen_at));
+        if epoch == newest {
+            return Ok(Resetting::NotNeeded { epoch, age_seconds });
+        }
+        if age_of_newest < RECENTLY_SEEN_SECONDS {
+            return Ok(Resetting::StillThere {
+                epoch: newest,
+                age_seconds: age_of_newest,
+            });
+        }
+        let up_to = |other, _| if other == epoch { 0 } else { RETIRED };
+        let retired = self.retire(host, up_to).await?;
+        // States of higher epochs would outrank every reading of the new current epoch.
+        let states = self.delete_from("ha_state", host).await?;
+        for table in ["ha_path", "ha_round", "ha_instance_round", "ha_observer"] {
+            self.delete_from(table, host).await?;
+        }
+        Ok(Resetting::Reset(Reset {
+            epoch,
+            age_seconds,
+            was_epoch: newest,
+            retired,
+            states,
+        }))
+    }
+
+    /// Lists the observers that have a state, path or agent record, each with its last arrival time per table.
+    async fn known_observers(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
+        let text = "SELECT observer, max(received_at) FROM ha_state GROUP BY observer \
+             UNION ALL SELECT observer, max(received_at) FROM ha_path GROUP BY observer \
+             UNION ALL SELECT observer, received_at FROM ha_observer";
+        self.session
+            .fetch_all("failed to list reporting hosts", text, vec![])
+            .await
+    }
+
+    /// The age of a timestamp in seconds, by the database's clock.
+    fn age(&self, at: i64) -> f64 {
+        UtcTime::from_unix_micros(self.now).seconds_since(UtcTime::from_unix_micros(at))
+    }
+
+    /// Deletes an observer's rows from a table and returns their number.
+    async fn delete_from(&mut self, table: &str, observer: &str) -> Result<u64, StoreError> {
+        let text = format!("DELETE FROM {table} WHERE observer IN (*)");
+        self.session
+            .run_for(
+                "failed to delete the host's current state",
+                &text,
+                &[observer],
+            )
+            .await
+    }
+
+    /// Reads the known epochs of an observer.
+    async fn epochs(&mut self, observer: &str) -> Result<BTreeMap<i64, KnownEpoch>, StoreError> {
+        let operation = "failed to read the host's agent epochs";
+        let text = "SELECT epoch, runs, seen_at, retired_seq FROM ha_seen WHERE observer = ?";
+        let fetch = self.session.fetch_all(operation, text, values![observer]);
+        let seen: Vec<(i64, Vec<u8>, i64, i64)> = fetch.await?;
+        let mut epochs = BTreeMap::new();
+        for (epoch, runs, seen_at, retired_seq) in seen {
+            let runs = seen_of(observer, epoch, &runs);
+            let known = KnownEpoch {
+                last: i64::try_from(runs.last()).unwrap_or(i64::MAX),
+                seen_at,
+                retired_seq,
+            };
+            epochs.insert(epoch, known);
+        }
+        let text = "SELECT epoch, max(seq) FROM (SELECT epoch, seq FROM ha_state WHERE observer = ? \
+             UNION ALL SELECT epoch, seq FROM ha_observer WHERE observer = ?) AS positions GROUP BY epoch";
+        let fetch = self
+            .session
+            .fetch_all(operation, text, values![observer, observer]);
+        let shown: Vec<(i64, i64)> = fetch.await?;
+        for (epoch, last) in shown {
+            let known = epochs.entry(epoch).or_default();
+            known.last = known.last.max(last);
+        }
+        Ok(epochs)
+    }
+
+    /// Retires each of an observer's epochs up to `up_to(epoch, highest sequence number)`: those readings never update
+    /// current state again. The deduplication records are kept, so that duplicates are still detected. Returns the
+    /// number of epochs whose limit was raised.
+    async fn retire(
+        &mut self,
+        observer: &str,
+        up_to: impl Fn(i64, i64) -> i64,
+    ) -> Result<usize, StoreError> {
+        let mut rows = Vec::new();
+        for (epoch, known) in self.epochs(observer).await? {
+            let up_to = up_to(epoch, known.last);
+            if up_to > known.retired_seq {
+                rows.push(vec![
+                    ("observer", observer.into()),
+                    ("epoch", epoch.into()),
+                    // Used only for an epoch that has no deduplication record yet.
+                    ("runs", SeqSet::default().encode().into()),
+                    ("seen_at", self.now.into()),
+                    ("retired_seq", up_to.into()),
+                ]);
+            }
+        }
+        let count = rows.len();
+        self.session.put(&RETIRED_EPOCHS, rows).await?;
+        self.cache.forget();
+        Ok(count)
+    }
+}
+
+fn nearest(host: &str, names: &BTreeSet<String>) -> Vec<String> {
+    let nearest = all_nearest(host, names.iter().map(String::as_str));
+    nearest.into_iter().map(str::to_owned).collect()
+}

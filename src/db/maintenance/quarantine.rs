@@ -1,0 +1,61 @@
+//! Lists, shows and purges quarantined messages.
+
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, FromRow, SqlRow, values};
+use crate::db::write::transaction::Transaction;
+use crate::model::{Quarantined, QuarantinedMessage, UtcTime};
+
+impl FromRow for Quarantined {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Quarantined {
+            id: row.read()?,
+            at: UtcTime::from_unix_micros(row.read()?),
+            age_seconds: row.read()?,
+            reason: row.read()?,
+            detail: row.read()?,
+            observer: row.read()?,
+            meter: row.read()?,
+            resource_id: row.read()?,
+            message_id: row.read()?,
+        })
+    }
+}
+
+/// Lists the quarantined messages, newest first.
+pub(crate) async fn list(session: &mut DbSession) -> Result<Vec<Quarantined>, StoreError> {
+    let text = "SELECT id, quarantined_at, (now - quarantined_at) / 1e6, reason, detail, observer, meter, \
+         resource_id, message_id FROM ha_quarantine CROSS JOIN ha_clock ORDER BY id DESC";
+    session
+        .fetch_all("failed to list quarantined messages", text, vec![])
+        .await
+}
+
+/// Reads one quarantined message with its content; None if the ID is unknown.
+pub(crate) async fn show(
+    session: &mut DbSession,
+    id: i64,
+) -> Result<Option<QuarantinedMessage>, StoreError> {
+    let about = list(session).await?.into_iter().find(|row| row.id == id);
+    let text = "SELECT message FROM ha_quarantine WHERE id = ?";
+    let fetch = session.fetch_all("failed to read the quarantined message", text, values![id]);
+    let found: Vec<String> = fetch.await?;
+    let message = about.zip(found.into_iter().next());
+    Ok(message.map(|(about, message)| QuarantinedMessage { about, message }))
+}
+
+impl Transaction {
+    /// Deletes the given quarantined messages, or all of them. Returns the IDs that were deleted.
+    pub(crate) async fn purge_quarantine(
+        &mut self,
+        ids: Option<&[i64]>,
+    ) -> Result<Vec<i64>, StoreError> {
+        let operation = "failed to delete quarantined messages";
+        let text = "SELECT id FROM ha_quarantine ORDER BY id";
+        let mut purged: Vec<i64> = self.session.fetch_all(operation, text, vec![]).await?;
+        purged.retain(|id| ids.is_none_or(|ids| ids.contains(id)));
+        let text = "DELETE FROM ha_quarantine WHERE id IN (*)";
+        self.session.run_for(operation, text, &purged).await?;
+        self.cache.is_quarantine_counted = false;
+        Ok(purged)
+    }
+}

@@ -1,0 +1,411 @@
+//! Deletes expired data in small steps.
+//!
+//! Each step scans a bounded number of rows on the reader connection, and opens a short write
+//! transaction only if it found something to delete.
+
+use std::time::Duration;
+
+use sqlx::AssertSqlSafe;
+
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, SqlValue, values};
+use crate::db::write::history::METADATA;
+use crate::db::write::transaction::{MESSAGE_HORIZON_MICROS, Transaction};
+use crate::model::UtcTime;
+
+/// The number of rows that a retention pass deleted, by kind.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Expired {
+    /// Samples.
+    pub samples: u64,
+    /// Resources that no sample refers to any more.
+    pub resources: u64,
+    /// Meters that no sample refers to any more.
+    pub meters: u64,
+    /// State changes.
+    pub changes: u64,
+    /// Nova notifications.
+    pub notifications: u64,
+    /// Deduplication records of observers that have no current state.
+    pub seen: u64,
+    /// Message IDs of plain Ceilometer senders.
+    pub messages: u64,
+}
+
+impl Expired {
+    /// Adds the counts of a later step.
+    pub fn add(&mut self, more: Expired) {
+        self.samples += more.samples;
+        self.resources += more.resources;
+        self.meters += more.meters;
+        self.changes += more.changes;
+        self.notifications += more.notifications;
+        self.seen += more.seen;
+        self.messages += more.messages;
+    }
+}
+
+/// The maximum number of IDs that one step scans. Deleting that many samples blocks other writers for a few
+/// milliseconds.
+const CHUNK_MAX: i64 = 1000;
+
+/// The maximum number of resources that one step deletes. Each may have fifty metadata rows.
+const RESOURCES_SWEPT_MAX: usize = 64;
+
+/// The maximum number of deduplication records, one per agent epoch, that one step deletes.
+const SEEN_SWEPT_MAX: i64 = 64;
+
+/// The maximum number of message IDs, changes or notifications that one step deletes.
+const OLDEST_SWEPT_MAX: i64 = 4096;
+
+/// How long the deduplication records of an observer without current state are kept. Without them, a replay of its old
+/// readings would restore a removed host. The message IDs of plain Ceilometer senders are kept equally long.
+const SEEN_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
+
+/// Matches expired samples by `recorded_at`, or by `timestamp` if that is null. A sample with neither counts as
+/// expired; Ceilometer kept those forever.
+const IS_EXPIRED: &str =
+    "(coalesce(recorded_at, timestamp) IS NULL OR coalesce(recorded_at, timestamp) < ?)";
+
+/// Matches the `ha_seen` rows of observers that have no current state.
+const WITHOUT_CURRENT_STATE: &str = "NOT EXISTS (SELECT 1 FROM ha_observer WHERE ha_observer.observer = ha_seen.observer) \
+     AND NOT EXISTS (SELECT 1 FROM ha_state WHERE ha_state.observer = ha_seen.observer)";
+
+/// How much of the history a retention pass scans.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reach {
+    /// Samples from the lowest ID up to the first chunk without an expired sample. IDs grow with the recording time.
+    Front,
+    /// Like `Front`, followed by the rows that no sample refers to any more.
+    FrontAndOrphans,
+    /// Like `FrontAndOrphans`, but scans every sample, because the database's clock may have been wrong for a while.
+    Whole,
+}
+
+/// The progress of one retention pass, which [`crate::db::Database::sweep`] runs step by step.
+#[derive(Debug, Clone)]
+pub struct Sweep {
+    keep: Option<Duration>,
+    reach: Reach,
+    pub(crate) is_dry: bool,
+    stage: Stage,
+    /// The ID after which the scan continues.
+    after: i64,
+    /// The ID up to which every sample has been deleted.
+    floor: i64,
+    is_at_floor: bool,
+}
+
+/// The kind of rows that a pass is currently processing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// Samples.
+    Samples,
+    /// Resources without samples, with their metadata.
+    Resources,
+    /// Meters without samples.
+    Meters,
+    /// State changes.
+    Changes,
+    /// Nova notifications.
+    Notifications,
+    /// Deduplication records of observers without current state.
+    Seen,
+    /// Message IDs of plain Ceilometer senders.
+    Messages,
+    /// The pass has finished.
+    Over,
+}
+
+impl Sweep {
+    /// Creates a pass that deletes data older than `keep`; None keeps all history. `floor` is the previous pass's
+    /// [`Sweep::floor`]. Samples up to that ID are skipped, except with [`Reach::Whole`].
+    pub fn new(keep: Option<Duration>, reach: Reach, floor: i64) -> Self {
+        let floor = match reach {
+            Reach::Whole => i64::MIN,
+            Reach::Front | Reach::FrontAndOrphans => floor,
+        };
+        let stage = match (keep, reach) {
+            (Some(_), _) => Stage::Samples,
+            (None, Reach::Front) => Stage::Messages,
+            (None, Reach::FrontAndOrphans | Reach::Whole) => Stage::Seen,
+        };
+        Sweep {
+            keep,
+            reach,
+            is_dry: false,
+            stage,
+            after: floor,
+            floor,
+            is_at_floor: true,
+        }
+    }
+
+    /// Creates a dry run of a full pass, which counts expired rows without deleting them.
+    pub fn dry(keep: Duration) -> Self {
+        Sweep {
+            is_dry: true,
+            ..Sweep::new(Some(keep), Reach::Whole, i64::MIN)
+        }
+    }
+
+    /// Whether the pass has finished.
+    pub fn is_over(&self) -> bool {
+        self.stage == Stage::Over
+    }
+
+    /// The ID up to which every sample has been deleted.
+    pub fn floor(&self) -> i64 {
+        self.floor
+    }
+
+    /// The oldest sample time that is kept, in Unix microseconds.
+    fn cutoff(&self, now: i64) -> i64 {
+        let keep = self.keep.map(|keep| i64::try_from(keep.as_micros()));
+        match keep {
+            Some(Ok(micros)) => now.saturating_sub(micros),
+            Some(Err(_)) | None => i64::MIN,
+        }
+    }
+
+    /// Continues the scan after an ID, or moves to the next stage if there is none.
+    fn advance(&mut self, last_id: Option<i64>) {
+        self.after = last_id.unwrap_or(i64::MIN);
+        if last_id.is_some() {
+            return;
+        }
+        self.stage = match self.stage {
+            Stage::Samples if self.reach == Reach::Front => Stage::Changes,
+            Stage::Samples => Stage::Resources,
+            Stage::Resources => Stage::Meters,
+            Stage::Meters if self.is_dry => Stage::Over,
+            Stage::Meters => Stage::Changes,
+            Stage::Changes => Stage::Notifications,
+            Stage::Notifications if self.reach == Reach::Front => Stage::Messages,
+            Stage::Notifications => Stage::Seen,
+            Stage::Seen => Stage::Messages,
+            Stage::Messages | Stage::Over => Stage::Over,
+        }
+    }
+}
+
+/// One step of a pass: the planned deletions and the progress afterwards.
+pub(crate) struct Step {
+    /// The `DELETE` statements. Each rechecks its condition, because rows may have been added since the scan.
+    deletes: Vec<(String, Vec<SqlValue>)>,
+    /// The number of rows to delete, as counted by the scan.
+    pub(crate) found: Expired,
+    /// The progress of the pass after this step.
+    pub(crate) next: Sweep,
+    stage: Stage,
+}
+
+impl Step {
+    /// Whether the step has nothing to delete.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.deletes.is_empty()
+    }
+}
+
+/// Scans for expired rows and plans the next step.
+pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<Step, StoreError> {
+    let now = session.now().await?;
+    let mut step = Step {
+        deletes: Vec::new(),
+        found: Expired::default(),
+        next: sweep.clone(),
+        stage: sweep.stage,
+    };
+    match sweep.stage {
+        Stage::Samples => scan_samples(session, &mut step, now).await?,
+        Stage::Resources => {
+            let resource = ("resource", "internal_id", "resource_id");
+            step.found.resources = scan_unused(session, &mut step, now, resource).await?;
+        }
+        Stage::Meters => {
+            let meter = ("meter", "id", "meter_id");
+            step.found.meters = scan_unused(session, &mut step, now, meter).await?;
+        }
+        Stage::Seen => scan_seen(session, &mut step, now).await?,
+        Stage::Changes => {
+            let before = sweep.cutoff(now);
+            scan_oldest(session, &mut step, ("ha_change", "id", "since"), before).await?;
+        }
+        Stage::Notifications => {
+            let notifications = ("ha_notification", "message_id", "sent_at");
+            scan_oldest(session, &mut step, notifications, sweep.cutoff(now)).await?;
+        }
+        Stage::Messages | Stage::Over => {
+            let messages = ("ha_seen_message", "message_id", "seen_at");
+            let before = now - MESSAGE_HORIZON_MICROS;
+            scan_oldest(session, &mut step, messages, before).await?;
+        }
+    }
+    Ok(step)
+}
+
+/// The oldest sample time that is kept, in the format of Ceilometer's tables.
+fn cutoff(session: &DbSession, sweep: &Sweep, now: i64) -> String {
+    let cutoff = UtcTime::from_unix_micros(sweep.cutoff(now));
+    session.engine().format_time(cutoff)
+}
+
+async fn scan_samples(
+    session: &mut DbSession,
+    step: &mut Step,
+    now: i64,
+) -> Result<(), StoreError> {
+    let sweep = &mut step.next;
+    let cutoff = cutoff(session, sweep, now);
+    let text = format!(
+        "SELECT max(id), count(*), count(CASE WHEN {IS_EXPIRED} THEN 1 END) \
+         FROM (SELECT id, recorded_at, timestamp FROM sample WHERE id > ? ORDER BY id LIMIT ?) AS chunk"
+    );
+    let values = values![cutoff.as_str(), sweep.after, CHUNK_MAX];
+    let operation = "failed to scan for expired samples";
+    let (end, scanned, expired): (Option<i64>, i64, i64) = session
+        .fetch_one(operation, AssertSqlSafe(text), values)
+        .await?;
+    let end = end.filter(|_| expired > 0 || sweep.reach == Reach::Whole);
+    if let Some(end) = end.filter(|_| expired > 0) {
+        let text = format!("DELETE FROM sample WHERE id > ? AND id <= ? AND {IS_EXPIRED}");
+        step.deletes.push((text, values![sweep.after, end, cutoff]));
+    }
+    step.found.samples = expired.unsigned_abs();
+    sweep.is_at_floor &= scanned == expired;
+    if let Some(end) = end.filter(|_| sweep.is_at_floor) {
+        sweep.floor = end;
+    }
+    sweep.advance(end);
+    Ok(())
+}
+
+/// Scans the next chunk of `table` for rows that no unexpired sample refers to through `column`, and returns their
+/// number. If there are too many for one step, the chunk ends at the last row taken.
+async fn scan_unused(
+    session: &mut DbSession,
+    step: &mut Step,
+    now: i64,
+    (table, id, column): (&str, &str, &str),
+) -> Result<u64, StoreError> {
+    let sweep = &mut step.next;
+    let operation = "failed to scan for unused resources and meters";
+    let text = format!(
+        "SELECT max({id}) FROM (SELECT {id} FROM {table} WHERE {id} > ? ORDER BY {id} LIMIT ?) AS chunk"
+    );
+    let values = values![sweep.after, CHUNK_MAX];
+    let mut end: Option<i64> = session
+        .fetch_one(operation, AssertSqlSafe(text), values)
+        .await?;
+    // Scalar subqueries, because MySQL turns NOT EXISTS into an antijoin that reads all of `sample`.
+    let text = format!(
+        "SELECT {id} FROM {table} WHERE {id} > ? AND {id} <= ? AND \
+         (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} AND NOT {IS_EXPIRED} LIMIT 1) IS NULL \
+         ORDER BY {id}"
+    );
+    let values = values![sweep.after, end, cutoff(session, sweep, now)];
+    let mut ids: Vec<i64> = session
+        .fetch_all(operation, AssertSqlSafe(text), values)
+        .await?;
+    if ids.len() > RESOURCES_SWEPT_MAX {
+        ids.truncate(RESOURCES_SWEPT_MAX);
+        end = ids.last().copied();
+    }
+    sweep.advance(end);
+    if !ids.is_empty() {
+        // Metadata rows refer to their resource, so they are deleted first.
+        let metadata = METADATA.iter().map(|metadata| (metadata.name, "id"));
+        let metadata = metadata.filter(|_| table == "resource");
+        let marks = vec!["?"; ids.len()].join(",");
+        for (table, id) in metadata.chain([(table, id)]) {
+            let text = format!(
+                "DELETE FROM {table} WHERE {id} IN ({marks}) \
+                 AND (SELECT 1 FROM sample WHERE sample.{column} = {table}.{id} LIMIT 1) IS NULL"
+            );
+            let values = ids.iter().map(|id| (*id).into()).collect();
+            step.deletes.push((text, values));
+        }
+    }
+    Ok(u64::try_from(ids.len()).unwrap_or(u64::MAX))
+}
+
+async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result<(), StoreError> {
+    let before = now - SEEN_HORIZON_MICROS;
+    let text = format!(
+        "SELECT observer, epoch FROM ha_seen WHERE seen_at < ? AND {WITHOUT_CURRENT_STATE} \
+         ORDER BY observer, epoch LIMIT ?"
+    );
+    let operation = "failed to scan for deduplication records of removed hosts";
+    let fetch = session.fetch_all(
+        operation,
+        AssertSqlSafe(text),
+        values![before, SEEN_SWEPT_MAX],
+    );
+    let found: Vec<(String, i64)> = fetch.await?;
+    let text = format!(
+        "DELETE FROM ha_seen WHERE observer = ? AND epoch = ? AND seen_at < ? AND {WITHOUT_CURRENT_STATE}"
+    );
+    let deletes = found.into_iter();
+    let deletes = deletes.map(|(observer, epoch)| (text.clone(), values![observer, epoch, before]));
+    step.deletes = deletes.collect();
+    let is_more = !step.deletes.is_empty();
+    step.next.advance(is_more.then_some(i64::MIN));
+    Ok(())
+}
+
+/// Plans the deletion of the oldest expired rows of a table, given its key and time columns.
+async fn scan_oldest(
+    session: &mut DbSession,
+    step: &mut Step,
+    (table, key, at): (&str, &str, &str),
+    before: i64,
+) -> Result<(), StoreError> {
+    let text =
+        format!("SELECT count(*) FROM (SELECT 1 FROM {table} WHERE {at} < ? LIMIT 1) AS old");
+    let operation = "failed to scan for expired state changes, notifications and message IDs";
+    let fetch = session.fetch_one(operation, AssertSqlSafe(text), values![before]);
+    let found: i64 = fetch.await?;
+    if found > 0 {
+        let oldest = format!("FROM {table} WHERE {at} < ? ORDER BY {at} LIMIT ?");
+        let text = session.engine().choose(
+            format!("DELETE FROM {table} WHERE {key} IN (SELECT {key} {oldest})"),
+            format!("DELETE {oldest}"),
+        );
+        step.deletes.push((text, values![before, OLDEST_SWEPT_MAX]));
+    }
+    step.next.advance((found > 0).then_some(i64::MIN));
+    Ok(())
+}
+
+impl Transaction {
+    /// Runs a step's deletions and returns the number of deleted rows.
+    pub(crate) async fn delete(&mut self, step: Step) -> Result<Expired, StoreError> {
+        let mut deleted = Expired::default();
+        let count = match step.stage {
+            Stage::Samples => &mut deleted.samples,
+            Stage::Resources => &mut deleted.resources,
+            Stage::Meters => &mut deleted.meters,
+            Stage::Changes => &mut deleted.changes,
+            Stage::Notifications => &mut deleted.notifications,
+            Stage::Seen => &mut deleted.seen,
+            Stage::Messages | Stage::Over => &mut deleted.messages,
+        };
+        for (text, values) in step.deletes {
+            let is_metadata = text.starts_with("DELETE FROM metadata_");
+            let operation = "failed to delete expired rows";
+            let done = self
+                .session
+                .run(operation, AssertSqlSafe(text), values)
+                .await?;
+            *count += if is_metadata { 0 } else { done.changed };
+        }
+        if !matches!(
+            step.stage,
+            Stage::Samples | Stage::Changes | Stage::Notifications | Stage::Messages
+        ) {
+            // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
+            self.cache.forget();
+        }
+        Ok(deleted)
+    }
+}

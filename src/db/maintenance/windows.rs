@@ -1,0 +1,68 @@
+//! Starts and ends the maintenance of a host.
+
+use crate::config::nearest::all_nearest;
+use crate::db::error::StoreError;
+use crate::db::session::{OnConflict, SqlTable, table, values};
+use crate::db::write::transaction::Transaction;
+use crate::model::{HostNames, Maintenance, Resolved};
+
+const WINDOWS: SqlTable = table(
+    "ha_maintenance",
+    "failed to store the maintenance period",
+    OnConflict::Update(&["observer"]),
+);
+
+/// The result of starting or ending maintenance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum MaintenanceChange {
+    /// The change was made for the host whose agent has this name.
+    Done(String),
+    /// There was no maintenance to end on this host.
+    NotActive(String),
+    /// The name matches all of these hosts.
+    Ambiguous(Vec<String>),
+    /// No agent has this name; these are the most similar ones.
+    Unknown(Vec<String>),
+}
+
+impl Transaction {
+    /// Replaces a host's maintenance period, or ends it if `window` is None.
+    pub(super) async fn set_maintenance(
+        &mut self,
+        name: &str,
+        window: Option<&Maintenance>,
+    ) -> Result<MaintenanceChange, StoreError> {
+        let text = "SELECT observer FROM ha_observer";
+        let fetch = self.session.fetch_all("failed to list hosts", text, vec![]);
+        let agents: Vec<String> = fetch.await?;
+        let agents = || agents.iter().map(String::as_str);
+        let owned = |names: Vec<&str>| names.into_iter().map(str::to_owned).collect();
+        let host = match HostNames::from_iter(agents()).resolve(name) {
+            Resolved::Host(host) => host.to_owned(),
+            Resolved::Ambiguous(hosts) => return Ok(MaintenanceChange::Ambiguous(owned(hosts))),
+            Resolved::Unknown => {
+                let nearest = all_nearest(name, agents());
+                return Ok(MaintenanceChange::Unknown(owned(nearest)));
+            }
+        };
+        let Some(window) = window else {
+            let text =
+                "UPDATE ha_maintenance SET expires_at = ? WHERE observer = ? AND expires_at > ?";
+            let values = values![self.now, &host, self.now];
+            let done = self.session.run(WINDOWS.operation, text, values).await?;
+            return Ok(match done.changed {
+                0 => MaintenanceChange::NotActive(host),
+                _ => MaintenanceChange::Done(host),
+            });
+        };
+        let row = vec![
+            ("observer", (&host).into()),
+            ("set_at", self.now.into()),
+            ("expires_at", window.until.unix_micros().into()),
+            ("reason", (&window.reason).into()),
+            ("set_by", (&window.set_by).into()),
+        ];
+        self.session.put(&WINDOWS, vec![row]).await?;
+        Ok(MaintenanceChange::Done(host))
+    }
+}

@@ -1,0 +1,60 @@
+//! Stores sample history in Ceilometer's tables and current state in the `ha_*` tables.
+//!
+//! [`Database`] is the entry point for SQLite, MySQL and MariaDB. Its methods are defined in the
+//! module they belong to:
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `schema` | migrations and views; the table definitions are in `sql/` |
+//! | `write` | the write path: one transaction per batch |
+//! | `plan` | the write path's decisions, as pure functions |
+//! | `queries` | reads of current state and history |
+//! | `evidence` | the decider's reads of host and guest state |
+//! | `journal` | the decider's lease, journal, incidents and operator commands |
+//! | `maintenance` | retention, host removal, quarantine management |
+//! | `session` | connections and SQL dialects |
+
+pub(crate) mod connection;
+pub(crate) mod database;
+pub(crate) mod error;
+mod json;
+mod maintenance;
+mod plan;
+pub(crate) mod queries;
+pub(crate) mod schema;
+pub(crate) mod session;
+mod write;
+
+pub use self::database::Database;
+pub use self::error::{StoreError, StoreErrorKind};
+pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, Resetting};
+pub use self::maintenance::retention::{Expired, Reach, Sweep};
+#[cfg(feature = "decider")]
+pub(crate) use self::maintenance::windows::MaintenanceChange;
+#[cfg(feature = "decider")]
+pub(crate) use self::plan::first_samples::SMALL_FLEET;
+pub use self::plan::identity::IdentityConflict;
+pub use self::plan::rows::{HeldBack, RowRefusal};
+pub use self::queries::CHANGES_MAX;
+pub(crate) use self::queries::change_feed::{ChangeFeed, Roster};
+pub use self::queries::export::StoredSample;
+pub use self::queries::fleet::{ChangeCursor, FleetChanges};
+pub use self::queries::host_keys::{HostKeyUse, users as key_users};
+pub use self::queries::search::{Resources, Samples};
+pub use self::schema::DatabaseInfo;
+#[cfg(feature = "decider")]
+pub(crate) use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
+pub use self::write::report::StoreReport;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `CollectorHeartbeat`")]
+pub type SignOfLife = CollectorHeartbeat;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `FleetChanges`")]
+pub type News = FleetChanges;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `ChangeCursor`")]
+pub type NewsMark = ChangeCursor;

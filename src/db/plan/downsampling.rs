@@ -1,0 +1,266 @@
+//! Selects which readings of frequent meters are stored as history.
+//!
+//! Existing consumers that count samples expect one every 30 s. The first reading of each interval
+//! is stored regardless of its value, because extra samples during a failure would bias averages.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::time::Duration;
+
+use super::rows::AgentReading;
+use crate::model::meters;
+
+/// The range over which the hosts' downsampling periods are staggered, in microseconds. A fleet that wrote all its
+/// history at once would keep the database busy for seconds.
+const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
+
+/// The interval between history samples of an instance whose state does not change, in microseconds.
+const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
+
+/// The downsampling period in microseconds. History keeps one reading per meter, resource and period, or every reading
+/// if the period is 0.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Downsampling(i64);
+
+impl From<Duration> for Downsampling {
+    fn from(interval: Duration) -> Self {
+        Downsampling(i64::try_from(interval.as_micros()).unwrap_or(i64::MAX))
+    }
+}
+
+/// A state's newest sample in history.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct NewestSample {
+    /// When the sample was taken, by the observer's clock.
+    pub(crate) at: i64,
+    /// The sample's value.
+    pub(crate) volume: f64,
+}
+
+impl Downsampling {
+    /// Decides whether a new reading is stored in history, and if so updates `newest`, its state's newest sample.
+    /// `newest` is not tracked for meters that are not downsampled.
+    ///
+    /// An instance state is always stored if it differs from `newest`, or is older, since the value at that time is
+    /// unknown. A sample that the next reading could replace is stored only if `budget` remains, which it decrements.
+    pub(crate) fn selects(
+        self,
+        meter: &str,
+        reading: &AgentReading<'_>,
+        newest: &mut Option<NewestSample>,
+        budget: &mut usize,
+    ) -> bool {
+        let Some(is_due) = self.is_due(meter, reading, *newest) else {
+            return true;
+        };
+        let at = reading.observed_at.unix_micros();
+        let is_other = |newest: NewestSample| {
+            newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
+        };
+        let is_required = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
+        let is_selected = is_required || (is_due && *budget > 0);
+        if is_selected {
+            let volume = reading.volume;
+            *newest = (*newest).filter(|newest| newest.at > at);
+            newest.get_or_insert(NewestSample { at, volume });
+            *budget = budget.saturating_sub(usize::from(!is_required));
+        }
+        is_selected
+    }
+
+    /// Whether history lacks a sample of the reading's interval; None if the meter is not downsampled.
+    pub(crate) fn is_due(
+        self,
+        meter: &str,
+        reading: &AgentReading<'_>,
+        newest: Option<NewestSample>,
+    ) -> Option<bool> {
+        let period = self.for_meter(meter).period(reading.interval)?;
+        Some(newest.is_none_or(|newest| {
+            let period_offset = period_offset(reading.observer);
+            let number = |at: i64| (at - period_offset).div_euclid(period);
+            let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
+            periods > 0 || (periods < 0 && is_first(period, reading))
+        }))
+    }
+
+    /// Like [`Self::selects`], but by timestamp alone, for a reading whose state's newest sample is unknown.
+    pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
+        let is_instance = meter == meters::INSTANCE_STATE.name;
+        let period = self.for_meter(meter).period(reading.interval);
+        period.is_none_or(|period| is_instance || is_first(period, reading))
+    }
+
+    /// How many of a thousand readings with this polling interval are the first of their downsampling period.
+    pub(crate) fn per_mille(self, meter: &str, interval: Option<i64>) -> usize {
+        self.for_meter(meter).default_per_mille(interval)
+    }
+
+    /// Like [`Self::per_mille`], for any meter but `instance.state`.
+    pub(crate) fn default_per_mille(self, interval: Option<i64>) -> usize {
+        let thinned = interval.zip(self.period(interval));
+        let share = thinned.map_or(0, |(interval, period)| {
+            interval.saturating_mul(1000) / period
+        });
+        usize::try_from(share).unwrap_or_default()
+    }
+
+    /// Instances are sampled less often.
+    fn for_meter(self, meter: &str) -> Self {
+        match self.0 != 0 && meter == meters::INSTANCE_STATE.name {
+            true => Downsampling(self.0.max(INSTANCE_STATE_MICROS)),
+            false => self,
+        }
+    }
+
+    /// The length of a downsampling period; None if every reading with this polling interval is kept.
+    fn period(self, interval: Option<i64>) -> Option<i64> {
+        (self.0 != 0 && interval? < self.0).then_some(self.0)
+    }
+}
+
+/// The offset at which a host's downsampling periods begin.
+fn period_offset(observer: &str) -> i64 {
+    let mut hasher = DefaultHasher::new();
+    observer.hash(&mut hasher);
+    (hasher.finish() % SPREAD_MICROS).cast_signed()
+}
+
+/// Whether a reading is the first of its period, judging by its timestamp. With irregular polls, a period may have no
+/// such reading or two.
+fn is_first(period: i64, reading: &AgentReading<'_>) -> bool {
+    let at = reading.observed_at.unix_micros();
+    let into = (at - period_offset(reading.observer)).rem_euclid(period);
+    reading.interval.is_some_and(|interval| into < interval)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::plan::rows::ReadingOrder;
+    use crate::model::UtcTime;
+
+    const SECOND: i64 = 1_000_000;
+
+    fn taken_at(at: f64, volume: f64, interval: Option<i64>) -> AgentReading<'static> {
+        let order = ReadingOrder { epoch: 1, seq: 1 };
+        #[allow(clippy::cast_possible_truncation)] // test times are small
+        let observed_at = UtcTime::from_unix_micros(period_offset("n") + (at * 1e6) as i64);
+        AgentReading {
+            observer: "n",
+            order,
+            volume,
+            observed_at,
+            received_at: 0,
+            interval: interval.map(|seconds| seconds * SECOND),
+            believed_for: 3 * SECOND,
+        }
+    }
+
+    /// Downsamples (time, value) readings as the writer does, and returns the times of those selected for history.
+    fn history(every: u64, meter: &str, readings: &[(f64, f64)], interval: i64) -> Vec<f64> {
+        let downsampling = Downsampling::from(Duration::from_secs(every));
+        let mut newest = None;
+        let mut taken = readings.to_vec();
+        taken.retain(|(at, volume)| {
+            let reading = taken_at(*at, *volume, Some(interval));
+            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
+        });
+        taken.into_iter().map(|(at, _)| at).collect()
+    }
+
+    #[test]
+    fn a_fast_meter_keeps_one_reading_per_period_regardless_of_value() {
+        let rounds: Vec<(f64, f64)> = (0..95)
+            .map(|n| (f64::from(n) + 0.4, f64::from(n / 10 % 2)))
+            .collect();
+        let meter = "storage_connectivity";
+        assert_eq!(history(30, meter, &rounds, 1), [0.4, 30.4, 60.4, 90.4]);
+        assert_eq!(history(0, meter, &rounds, 1).len(), 95);
+        assert_eq!(history(10, meter, &rounds, 1).len(), 10);
+        // The first readings of a period are lost, and polls jitter around a period boundary.
+        let odd = [29.999, 30.0, 31.0, 64.0, 65.0, 89.9999, 91.0].map(|at| (at, 1.0));
+        assert_eq!(history(30, meter, &odd, 1), [29.999, 30.0, 64.0, 91.0]);
+    }
+
+    #[test]
+    fn a_slow_meter_is_not_downsampled() {
+        let rounds = [0.001, 29.999, 60.001, 89.999].map(|at| (at, 1.0));
+        assert_eq!(history(30, "power.state", &rounds, 30).len(), 4);
+        let downsampling = Downsampling::from(Duration::from_secs(30));
+        let mut newest = None;
+        for _ in 0..2 {
+            let reading = taken_at(1.5, 1.0, None);
+            assert!(downsampling.selects("strange", &reading, &mut newest, &mut 1000));
+        }
+        assert_eq!(newest, None, "there is nothing to count");
+    }
+
+    #[test]
+    fn an_instance_is_sampled_on_change_and_every_ten_minutes() {
+        let value = |n| f64::from(u8::from((7..30).contains(&n)));
+        let rounds: Vec<(f64, f64)> = (0..60).map(|n| (f64::from(n) * 30.0, value(n))).collect();
+        let taken = history(30, "instance.state", &rounds, 30);
+        assert_eq!(taken, [0.0, 210.0, 600.0, 900.0, 1200.0]);
+    }
+
+    #[test]
+    fn an_empty_budget_defers_samples_except_instance_changes() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
+        let mut newest = None;
+        let mut selects = |meter, at, volume, budget: &mut usize| {
+            downsampling.selects(meter, &taken_at(at, volume, Some(1)), &mut newest, budget)
+        };
+        assert!(!selects("storage_connectivity", 0.4, 1.0, &mut 0));
+        let mut budget = 1;
+        assert!(selects("storage_connectivity", 1.4, 1.0, &mut budget));
+        assert_eq!(budget, 0);
+        assert!(selects("instance.state", 2.4, 0.0, &mut budget));
+    }
+
+    #[test]
+    fn instance_samples_are_staggered_over_ten_minutes() {
+        let mut hosts_by_minute = [0; 10];
+        for host in 0..1000 {
+            let minute = period_offset(&format!("compute-{host}")) / (60 * SECOND);
+            hosts_by_minute[usize::try_from(minute).unwrap()] += 1;
+        }
+        assert!(
+            hosts_by_minute.iter().all(|hosts| *hosts < 150),
+            "{hosts_by_minute:?}"
+        );
+    }
+
+    #[test]
+    fn a_slower_source_keeps_a_larger_share_of_readings() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
+        let per_mille = |meter, interval| {
+            downsampling.per_mille(meter, taken_at(0.0, 1.0, Some(interval)).interval)
+        };
+        let meter = "storage_connectivity";
+        assert_eq!(
+            [1, 10, 30].map(|every| per_mille(meter, every)),
+            [33, 333, 0]
+        );
+        assert_eq!(per_mille("instance.state", 30), 50);
+    }
+
+    #[test]
+    fn late_readings_are_downsampled_by_timestamp_alone() {
+        let downsampling = Downsampling::from(Duration::from_secs(30));
+        let meter = "storage_connectivity";
+        let late = |at| downsampling.selects_by_time(meter, &taken_at(at, 1.0, Some(1)));
+        let taken: Vec<u32> = (0..90).filter(|n| late(f64::from(*n) + 0.4)).collect();
+        assert_eq!(taken, [0, 30, 60]);
+        // The same holds if history already has newer samples, as after the clock was set back.
+        let back = |n: &u32| {
+            let at = period_offset("n") + 1000 * SECOND;
+            let mut newest = Some(NewestSample { at, volume: 1.0 });
+            let reading = taken_at(f64::from(*n) + 0.4, 1.0, Some(1));
+            downsampling.selects(meter, &reading, &mut newest, &mut 1000)
+        };
+        assert_eq!((0..90).filter(back).collect::<Vec<u32>>(), [0, 30, 60]);
+        assert!(Downsampling::default().selects_by_time(meter, &taken_at(7.0, 1.0, Some(1))));
+    }
+}

@@ -1,0 +1,195 @@
+//! Tracks each agent's current epoch and detects two agents that use the same host name.
+//!
+//! A conflict shows as an older epoch that keeps reporting. Only arrival times are used, because
+//! either agent's clock may be wrong.
+//!
+//! Pure: no I/O and no clock.
+
+use super::batch::{Deduplicated, grouped};
+use super::rows::{AgentReading, Row};
+
+/// A reading of an older epoch indicates a second agent only if it arrives more than this long after the current
+/// epoch's first reading. Readings sent just before a restart arrive within moments. Readings that were delayed longer
+/// are recognised by their timestamps, and their arrival time is backdated by the delay.
+pub(crate) const RIVAL_SLACK_MICROS: i64 = 2_000_000;
+
+/// The `meter` of an `ha_change` row that spans a conflict, from `since` to `before_until`.
+pub(crate) const CONFLICT: &str = "identity conflict";
+
+/// Two agents that use one name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct IdentityConflict {
+    /// The shared host name.
+    pub observer: String,
+    /// The newest epoch.
+    pub epoch: i64,
+    /// The older epoch that is still reporting.
+    pub rival_epoch: i64,
+}
+
+/// One epoch (agent run) of an observer. Times are Unix microseconds by the database's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct ObserverEpoch {
+    /// The epoch number.
+    pub(crate) epoch: i64,
+    /// When the epoch's first reading arrived.
+    pub(crate) began_at: i64,
+    /// When the epoch's newest reading arrived.
+    pub(crate) last_seen_at: i64,
+}
+
+/// The effect of new readings on their observer's record.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct ObserverChange<'a> {
+    /// The observer's newest epoch.
+    pub(crate) current_epoch: ObserverEpoch,
+    /// The newest of the new readings. Another batch may already have stored a newer one.
+    pub(crate) newest: AgentReading<'a>,
+    /// The newest older epoch that is still reporting, and when it was last seen.
+    pub(crate) rival: Option<(i64, i64)>,
+}
+
+/// Groups by observer the new readings of a batch that may update states.
+pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
+    grouped(sorted.new.iter().filter_map(Row::live), |reading| {
+        reading.observer
+    })
+}
+
+/// Computes an observer's current epoch and any conflict from its stored epoch and new readings. None if there are no
+/// readings.
+pub(crate) fn after_readings<'a>(
+    stored: Option<ObserverEpoch>,
+    new: &[AgentReading<'a>],
+) -> Option<ObserverChange<'a>> {
+    let newest = new.iter().max_by_key(|reading| reading.order).copied()?;
+    let known = stored.filter(|stored| stored.epoch >= newest.order.epoch);
+    let epoch = known.map_or(newest.order.epoch, |known| known.epoch);
+    let of_epoch = new.iter().filter(|reading| reading.order.epoch == epoch);
+    let arrivals = of_epoch.map(|reading| reading.received_at);
+    let began_at = known.map(|known| known.began_at);
+    let last_seen_at = known.map(|known| known.last_seen_at);
+    let current_epoch = ObserverEpoch {
+        epoch,
+        began_at: began_at
+            .or_else(|| arrivals.clone().min())
+            .unwrap_or(newest.received_at),
+        last_seen_at: arrivals
+            .chain(last_seen_at)
+            .max()
+            .unwrap_or(newest.received_at),
+    };
+    let sightings = new
+        .iter()
+        .map(|reading| (reading.order.epoch, reading.received_at));
+    let sightings = sightings.chain(stored.map(|stored| (stored.epoch, stored.last_seen_at)));
+    let is_rival = |(epoch, last_seen_at): &(i64, i64)| {
+        *epoch < current_epoch.epoch
+            && *last_seen_at > current_epoch.began_at.saturating_add(RIVAL_SLACK_MICROS)
+    };
+    Some(ObserverChange {
+        current_epoch,
+        newest,
+        rival: sightings.filter(is_rival).max(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::plan::rows::ReadingOrder;
+    use crate::model::UtcTime;
+
+    const SECOND: i64 = 1_000_000;
+
+    /// A reading that arrived at `seconds`; its own timestamp is irrelevant.
+    fn seen(epoch: i64, seq: i64, seconds: i64) -> AgentReading<'static> {
+        AgentReading {
+            observer: "n",
+            order: ReadingOrder { epoch, seq },
+            volume: 1.0,
+            observed_at: UtcTime::from_unix_micros(0),
+            received_at: seconds * SECOND,
+            interval: None,
+            believed_for: 0,
+        }
+    }
+
+    /// Epoch 7 began at 1,000 s and was last seen at 1,040 s.
+    const STORED: ObserverEpoch = ObserverEpoch {
+        epoch: 7,
+        began_at: 1000 * SECOND,
+        last_seen_at: 1040 * SECOND,
+    };
+
+    #[test]
+    fn an_older_epoch_that_keeps_reporting_is_a_conflict() {
+        for (case, new, rival) in [
+            ("the current epoch", vec![seen(7, 9, 1050)], None),
+            (
+                "an older epoch keeps reporting",
+                vec![seen(6, 90, 1050)],
+                Some(6),
+            ),
+            (
+                "both in one batch",
+                vec![seen(7, 9, 1050), seen(6, 90, 1050)],
+                Some(6),
+            ),
+            (
+                "two older epochs keep reporting",
+                vec![seen(5, 1, 1050), seen(6, 1, 1049)],
+                Some(6),
+            ),
+            ("arrived before the new epoch", vec![seen(6, 90, 999)], None),
+            ("in flight at the restart", vec![seen(6, 90, 1002)], None),
+            (
+                "just beyond the tolerance",
+                vec![seen(6, 90, 1003)],
+                Some(6),
+            ),
+            ("a restart is not a conflict", vec![seen(8, 1, 1050)], None),
+            (
+                "the replaced epoch keeps reporting",
+                vec![seen(8, 1, 1050), seen(7, 99, 1053)],
+                Some(7),
+            ),
+            (
+                "the replaced epoch's later reading was stored first",
+                vec![seen(8, 1, 1037)],
+                Some(7),
+            ),
+        ] {
+            let change = after_readings(Some(STORED), &new).unwrap();
+            assert_eq!(change.rival.map(|(epoch, _)| epoch), rival, "{case}");
+        }
+    }
+
+    #[test]
+    fn an_epoch_keeps_the_arrival_time_of_its_first_reading() {
+        let current_epoch =
+            |stored, new: &[AgentReading<'_>]| after_readings(stored, new).unwrap().current_epoch;
+        let new = [seen(8, 3, 1053), seen(8, 2, 1051), seen(7, 99, 1049)];
+        let expected = ObserverEpoch {
+            epoch: 8,
+            began_at: 1051 * SECOND,
+            last_seen_at: 1053 * SECOND,
+        };
+        assert_eq!(current_epoch(None, &new), expected);
+        assert_eq!(current_epoch(Some(STORED), &new), expected);
+        assert_eq!(current_epoch(Some(STORED), &[seen(7, 1, 990)]), STORED);
+        assert_eq!(current_epoch(Some(STORED), &[seen(6, 1, 1090)]), STORED);
+        assert_eq!(after_readings(Some(STORED), &[]), None);
+    }
+
+    #[test]
+    fn extreme_times_do_not_overflow() {
+        let current_epoch = ObserverEpoch {
+            began_at: i64::MAX,
+            last_seen_at: i64::MAX,
+            ..STORED
+        };
+        let change = after_readings(Some(current_epoch), &[seen(6, 1, 0)]).unwrap();
+        assert_eq!(change.rival, None);
+    }
+}

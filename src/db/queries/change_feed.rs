@@ -1,0 +1,197 @@
+//! Finds the hosts whose state may have changed, without evaluating `ha_present`.
+//!
+//! The results are only hints on what to read: the views alone decide a host's state.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use sqlx::AssertSqlSafe;
+
+use super::fleet::{self, PATH_TIMEOUT};
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::plan::rounds::HEARTBEAT_ROUND;
+use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::db::session::{DbSession, Engine, values};
+use crate::model::{CollectorRow, ObserverRow, UtcTime};
+
+/// For how many seconds a range of IDs is searched again on MySQL and Galera, where a row can become visible after one
+/// with a higher ID.
+const REORDER_SECONDS: f64 = 5.0;
+
+/// The shortest timeout of any reading. Comparing with it first spares the joins for nearly all hosts.
+const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
+
+/// Each observer's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
+/// by the database because a starting fleet writes one change per instance.
+const CHANGES: &str = "SELECT observer, max(id), \
+     max(CASE WHEN meter = 'storage_connectivity' AND (volume = 0 OR before_volume = 0) THEN id ELSE 0 END) \
+     FROM ha_change WHERE id > ? AND id <= ? GROUP BY observer";
+
+/// Reports which hosts have changed since the previous poll.
+#[derive(Debug, Default)]
+pub(crate) struct ChangeFeed {
+    /// Changes up to this ID are no longer searched. None before the first poll.
+    floor: Option<i64>,
+    /// The highest ID at each recent poll, oldest first.
+    recent: VecDeque<(UtcTime, i64)>,
+    /// The previous result of [`CHANGES`].
+    reported: BTreeMap<String, (i64, i64)>,
+    /// The previous result of [`conditions`].
+    conditions: BTreeMap<String, i64>,
+    /// When the previous roster was read.
+    listed_at: Option<UtcTime>,
+}
+
+/// The result of one poll.
+#[derive(Debug, Default)]
+pub(crate) struct ChangedHosts {
+    /// Hosts for which a storage loss, silence or name conflict began or ended.
+    pub(crate) urgent: Vec<String>,
+    /// Hosts with other changes.
+    pub(crate) others: Vec<String>,
+    /// The changes are unknown, as on the first poll or after the database was restored.
+    pub(crate) is_reset: bool,
+}
+
+/// All agents and collectors.
+#[derive(Debug)]
+pub(crate) struct Roster {
+    pub(crate) now: UtcTime,
+    pub(crate) agents: Vec<ObserverRow>,
+    pub(crate) collectors: Vec<CollectorRow>,
+    /// The hosts with a polling round or publisher that became overdue since the previous roster.
+    pub(crate) expired: Vec<String>,
+}
+
+impl ChangeFeed {
+    /// The hosts that changed since the previous call. After an error, changes may have been lost.
+    pub(crate) async fn poll(&mut self, database: &Database) -> Result<ChangedHosts, StoreError> {
+        with_reader!(database, |session| self.read_changes(session))
+    }
+
+    /// Lists all agents, which costs a row for each.
+    pub(crate) async fn roster(&mut self, database: &Database) -> Result<Roster, StoreError> {
+        with_reader!(database, |session| self.read_roster(session))
+    }
+
+    async fn read_changes(&mut self, session: &mut DbSession) -> Result<ChangedHosts, StoreError> {
+        let operation = "failed to list hosts whose state changed";
+        let text = "SELECT now, (SELECT coalesce(max(id), 0) FROM ha_change) FROM ha_clock";
+        let (now, newest): (i64, i64) = session.fetch_one(operation, text, vec![]).await?;
+        let mut changed = ChangedHosts::default();
+        let floor = self.floor.filter(|floor| *floor <= newest);
+        let floor = floor.unwrap_or_else(|| {
+            changed.is_reset = true;
+            self.recent.clear();
+            newest
+        });
+        let rows = match floor < newest {
+            true => (session.fetch_all(operation, CHANGES, values![floor, newest])).await?,
+            false => Vec::new(),
+        };
+        self.compare_changes(rows, &mut changed);
+        self.floor = Some(match session.engine() {
+            Engine::Sqlite => newest,
+            Engine::Mysql => {
+                (self.settled(UtcTime::from_unix_micros(now), newest)).unwrap_or(floor)
+            }
+        });
+
+        let rows = session
+            .fetch_all(operation, conditions(), values![now])
+            .await?;
+        let before = std::mem::replace(&mut self.conditions, BTreeMap::from_iter(rows));
+        let all = before.keys().chain(self.conditions.keys());
+        let different = all.filter(|host| before.get(*host) != self.conditions.get(*host));
+        changed.urgent.extend(different.cloned());
+        Ok(changed)
+    }
+
+    /// Adds the hosts with changes that were not yet reported.
+    fn compare_changes(&mut self, rows: Vec<(String, i64, i64)>, changed: &mut ChangedHosts) {
+        let before = std::mem::take(&mut self.reported);
+        for (host, latest, urgent) in rows {
+            let (known_latest, known_urgent) = before.get(&host).copied().unwrap_or_default();
+            if urgent > known_urgent {
+                changed.urgent.push(host.clone());
+            } else if latest > known_latest {
+                changed.others.push(host.clone());
+            }
+            self.reported.insert(host, (latest, urgent));
+        }
+    }
+
+    /// Records the highest ID, and returns the latest one that has just become older than [`REORDER_SECONDS`].
+    fn settled(&mut self, now: UtcTime, newest: i64) -> Option<i64> {
+        self.recent.push_back((now, newest));
+        let is_old = |(at, _): &&(UtcTime, i64)| now.seconds_since(*at).abs() > REORDER_SECONDS;
+        let old = self.recent.iter().take_while(is_old).count();
+        self.recent.drain(..old).next_back().map(|(_, id)| id)
+    }
+
+    async fn read_roster(&mut self, session: &mut DbSession) -> Result<Roster, StoreError> {
+        let now = UtcTime::from_unix_micros(session.now().await?);
+        let agents = fleet::agents(session).await?;
+        let collectors = fleet::collectors(session).await?;
+        let text = AssertSqlSafe(format!(
+            "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
+             UNION SELECT path.observer FROM ha_path AS path LEFT JOIN ha_round AS heartbeat \
+             ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
+             WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
+        ));
+        let since = self.listed_at.replace(now).unwrap_or(now);
+        let (from, to) = (since.unix_micros(), now.unix_micros());
+        let operation = "failed to list hosts with overdue readings";
+        let expired = session.fetch_all(operation, text, values![from, to, to, from, to]);
+        Ok(Roster {
+            now,
+            agents,
+            collectors,
+            expired: expired.await?,
+        })
+    }
+}
+
+/// The hosts in a condition that begins without a row in `ha_change`, each with an arbitrary number for it: a name
+/// conflict, a reading from the future, proven silence, or overdue while the collector was listening.
+fn conditions() -> AssertSqlSafe<String> {
+    let is_shared = is_shared();
+    AssertSqlSafe(format!(
+        "SELECT observer, kind FROM (SELECT agent.observer AS observer, CASE WHEN {is_shared} THEN 1 \
+         WHEN agent.received_at > clock.now THEN 2 WHEN agent.received_at >= clock.now - {TIMEOUT} THEN 0 \
+         WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN 3 \
+         WHEN collector.listened_until > agent.received_at + {TIMEOUT} \
+         AND collector.listened_until > collector.listened_since + {TIMEOUT} \
+         THEN 4 ELSE 0 END AS kind \
+         FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
+         LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector \
+         WHERE agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
+         OR {is_shared}) AS classified WHERE kind <> 0"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_that_is_searched_again_reports_each_change_once() {
+        let mut feed = ChangeFeed::default();
+        let mut poll = |rows: &[(&str, i64, i64)]| {
+            let mut changed = ChangedHosts::default();
+            let rows = rows.iter().map(|row| (row.0.to_owned(), row.1, row.2));
+            feed.compare_changes(rows.collect(), &mut changed);
+            (changed.urgent.concat(), changed.others.concat())
+        };
+        assert_eq!(poll(&[("a", 3, 3)]), ("a".into(), String::new()));
+        // Host b's change became visible late.
+        let rows = [("a", 4, 3), ("b", 2, 2)];
+        assert_eq!(poll(&rows), ("b".into(), "a".into()));
+        assert_eq!(poll(&[("a", 4, 0)]), Default::default());
+
+        let mut settled =
+            |second: i64, id| feed.settled(UtcTime::from_unix_micros(second * 1_000_000), id);
+        let floors = [settled(0, 3), settled(1, 4), settled(7, 9), settled(8, 9)];
+        assert_eq!(floors, [None, None, Some(4), None]);
+    }
+}

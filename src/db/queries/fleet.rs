@@ -1,0 +1,466 @@
+//! Reads the current state of all hosts, with the verdicts of the `ha_present` view.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
+
+use super::name_lists::fetch_for_names;
+use crate::db::error::StoreError;
+use crate::db::json;
+use crate::db::plan::rounds::HEARTBEAT_ROUND;
+use crate::db::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
+use crate::db::session::{DbSession, FromRow, SqlRow, intact, values};
+use crate::model::{
+    CollectorRow, Fleet, ObserverRow, PathRow, Place, Rival, RoundRow, StateRow, UtcTime, Verdict,
+};
+
+/// How much of the current state is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Extent {
+    /// All states.
+    Whole,
+    /// Only liveness and storage connectivity: two or three states per host, without metadata. With ten thousand hosts,
+    /// this skips a quarter of a million states.
+    Brief,
+}
+
+/// Reads the tables in one snapshot.
+pub(crate) async fn read(session: &mut DbSession, extent: Extent) -> Result<Fleet, StoreError> {
+    session
+        .begin_read("failed to start a transaction to read host states")
+        .await?;
+    // Ages are computed when each query runs. The states of a large fleet take seconds to read, so they come last.
+    let mut fleet = Fleet {
+        now: UtcTime::from_unix_micros(session.now().await?),
+        paths: session
+            .fetch_all("failed to read the hosts' publisher URLs", paths(), vec![])
+            .await?,
+        rounds: session
+            .fetch_all("failed to read instance polling rounds", ROUNDS, vec![])
+            .await?,
+        observers: agents(session).await?,
+        collectors: collectors(session).await?,
+        states: session
+            .fetch_all("failed to read current host states", states(extent), vec![])
+            .await?,
+    };
+    session
+        .commit("failed to end the transaction after reading host states")
+        .await?;
+    sort(&mut fleet);
+    Ok(fleet)
+}
+
+fn sort(fleet: &mut Fleet) {
+    // The rows usually arrive in this order, but `ORDER BY` would make the engine sort them anyway.
+    fleet.states.sort_by(|a, b| {
+        let [a, b] = [a, b].map(|row| (&row.observer, &row.meter, &row.resource_id));
+        a.cmp(&b)
+    });
+    let paths = &mut fleet.paths;
+    paths.sort_by(|a, b| (&a.observer, &a.path).cmp(&(&b.observer, &b.path)));
+    let rounds = &mut fleet.rounds;
+    rounds.sort_by(|a, b| (&a.observer, a.epoch, a.seq).cmp(&(&b.observer, b.epoch, b.seq)));
+    fleet.observers.sort_by(|a, b| a.observer.cmp(&b.observer));
+}
+
+/// The position of a fleet snapshot, from which later changes can be read.
+#[derive(Debug, Clone, Copy)]
+pub struct ChangeCursor {
+    /// The ID of the newest change that the snapshot includes.
+    change: i64,
+    /// When the snapshot was taken, by the database's clock.
+    at: UtcTime,
+}
+
+/// The changes since a fleet snapshot.
+#[derive(Debug)]
+pub struct FleetChanges {
+    /// All rows of the hosts that changed, and every collector.
+    pub fleet: Fleet,
+    /// The cursor for the next call.
+    pub mark: ChangeCursor,
+}
+
+/// How long after becoming overdue a host may still turn silent, in microseconds. Its collector must first have been
+/// listening for long enough.
+const SILENT_WITHIN: i64 = 3_000_000;
+
+/// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
+const CHANGE_ROWS_MAX: i64 = 4096;
+
+/// Reads the cursor for a snapshot that starts now.
+pub(crate) async fn change_cursor(session: &mut DbSession) -> Result<ChangeCursor, StoreError> {
+    let text = "SELECT coalesce(max(id), 0) FROM ha_change";
+    Ok(ChangeCursor {
+        change: session
+            .fetch_one("failed to read the latest state change", text, vec![])
+            .await?,
+        at: UtcTime::from_unix_micros(session.now().await?),
+    })
+}
+
+/// Reads up to `limit` hosts that changed or whose heartbeat became overdue since the cursor. Further changes are
+/// returned by the next call; further silent hosts appear only in the next full snapshot.
+pub(crate) async fn changes_since(
+    session: &mut DbSession,
+    since: ChangeCursor,
+    limit: usize,
+) -> Result<FleetChanges, StoreError> {
+    session
+        .begin_read("failed to start a transaction to read state changes")
+        .await?;
+    let mut mark = ChangeCursor {
+        at: UtcTime::from_unix_micros(session.now().await?),
+        ..since
+    };
+    let text = "SELECT id, observer FROM ha_change WHERE id > ? ORDER BY id LIMIT ?";
+    let values = values![since.change, CHANGE_ROWS_MAX];
+    let changes: Vec<(i64, String)> = session
+        .fetch_all("failed to list hosts whose state changed", text, values)
+        .await?;
+    let mut observers = BTreeSet::new();
+    for (id, observer) in changes {
+        if observers.len() == limit && !observers.contains(&observer) {
+            break;
+        }
+        observers.insert(observer);
+        mark.change = id;
+    }
+    let text = "SELECT observer FROM ha_round WHERE round = ? \
+         AND received_at + believed_for >= ? AND received_at + believed_for < ? LIMIT ?";
+    let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
+    let remaining = i64::try_from(limit - observers.len()).unwrap_or(0);
+    let values = values![HEARTBEAT_ROUND, from, mark.at.unix_micros(), remaining];
+    let overdue: Vec<String> = session
+        .fetch_all("failed to list hosts with overdue readings", text, values)
+        .await?;
+    observers.extend(overdue);
+    let fleet = read_some(session, mark.at, &Vec::from_iter(observers)).await?;
+    session
+        .commit("failed to end the transaction after reading state changes")
+        .await?;
+    Ok(FleetChanges { fleet, mark })
+}
+
+/// Reads all rows of some observers, and every collector, in one snapshot.
+pub(super) async fn read_hosts(
+    session: &mut DbSession,
+    observers: &[String],
+) -> Result<Fleet, StoreError> {
+    session
+        .begin_read("failed to start a transaction to read host states")
+        .await?;
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let fleet = read_some(session, now, observers).await?;
+    session
+        .commit("failed to end the transaction after reading host states")
+        .await?;
+    Ok(fleet)
+}
+
+async fn read_some(
+    session: &mut DbSession,
+    now: UtcTime,
+    names: &[String],
+) -> Result<Fleet, StoreError> {
+    let [paths, rounds, observers, states] = of_names();
+    let operation = "failed to read current host states";
+    let mut fleet = Fleet {
+        now,
+        paths: fetch_for_names(session, operation, &paths, names).await?,
+        rounds: fetch_for_names(session, operation, &rounds, names).await?,
+        observers: fetch_for_names(session, operation, &observers, names).await?,
+        collectors: collectors(session).await?,
+        states: fetch_for_names(session, operation, &states, names).await?,
+    };
+    sort(&mut fleet);
+    Ok(fleet)
+}
+
+/// The queries for the paths, rounds, agent records and states of a list of observers.
+fn of_names() -> [String; 4] {
+    let states = states_where("metadata, paths", "observer IN (*)");
+    [
+        format!("{} WHERE path.observer IN (*)", paths().as_str()),
+        format!("{ROUNDS} WHERE round.observer IN (*)"),
+        format!("{} WHERE agent.observer IN (*)", observers().as_str()),
+        states.as_str().to_owned(),
+    ]
+}
+
+pub(super) async fn collectors(session: &mut DbSession) -> Result<Vec<CollectorRow>, StoreError> {
+    session
+        .fetch_all("failed to list collectors", COLLECTORS, vec![])
+        .await
+}
+
+/// Reads every agent's record.
+pub(super) async fn agents(session: &mut DbSession) -> Result<Vec<ObserverRow>, StoreError> {
+    session
+        .fetch_all("failed to list reporting hosts", observers(), vec![])
+        .await
+}
+
+/// Reads all states of one observer.
+pub(crate) async fn states_of(
+    session: &mut DbSession,
+    observer: &str,
+) -> Result<Vec<StateRow>, StoreError> {
+    let text = states_where("metadata, paths", "observer = ?");
+    session
+        .fetch_all(
+            "failed to read the host's current state",
+            text,
+            values![observer],
+        )
+        .await
+}
+
+fn states(extent: Extent) -> SqlStr {
+    let (metadata, which) = match extent {
+        // This condition makes SQLite use the primary key, which is ordered by observer.
+        Extent::Whole => ("metadata, paths", "observer >= ''"),
+        Extent::Brief => (
+            "'{}', '[]'",
+            "meter IN ('compute.heartbeat', 'storage_connectivity', 'pollster.failed') \
+             AND (meter <> 'pollster.failed' OR resource LIKE '%/storage_connectivity')",
+        ),
+    };
+    states_where(metadata, which)
+}
+
+fn states_where(metadata: &str, which: &str) -> SqlStr {
+    AssertSqlSafe(format!(
+        "SELECT observer, meter, resource, epoch, seq, value, since, rounds, age, verdict, reason, place, \
+         cluster, quality, observed_at, confirmed_age, {metadata} FROM ha_present WHERE {which}"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for StateRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (observer, meter): (String, String) = (row.read()?, row.read()?);
+        let resource_id: String = row.read()?;
+        let subject = format!("{observer} {meter} {resource_id}");
+        let table = "ha_state";
+        Ok(StateRow {
+            epoch: row.read_count(table, &subject)?,
+            seq: row.read_count(table, &subject)?,
+            volume: row.read()?,
+            since: UtcTime::from_unix_micros(row.read()?),
+            rounds: row.read_count(table, &subject)?,
+            age_seconds: row.read()?,
+            verdict: {
+                let (verdict, reason): (String, Option<String>) = (row.read()?, row.read()?);
+                let verdict = Verdict::read(&verdict, reason.as_deref());
+                intact(table, &subject, verdict.ok_or(()))?
+            },
+            place: {
+                let place: Option<String> = row.read()?;
+                let place = place.map(|place| Place::read(&place).ok_or(()));
+                intact(table, &subject, place.transpose())?
+            },
+            cluster: row.read()?,
+            quality: row.read()?,
+            observed_at: UtcTime::from_unix_micros(row.read()?),
+            confirmed_age_seconds: row.read()?,
+            metadata: intact(table, &subject, json::read_map(&row.read::<String>()?))?,
+            paths: intact(table, &subject, json::read_texts(&row.read::<String>()?))?,
+            observer,
+            meter,
+            resource_id,
+        })
+    }
+}
+
+/// How long after its last delivery a path is overdue, given the heartbeat's round as `heartbeat`.
+pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
+
+/// The query for each path's age and freshness. A path is fresh within the timeout of the observer's heartbeat, or
+/// without a heartbeat, that of a reading that declares no interval.
+fn paths() -> SqlStr {
+    AssertSqlSafe(format!(
+        "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
+         BETWEEN clock.now - {PATH_TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} \
+         FROM ha_clock AS clock CROSS JOIN ha_path AS path LEFT JOIN ha_round AS heartbeat \
+         ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND}"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for PathRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(PathRow {
+            observer: row.read()?,
+            path: row.read()?,
+            age_seconds: row.read()?,
+            is_fresh: row.read::<i64>()? != 0,
+        })
+    }
+}
+
+const ROUNDS: &str = "SELECT round.observer, round.epoch, round.seq, round.instances, round.missing, \
+     (clock.now - round.received_at) / 1e6 FROM ha_clock AS clock CROSS JOIN ha_instance_round AS round";
+
+impl FromRow for RoundRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let observer: String = row.read()?;
+        Ok(RoundRow {
+            epoch: row.read_count("ha_instance_round", &observer)?,
+            seq: row.read_count("ha_instance_round", &observer)?,
+            instances: row.read_count("ha_instance_round", &observer)?,
+            missing: row.read_count("ha_instance_round", &observer)?,
+            age_seconds: row.read()?,
+            observer,
+        })
+    }
+}
+
+fn observers() -> SqlStr {
+    let is_shared = is_shared();
+    AssertSqlSafe(format!(
+        "SELECT agent.observer, agent.epoch, agent.seq, (clock.now - agent.received_at) / 1e6, \
+         (agent.received_at - agent.observed_at) / 1e6, CASE WHEN {is_shared} THEN agent.rival_epoch END, \
+         (clock.now - agent.rival_at) / 1e6, agent.collector \
+         FROM ha_clock AS clock CROSS JOIN ha_observer AS agent"
+    ))
+    .into_sql_str()
+}
+
+impl FromRow for ObserverRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let observer: String = row.read()?;
+        Ok(ObserverRow {
+            epoch: row.read_count("ha_observer", &observer)?,
+            seq: row.read_count("ha_observer", &observer)?,
+            age_seconds: row.read()?,
+            clock_behind_seconds: row.read()?,
+            rival: {
+                let (epoch, age): (Option<i64>, Option<f64>) = (row.read()?, row.read()?);
+                epoch.zip(age).map(|(epoch, age_seconds)| Rival {
+                    epoch: epoch.unsigned_abs(),
+                    age_seconds,
+                })
+            },
+            collector: row.read()?,
+            observer,
+        })
+    }
+}
+
+const COLLECTORS: &str = "SELECT collector.collector, (clock.now - collector.sent_at) / 1e6, collector.hosts, \
+     (collector.stored_at - collector.sent_at) / 1e6, collector.refused \
+     FROM ha_clock AS clock CROSS JOIN ha_collector AS collector ORDER BY collector.collector";
+
+impl FromRow for CollectorRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let collector: String = row.read()?;
+        Ok(CollectorRow {
+            age_seconds: row.read()?,
+            hosts: row.read_count("ha_collector", &collector)?,
+            lag_seconds: row.read()?,
+            refused: {
+                let refused = serde_json::from_str(&row.read::<String>()?);
+                intact("ha_collector", &collector, refused)?
+            },
+            collector,
+        })
+    }
+}
+
+/// How many of the newest samples are checked for clock skew: seconds' worth in a large fleet, minutes' worth in a
+/// small one.
+const NEWEST_SAMPLES: i64 = 50_000;
+
+/// The maximum age of a sample used for clock skew, in seconds: two intervals of the original deployment, plus a batch.
+const RECENT_SECONDS: f64 = 90.0;
+
+/// Estimates from history how many seconds each recently seen host's clock lags the database's. A host whose clock is
+/// off by minutes updates no state, so it appears only in history.
+pub(crate) async fn clocks_in_history(
+    session: &mut DbSession,
+) -> Result<BTreeMap<String, f64>, StoreError> {
+    let text = "SELECT resource.resource_id, sample.timestamp, sample.recorded_at \
+         FROM sample JOIN meter ON meter.id = sample.meter_id \
+         JOIN resource ON resource.internal_id = sample.resource_id \
+         WHERE sample.id > (SELECT max(id) FROM sample) - ? \
+         AND meter.name IN ('compute.heartbeat', 'storage_connectivity') ORDER BY sample.id";
+    let fetch = session.fetch_all(
+        "failed to read the latest samples",
+        text,
+        values![NEWEST_SAMPLES],
+    );
+    let found: Vec<(String, Option<String>, Option<String>)> = fetch.await?;
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let engine = session.engine();
+    let behind = found.into_iter().filter_map(|(host, taken, recorded)| {
+        let taken = engine.read_timestamp(&taken?)?;
+        let recorded = engine.read_timestamp(&recorded?)?;
+        let is_recent = now.seconds_since(recorded) < RECENT_SECONDS;
+        is_recent.then(|| (host, recorded.seconds_since(taken)))
+    });
+    // The rows are in ID order, so each host's newest sample wins.
+    Ok(behind.collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::schema::view::views;
+    use crate::db::session::Engine;
+
+    /// States are found through an index, and every joined row is a key lookup.
+    #[tokio::test]
+    async fn current_state_queries_use_indexes() {
+        use sqlx::{Connection, Row, raw_sql};
+        let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
+            .await
+            .unwrap();
+        let views = views(Engine::Sqlite);
+        let liveness = include_str!("../sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
+        for text in [include_str!("../sql/ha_sqlite.sql"), &liveness, &views] {
+            raw_sql(AssertSqlSafe(text))
+                .execute(&mut conn)
+                .await
+                .unwrap();
+        }
+        let of_meter = "SELECT verdict FROM ha_present WHERE meter = 'storage_connectivity'";
+        let brief = "SEARCH state USING INDEX ix_ha_state_meter (meter=?)";
+        let [path, round, who, state] =
+            of_names().map(|text| AssertSqlSafe(text.replace("(*)", "('a', 'b')")).into_sql_str());
+        for (text, first) in [
+            (path, "SEARCH path USING PRIMARY KEY (observer=?)"),
+            (round, "SEARCH round USING PRIMARY KEY (observer=?)"),
+            (who, "SEARCH who USING PRIMARY KEY (observer=?)"),
+            (state, "SEARCH state USING PRIMARY KEY (observer=?)"),
+            (of_meter.into_sql_str(), brief),
+            (states(Extent::Brief), brief),
+            (
+                states(Extent::Whole),
+                "SEARCH state USING PRIMARY KEY (observer>?)",
+            ),
+            (observers(), "SCAN who"),
+            (paths(), "SCAN path"),
+            (ROUNDS.into_sql_str(), "SCAN round"),
+        ] {
+            let text = format!("EXPLAIN QUERY PLAN {}", text.as_str());
+            let rows = sqlx::query(AssertSqlSafe(text))
+                .fetch_all(&mut conn)
+                .await
+                .unwrap();
+            let plan: Vec<String> = rows.iter().map(|row| row.get(3)).collect();
+            let of_tables = |line: &&String| line.starts_with("S") && !line.contains("CONSTANT");
+            let mut lines = plan
+                .iter()
+                .filter(of_tables)
+                .filter(|line| *line != "SCAN clock");
+            assert_eq!(lines.next().map(String::as_str), Some(first), "{plan:#?}");
+            assert!(
+                lines.all(|line| line.contains("USING PRIMARY KEY")
+                    || line.contains("USING INDEX sqlite_autoindex")),
+                "{plan:#?}"
+            );
+        }
+    }
+}

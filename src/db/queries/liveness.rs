@@ -1,0 +1,42 @@
+//! Reads the `ha_host` view: which hosts are silent, dead, shut down or in maintenance.
+
+use crate::db::error::StoreError;
+use crate::db::schema;
+use crate::db::session::{DbSession, FromRow, SqlRow, intact};
+use crate::model::{LivenessRow, LivenessRows, Maintenance, UtcTime, named};
+
+/// Reads the hosts that are not simply up. Returns None if the view's migration is pending.
+pub(super) async fn read(session: &mut DbSession) -> Result<Option<LivenessRows>, StoreError> {
+    let text = "SELECT host, state, since, unusable, ignores_pings, announced, excuse, \
+         maintenance_until, maintenance_reason, maintenance_by FROM ha_host \
+         WHERE state <> 'up' OR ignores_pings = 1 OR announced IS NOT NULL OR excuse IS NOT NULL";
+    let rows = session.fetch_all("failed to read host liveness", text, vec![]);
+    let rows: Result<Vec<Row>, StoreError> = rows.await;
+    let rows = schema::unless_outdated(session, rows).await?;
+    Ok(rows.map(|rows| rows.into_iter().map(|row| (row.0, row.1)).collect()))
+}
+
+struct Row(String, LivenessRow);
+
+impl FromRow for Row {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let host: String = row.read()?;
+        let liveness = LivenessRow {
+            state: intact("ha_host", &host, named(&row.read::<String>()?).ok_or(()))?,
+            since: row.read::<Option<i64>>()?.map(UtcTime::from_unix_micros),
+            unusable: row.read()?,
+            ignores_pings: row.read::<i64>()? != 0,
+            shutdown: row.read::<Option<String>>()?.as_deref().and_then(named),
+            is_excused: row.read::<Option<String>>()?.is_some(),
+            maintenance: match row.read::<Option<i64>>()? {
+                Some(until) => Some(Maintenance {
+                    until: UtcTime::from_unix_micros(until),
+                    reason: row.read()?,
+                    set_by: row.read()?,
+                }),
+                None => None,
+            },
+        };
+        Ok(Row(host, liveness))
+    }
+}

@@ -1,0 +1,176 @@
+//! Read-only queries for current state, timelines and sample history.
+
+pub(super) mod change_feed;
+pub(super) mod export;
+pub(super) mod fleet;
+pub(super) mod host_keys;
+mod liveness;
+pub(crate) mod name_lists;
+mod notifications;
+#[cfg(feature = "collector")]
+mod probe_targets;
+pub(super) mod search;
+mod timeline;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use self::export::StoredSample;
+use self::fleet::{ChangeCursor, Extent, FleetChanges};
+use self::host_keys::HostKeyUse;
+use self::search::{Resources, Samples};
+pub use self::timeline::CHANGES_MAX;
+use super::database::{Database, with_reader};
+use super::error::StoreError;
+use crate::model::{
+    ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime,
+};
+use crate::status::FleetStatus;
+use crate::status::query::{Field, Filter, Row};
+
+impl Database {
+    /// A consistent snapshot of the current state of all hosts.
+    pub async fn fleet(&self) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read(session, Extent::Whole))
+    }
+
+    /// Like [`Database::fleet`] without gateways, instances and metadata: only liveness and storage
+    /// connectivity.
+    pub async fn fleet_in_brief(&self) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read(session, Extent::Brief))
+    }
+
+    /// Like [`Database::fleet`] for some observers only.
+    pub(crate) async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
+        with_reader!(self, |session| fleet::read_hosts(session, observers))
+    }
+
+    /// The fleet as `compute-ha status` shows it.
+    pub(crate) async fn status(&self) -> Result<FleetStatus, StoreError> {
+        let fleet = self.fleet().await?;
+        Ok(FleetStatus::new(&fleet, self.liveness().await?))
+    }
+
+    /// The hosts that are not simply up, or None until the schema is migrated. Read it after the
+    /// fleet, so that it covers every host that is silent there.
+    pub(crate) async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
+        with_reader!(self, |session| liveness::read(session))
+    }
+
+    /// The cursor from which [`Database::news`] reports later changes.
+    pub async fn news_mark(&self) -> Result<ChangeCursor, StoreError> {
+        with_reader!(self, |session| fleet::change_cursor(session))
+    }
+
+    /// The state of up to `limit` hosts that changed since the cursor. On a large fleet this is far
+    /// cheaper than a new snapshot.
+    pub async fn news(
+        &self,
+        since: ChangeCursor,
+        limit: usize,
+    ) -> Result<FleetChanges, StoreError> {
+        with_reader!(self, |session| fleet::changes_since(session, since, limit))
+    }
+
+    /// All states reported by one observer, as in [`Database::fleet`].
+    pub async fn states_of(&self, observer: &str) -> Result<Vec<StateRow>, StoreError> {
+        with_reader!(self, |session| fleet::states_of(session, observer))
+    }
+
+    /// How many seconds each recently seen host's clock lags the database's, including hosts whose
+    /// readings do not update current state.
+    pub async fn clocks_in_history(&self) -> Result<BTreeMap<String, f64>, StoreError> {
+        with_reader!(self, |session| fleet::clocks_in_history(session))
+    }
+
+    /// State changes in a time range, oldest first, optionally for one observer. At most the newest [`CHANGES_MAX`] are
+    /// returned.
+    pub async fn changes(
+        &self,
+        range: (UtcTime, UtcTime),
+        observer: Option<&str>,
+    ) -> Result<Vec<ChangeRow>, StoreError> {
+        with_reader!(self, |session| timeline::read(session, range, observer))
+    }
+
+    /// Nova notifications in a time range, newest first.
+    pub async fn notifications(
+        &self,
+        range: (UtcTime, UtcTime),
+    ) -> Result<Vec<NovaNotification>, StoreError> {
+        with_reader!(self, |session| notifications::read(session, range))
+    }
+
+    /// Loss ratio and round-trip time of each gateway of a host, oldest first, keeping one sample
+    /// in `step`.
+    pub async fn gateway_figures(
+        &self,
+        host: &str,
+        range: (UtcTime, UtcTime),
+        step: i64,
+    ) -> Result<Vec<FigureRow>, StoreError> {
+        with_reader!(self, |session| timeline::figures(
+            session, host, range, step
+        ))
+    }
+
+    /// Which key each host authenticated with, and when.
+    pub async fn host_key_uses(&self) -> Result<Vec<HostKeyUse>, StoreError> {
+        with_reader!(self, |session| host_keys::uses(session))
+    }
+
+    /// The lowest and highest sample ID; 0 if there are no samples.
+    pub async fn sample_range(&self) -> Result<(i64, i64), StoreError> {
+        with_reader!(self, |session| export::sample_range(session))
+    }
+
+    /// Up to `limit` samples with `range.0 < id <= range.1`, in ID order.
+    pub async fn samples_between(
+        &self,
+        range: (i64, i64),
+        limit: usize,
+    ) -> Result<Vec<StoredSample>, StoreError> {
+        with_reader!(self, |session| export::samples_between(
+            session, range, limit
+        ))
+    }
+
+    /// The next page of matching samples, newest first; empty at the end.
+    pub async fn samples(
+        &self,
+        filter: &Filter,
+        page: &mut Samples,
+    ) -> Result<Vec<Row>, StoreError> {
+        with_reader!(self, |session| search::samples(session, filter, page))
+    }
+
+    /// The next page of (meter, resource) pairs whose newest sample matches; `None` at the end.
+    pub async fn meters(
+        &self,
+        filter: &Filter,
+        page: &mut Resources,
+    ) -> Result<Option<Vec<Row>>, StoreError> {
+        with_reader!(self, |session| search::meters(session, filter, page))
+    }
+
+    /// The next page of resources that have matching samples; `None` at the end.
+    pub async fn resources(
+        &self,
+        filter: &Filter,
+        page: &mut Resources,
+    ) -> Result<Option<Vec<Row>>, StoreError> {
+        with_reader!(self, |session| search::resources(session, filter, page))
+    }
+
+    /// Statistics of the matching samples by unit, group and period.
+    pub async fn statistics(
+        &self,
+        filter: &Filter,
+        period: Option<Duration>,
+        groups: &[Field],
+    ) -> Result<Vec<Row>, StoreError> {
+        with_reader!(self, |session| {
+            search::statistics(session, filter, period, groups)
+        })
+    }
+}

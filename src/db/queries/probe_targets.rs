@@ -1,0 +1,57 @@
+//! Reads what external probing needs: the hosts' reported addresses, and which hosts run a collector.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::Deserialize;
+
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::session::DbSession;
+
+#[derive(Default, Deserialize)]
+struct HostMetadata {
+    addresses: Vec<String>,
+}
+
+impl Database {
+    /// The addresses that each host last reported, however long ago.
+    pub(crate) async fn reported_addresses(
+        &self,
+    ) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
+        with_reader!(self, |session| reported_addresses(session))
+    }
+
+    /// The hosts that run a collector and whose agent has authenticated with a host key.
+    pub(crate) async fn keyed_controllers(&self) -> Result<BTreeSet<String>, StoreError> {
+        with_reader!(self, |session| keyed_controllers(session))
+    }
+}
+
+async fn reported_addresses(
+    session: &mut DbSession,
+) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
+    // Starting from ha_observer makes this one primary key lookup per host.
+    let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
+         WHERE state.observer = agent.observer AND state.meter = 'compute.host' \
+         AND state.resource_id = agent.observer";
+    let fetch = session.fetch_all("failed to read the hosts' addresses", text, vec![]);
+    let rows: Vec<(String, String)> = fetch.await?;
+    let hosts = rows.into_iter().map(|(host, metadata)| {
+        let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
+        (host, metadata.addresses)
+    });
+    Ok(hosts.collect())
+}
+
+async fn keyed_controllers(session: &mut DbSession) -> Result<BTreeSet<String>, StoreError> {
+    let what = "failed to read the collectors' hosts";
+    let text = "SELECT collector FROM ha_collector";
+    let collectors: Vec<String> = session.fetch_all(what, text, vec![]).await?;
+    let text = "SELECT observer FROM ha_host_key WHERE number > 0";
+    let keyed: Vec<String> = session.fetch_all(what, text, vec![]).await?;
+    // A collector's name is HOST or HOST:PORT.
+    let hosts = collectors.iter().filter_map(|name| name.split(':').next());
+    let hosts: BTreeSet<&str> = hosts.collect();
+    let keyed = keyed.into_iter();
+    Ok(keyed.filter(|host| hosts.contains(host.as_str())).collect())
+}

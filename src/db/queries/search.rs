@@ -1,0 +1,451 @@
+//! Queries sample history with the semantics of Ceilometer's v2 API.
+//!
+//! Results are paged to bound memory. User input reaches SQL only as bound parameters.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use sqlx::AssertSqlSafe;
+
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, Engine, FromRow, SqlRow, SqlValue, values};
+use crate::model::UtcTime;
+use crate::status::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
+
+/// The maximum number of samples per page.
+const SAMPLES_MAX: u64 = 1000;
+
+/// The maximum number of resources per page. Each may have several rows and dozens of meters.
+const RESOURCES_MAX: i64 = 256;
+
+/// Joins samples with their meters and resources. Callers append conditions.
+const JOINED: &str = "FROM sample JOIN meter ON meter.id = sample.meter_id \
+     JOIN resource ON resource.internal_id = sample.resource_id WHERE 1 = 1";
+
+/// A pagination cursor for samples.
+#[derive(Debug, Clone)]
+pub struct Samples {
+    left: u64,
+    position: Position,
+}
+
+#[derive(Debug, Clone)]
+enum Position {
+    /// Before the newest sample.
+    Newest,
+    /// After the sample with this timestamp, in the table's format, and this ID.
+    After(String, i64),
+    /// Among the samples without a timestamp, after this ID.
+    Undated(i64),
+    /// After the last sample.
+    End,
+}
+
+impl Samples {
+    /// Creates a cursor that yields up to `limit` samples, newest first.
+    pub fn newest(limit: u64) -> Self {
+        Samples {
+            left: limit,
+            position: Position::Newest,
+        }
+    }
+}
+
+/// A pagination cursor for resources, in ID order.
+#[derive(Debug, Clone, Default)]
+pub struct Resources {
+    after: Option<String>,
+}
+
+/// Reads the next page of samples.
+pub(crate) async fn samples(
+    session: &mut DbSession,
+    filter: &Filter,
+    page: &mut Samples,
+) -> Result<Vec<Row>, StoreError> {
+    // Other conditions may match few samples, which the server finds faster from their meter or resource.
+    let is_time = |condition: &Condition| matches!(condition, Condition::Taken(..));
+    let select = match filter.conditions.iter().all(is_time) {
+        true => session.engine().select_samples_first(),
+        false => "SELECT",
+    };
+    while page.left > 0 {
+        let (conditions, mut values) = conditions(filter, session.engine());
+        let after = match &page.position {
+            Position::Newest => "sample.timestamp IS NOT NULL",
+            Position::After(moment, id) => {
+                values.extend(values![moment, moment, *id]);
+                "sample.timestamp <= ? AND (sample.timestamp < ? OR sample.id < ?)"
+            }
+            Position::Undated(id) => {
+                values.push((*id).into());
+                "sample.timestamp IS NULL AND sample.id < ?"
+            }
+            Position::End => break,
+        };
+        let size = page.left.min(SAMPLES_MAX);
+        values.push(i64::try_from(size).unwrap_or(i64::MAX).into());
+        let text = format!(
+            "{select} sample.id, sample.timestamp, resource.resource_id, meter.name, meter.type, \
+             sample.volume, meter.unit, sample.timestamp, sample.recorded_at, resource.user_id, \
+             resource.project_id, resource.source_id, sample.message_id, resource.resource_metadata \
+             {JOINED}{conditions} AND {after} ORDER BY sample.timestamp DESC, sample.id DESC LIMIT ?"
+        );
+        let fetch = session.fetch_all("failed to query samples", AssertSqlSafe(text), values);
+        let found: Vec<SampleRow> = fetch.await?;
+        let count = u64::try_from(found.len()).unwrap_or(u64::MAX);
+        page.left -= count.min(page.left);
+        page.position = match (found.last(), &page.position) {
+            (Some(last), _) if count == size => match &last.timestamp {
+                Some(timestamp) => Position::After(timestamp.clone(), last.id),
+                None => Position::Undated(last.id),
+            },
+            (_, Position::Newest | Position::After(..)) => Position::Undated(i64::MAX),
+            (_, Position::Undated(_) | Position::End) => Position::End,
+        };
+        if !found.is_empty() {
+            return Ok(found.into_iter().map(|sample| sample.cells).collect());
+        }
+    }
+    Ok(Vec::new())
+}
+
+struct SampleRow {
+    id: i64,
+    timestamp: Option<String>,
+    /// In the order of [`crate::status::query::SAMPLES`].
+    cells: Vec<Value>,
+}
+
+impl FromRow for SampleRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (id, timestamp) = (row.read()?, row.read()?);
+        let mut cells = TextRow::<3>::from_row(row)?.0.to_vec();
+        cells.extend([row.read::<Option<f64>>()?.into(), text(row)?]);
+        cells.extend([row.read_timestamp()?.into(), row.read_timestamp()?.into()]);
+        cells.extend(TextRow::<5>::from_row(row)?.0);
+        Ok(SampleRow {
+            id,
+            timestamp,
+            cells,
+        })
+    }
+}
+
+fn text(row: &mut SqlRow<'_>) -> Result<Value, StoreError> {
+    row.read::<Option<String>>().map(Value::from)
+}
+
+/// A row of text columns.
+struct TextRow<const N: usize>([Value; N]);
+
+impl<const N: usize> FromRow for TextRow<N> {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let mut cells = [const { Value::Null }; N];
+        for cell in &mut cells {
+            *cell = text(row)?;
+        }
+        Ok(TextRow(cells))
+    }
+}
+
+/// Reads the meters of the next page of resources whose newest sample matches the filter.
+pub(crate) async fn meters(
+    session: &mut DbSession,
+    filter: &Filter,
+    page: &mut Resources,
+) -> Result<Option<Vec<Row>>, StoreError> {
+    let Some([after, until]) = next_resources(session, page).await? else {
+        return Ok(None);
+    };
+    let (conditions, more) = conditions(filter, session.engine());
+    // The newest sample of each pair is one index lookup. For max(), or an ORDER BY that omits the
+    // leading index columns, MySQL reads all of the pair's samples.
+    let text = format!(
+        "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
+         resource.user_id, resource.project_id, resource.source_id FROM (\
+         SELECT newest, row_number() OVER (PARTITION BY meter_id, resource_id ORDER BY newest DESC) AS nth \
+         FROM (SELECT meter.id AS meter_id, resource.resource_id AS resource_id, \
+         (SELECT sample.id FROM sample WHERE sample.meter_id = meter.id \
+         AND sample.resource_id = resource.internal_id \
+         ORDER BY sample.meter_id DESC, sample.resource_id DESC, sample.id DESC LIMIT 1) AS newest \
+         FROM resource CROSS JOIN meter WHERE resource.resource_id > ? AND resource.resource_id <= ?\
+         ) AS pairs WHERE newest IS NOT NULL) AS ranked \
+         JOIN sample ON sample.id = ranked.newest JOIN meter ON meter.id = sample.meter_id \
+         JOIN resource ON resource.internal_id = sample.resource_id WHERE ranked.nth = 1{conditions} \
+         ORDER BY resource.resource_id, meter.name, meter.id"
+    );
+    let values = [values![after, until], more].concat();
+    let found: Vec<TextRow<7>> = session
+        .fetch_all("failed to query meters", AssertSqlSafe(text), values)
+        .await?;
+    Ok(Some(found.into_iter().map(|row| row.0.into()).collect()))
+}
+
+/// Reads the next page of resources.
+pub(crate) async fn resources(
+    session: &mut DbSession,
+    filter: &Filter,
+    page: &mut Resources,
+) -> Result<Option<Vec<Row>>, StoreError> {
+    let Some([after, until]) = next_resources(session, page).await? else {
+        return Ok(None);
+    };
+    let engine = session.engine();
+    let (conditions, mut values) = conditions(filter, engine);
+    values.extend(values![after, until]);
+    let text = format!(
+        "SELECT resource.resource_id, min(sample.timestamp), max(sample.timestamp) {JOINED}{conditions} \
+         AND resource.resource_id > ? AND resource.resource_id <= ? \
+         GROUP BY resource.resource_id ORDER BY resource.resource_id"
+    );
+    let operation = "failed to query resources";
+    let found: Vec<(String, Option<String>, Option<String>)> = session
+        .fetch_all(operation, AssertSqlSafe(text), values)
+        .await?;
+    let mut rows = Vec::with_capacity(found.len());
+    for (resource, first, last) in found {
+        // Take the attributes from the resource's newest sample. Its samples may all lack a timestamp.
+        let of_last = last.as_ref().map_or("", |_| " AND sample.timestamp = ?");
+        let text = format!(
+            "SELECT resource.source_id, resource.user_id, resource.project_id, \
+             resource.resource_metadata {JOINED} AND resource.resource_id = ?{of_last} \
+             ORDER BY sample.id DESC LIMIT 1"
+        );
+        let mut values = values![&resource];
+        values.extend(last.as_deref().map(SqlValue::from));
+        let fetch = session.fetch_all(operation, AssertSqlSafe(text), values);
+        let found: Vec<TextRow<4>> = fetch.await?;
+        let Some(TextRow([source, user, project, metadata])) = found.into_iter().next() else {
+            continue;
+        };
+        let moment =
+            |text: Option<String>| text.and_then(|text| engine.read_timestamp(&text)).into();
+        let resource = Value::from(resource);
+        rows.push(vec![
+            resource,
+            source,
+            user,
+            project,
+            moment(first),
+            moment(last),
+            metadata,
+        ]);
+    }
+    Ok(Some(rows))
+}
+
+/// Advances the cursor and returns the next page's resource ID range, which excludes its start and includes its end.
+async fn next_resources(
+    session: &mut DbSession,
+    page: &mut Resources,
+) -> Result<Option<[String; 2]>, StoreError> {
+    let after = page.after.clone().unwrap_or_default();
+    let text = "SELECT max(resource_id) FROM (SELECT DISTINCT resource_id FROM resource \
+         WHERE resource_id > ? ORDER BY resource_id LIMIT ?) AS span";
+    let values = values![&after, RESOURCES_MAX];
+    let until: Option<String> = session
+        .fetch_one("failed to list resources", text, values)
+        .await?;
+    Ok(until.map(|until| {
+        page.after = Some(until.clone());
+        [after, until]
+    }))
+}
+
+/// Reads statistics.
+pub(crate) async fn statistics(
+    session: &mut DbSession,
+    filter: &Filter,
+    period: Option<Duration>,
+    groups: &[Field],
+) -> Result<Vec<Row>, StoreError> {
+    let engine = session.engine();
+    let mut periods = None;
+    if let Some(length) = period {
+        let length = i64::try_from(length.as_micros()).unwrap_or(i64::MAX).max(1);
+        let Some(start) = first_period(session, filter).await? else {
+            return Ok(Vec::new());
+        };
+        periods = Some((start.unix_micros(), length));
+    }
+    let (conditions, more) = conditions(filter, engine);
+    let (period, dated, values) = match periods {
+        Some((start, length)) => {
+            // Use integer arithmetic: `julianday()` could round a timestamp into the wrong period.
+            let period = engine.choose(
+                "(CAST(strftime('%s', substr(sample.timestamp, 1, 19)) AS INTEGER) * 1000000 \
+                 + CAST(substr(sample.timestamp || '000000', 21, 6) AS INTEGER) - ?) / ?",
+                "(CAST(sample.timestamp * 1000000 AS SIGNED) - ?) DIV ?",
+            );
+            let dated = " AND sample.timestamp IS NOT NULL";
+            (period, dated, [values![start, length], more].concat())
+        }
+        None => ("0", "", more),
+    };
+    let [resource, user, project, source] =
+        GROUPS.map(|(_, field)| match groups.contains(&field) {
+            true => column(field),
+            false => "''",
+        });
+    // Groups without any volume are omitted.
+    let text = format!(
+        "SELECT {period} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \
+         {project} AS by_project, {source} AS by_source, \
+         max(sample.volume), min(sample.volume), avg(sample.volume), sum(sample.volume), \
+         count(sample.volume), min(sample.timestamp), max(sample.timestamp) {JOINED}{conditions}{dated} \
+         GROUP BY nth, unit, by_resource, by_user, by_project, by_source \
+         HAVING count(sample.volume) > 0 \
+         ORDER BY nth, by_resource, by_user, by_project, by_source, unit"
+    );
+    let fetch = session.fetch_all(
+        "failed to query sample statistics",
+        AssertSqlSafe(text),
+        values,
+    );
+    let found: Vec<Sums> = fetch.await?;
+    let rows = found.into_iter().map(|sums| sums.cells(periods, groups));
+    Ok(rows.collect())
+}
+
+/// The start of the first period: the filter's lower time bound, or else the first sample's timestamp.
+async fn first_period(
+    session: &mut DbSession,
+    filter: &Filter,
+) -> Result<Option<UtcTime>, StoreError> {
+    let from = filter.conditions.iter().filter_map(|it| match it {
+        Condition::Taken(Comparison::More | Comparison::MoreOrEqual, at) => Some(*at),
+        _ => None,
+    });
+    if let Some(from) = from.max() {
+        return Ok(Some(from));
+    }
+    let engine = session.engine();
+    let (conditions, values) = conditions(filter, engine);
+    let text = format!("SELECT min(sample.timestamp) {JOINED}{conditions}");
+    let fetch = session.fetch_one(
+        "failed to query sample statistics",
+        AssertSqlSafe(text),
+        values,
+    );
+    let first: Option<String> = fetch.await?;
+    Ok(first.and_then(|first| engine.read_timestamp(&first)))
+}
+
+/// Statistics of a group in a period.
+struct Sums {
+    nth: i64,
+    unit: Value,
+    by: [Value; 4],
+    /// The maximum, minimum, average and sum of the volumes.
+    volumes: [Option<f64>; 4],
+    count: i64,
+    first: Option<UtcTime>,
+    last: Option<UtcTime>,
+}
+
+impl FromRow for Sums {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Sums {
+            nth: row.read()?,
+            unit: text(row)?,
+            by: TextRow::from_row(row)?.0,
+            volumes: [row.read()?, row.read()?, row.read()?, row.read()?],
+            count: row.read()?,
+            first: row.read_timestamp()?,
+            last: row.read_timestamp()?,
+        })
+    }
+}
+
+impl Sums {
+    /// Returns the cells in the order of [`crate::status::query::STATISTICS`].
+    fn cells(self, periods: Option<(i64, i64)>, groups: &[Field]) -> Row {
+        let Sums { first, last, .. } = self;
+        let (period, start, end) = match periods {
+            Some((start, length)) => {
+                let start = start.saturating_add(self.nth.saturating_mul(length));
+                let bounds = [start, start.saturating_add(length)];
+                let [start, end] = bounds.map(|at| Some(UtcTime::from_unix_micros(at)));
+                (length / 1_000_000, start, end)
+            }
+            None => (0, first, last),
+        };
+        let by = GROUPS.into_iter().zip(self.by);
+        let by = by.filter(|((_, field), _)| groups.contains(field));
+        let by = by.map(|((name, _), value)| (name.to_owned(), value));
+        let by: serde_json::Map<String, Value> = by.collect();
+        let duration = first.zip(last);
+        let duration = duration.map(|(first, last)| last.seconds_since(first));
+        let mut cells = vec![period.into(), start.into(), end.into()];
+        cells.push((!by.is_empty()).then_some(by).into());
+        cells.push(self.unit);
+        cells.extend(self.volumes.map(Value::from));
+        let when = [duration.into(), first.into(), last.into()];
+        cells.push(self.count.into());
+        cells.extend(when);
+        cells
+    }
+}
+
+/// Translates a filter into SQL conditions on `sample`, `meter` and `resource`, each beginning with `AND`, and their
+/// parameters.
+fn conditions(filter: &Filter, engine: Engine) -> (String, Vec<SqlValue>) {
+    let (mut text, mut values) = (String::new(), Vec::new());
+    for condition in &filter.conditions {
+        text.push_str(" AND ");
+        match condition {
+            Condition::Text(field, comparison, sought) => {
+                text.push_str(&format!("{} {} ?", column(*field), operator(*comparison)));
+                values.push(engine.text(sought).into());
+            }
+            Condition::Taken(comparison, at) => {
+                text.push_str(&format!("sample.timestamp {} ?", operator(*comparison)));
+                values.push(engine.format_time(*at).into());
+            }
+            Condition::Metadata(key, comparison, value) => {
+                let (table, value): (_, Option<SqlValue>) = match value {
+                    Literal::None => ("metadata_text", None),
+                    Literal::Text(text) => ("metadata_text", Some(engine.text(text).into())),
+                    Literal::Truth(truth) => ("metadata_bool", Some((*truth).into())),
+                    Literal::Int(number) => ("metadata_int", Some((*number).into())),
+                    Literal::Float(number) => ("metadata_float", Some((*number).into())),
+                };
+                let (compares, mark) = match (&value, comparison) {
+                    (Some(_), _) => (operator(*comparison), " ?"),
+                    (None, Comparison::Equal) => ("IS NULL", ""),
+                    (None, _) => ("IS NOT NULL", ""),
+                };
+                text.push_str(&format!(
+                    "EXISTS (SELECT 1 FROM {table} WHERE {table}.id = resource.internal_id \
+                     AND {table}.meta_key = ? AND {table}.value {compares}{mark})"
+                ));
+                values.push(engine.text(key).into());
+                values.extend(value);
+            }
+        }
+    }
+    (text, values)
+}
+
+fn column(field: Field) -> &'static str {
+    match field {
+        Field::Resource => "resource.resource_id",
+        Field::User => "resource.user_id",
+        Field::Project => "resource.project_id",
+        Field::Source => "resource.source_id",
+        Field::Message => "sample.message_id",
+        Field::Meter => "meter.name",
+    }
+}
+
+fn operator(comparison: Comparison) -> &'static str {
+    match comparison {
+        Comparison::Equal => "=",
+        Comparison::Unequal => "<>",
+        Comparison::Less => "<",
+        Comparison::LessOrEqual => "<=",
+        Comparison::More => ">",
+        Comparison::MoreOrEqual => ">=",
+    }
+}

@@ -1,0 +1,154 @@
+//! Reads past state changes and gateway measurements for timelines and charts.
+
+use std::collections::BTreeMap;
+
+use crate::db::error::StoreError;
+use crate::db::plan::identity::CONFLICT;
+use crate::db::session::{DbSession, FromRow, SqlRow, values};
+use crate::model::storage_probe::LOST_STORAGE;
+use crate::model::{ChangeRow, FigureRow, UtcTime, meters};
+
+/// The maximum number of changes read at once: enough for a thousand hosts that lose and regain their storage. Beyond
+/// it, the newest are returned.
+pub const CHANGES_MAX: i64 = 50_000;
+
+/// How far before the requested range to search for the start of a loss, in seconds: the default history retention.
+const LOSSES_SECONDS: f64 = 604_800.0;
+
+/// Reads the changes for a timeline, oldest first, optionally for one observer.
+///
+/// Within the range, these are new states and instance state changes. Unchanged values that were reported again after a
+/// gap would dominate, and are omitted. Losses and recoveries are also read from before and after the range, so that an
+/// overlapping outage has its start and end.
+pub(crate) async fn read(
+    session: &mut DbSession,
+    (from, to): (UtcTime, UtcTime),
+    observer: Option<&str>,
+) -> Result<Vec<ChangeRow>, StoreError> {
+    // Both variants of the query have a matching index.
+    let (observer_condition, mut values) = match observer {
+        Some(observer) => ("observer = ? AND ", values![observer]),
+        None => ("", values![]),
+    };
+    let begin = from.before(LOSSES_SECONDS);
+    values.extend(values![
+        begin.unix_micros(),
+        from.unix_micros(),
+        to.unix_micros(),
+        CHANGES_MAX
+    ]);
+    let text = format!(
+        "SELECT since, observer, meter, resource_id, volume, before_volume, before_until FROM ha_change \
+         WHERE {observer_condition}since >= ? AND (since >= ? AND since < ? \
+         AND (before_volume IS NULL OR meter = 'instance.state' AND volume <> before_volume) \
+         OR meter IN ('compute.heartbeat', '{CONFLICT}', '{LOST_STORAGE}') \
+         OR meter IN ('storage_connectivity', 'hypervisor.connectivity') AND (volume = 0 OR before_volume = 0) \
+         OR meter = 'storage_gateway.status' AND (volume <> 0 OR before_volume <> 0)) \
+         ORDER BY since DESC, id DESC LIMIT ?"
+    );
+    let fetch = session.fetch_all(
+        "failed to read state changes",
+        sqlx::AssertSqlSafe(text),
+        values,
+    );
+    let mut changes: Vec<ChangeRow> = fetch.await?;
+    changes.reverse();
+    Ok(without_contested(changes))
+}
+
+/// Removes the changes made while two agents used a host's name, since either may have caused them.
+fn without_contested(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
+    let conflicts = Vec::from_iter(changes.extract_if(.., |row| row.meter == CONFLICT));
+    if conflicts.is_empty() {
+        return changes;
+    }
+    let mut periods: BTreeMap<String, Vec<_>> = BTreeMap::new();
+    for row in conflicts {
+        let until = row.before.map_or(row.since, |(_, until)| until);
+        let of_host = periods.entry(row.observer).or_default();
+        of_host.push(row.since..=until);
+    }
+    // Each state's value before the conflict, which its next change starts from.
+    let mut earlier = BTreeMap::new();
+    changes.retain_mut(|row| {
+        let Some(periods) = periods.get(&row.observer) else {
+            return true;
+        };
+        let key = (
+            row.observer.clone(),
+            row.meter.clone(),
+            row.resource_id.clone(),
+        );
+        let is_contested = periods.iter().any(|period| period.contains(&row.since));
+        if is_contested && row.meter != meters::HEARTBEAT.name {
+            earlier.entry(key).or_insert(row.before);
+            return false;
+        }
+        row.before = earlier.remove(&key).unwrap_or(row.before);
+        true
+    });
+    changes
+}
+
+impl FromRow for ChangeRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(ChangeRow {
+            since: UtcTime::from_unix_micros(row.read()?),
+            observer: row.read()?,
+            meter: row.read()?,
+            resource_id: row.read()?,
+            volume: row.read()?,
+            before: {
+                let (volume, until): (Option<f64>, Option<i64>) = (row.read()?, row.read()?);
+                volume.zip(until.map(UtcTime::from_unix_micros))
+            },
+        })
+    }
+}
+
+/// The maximum number of measurements read at once: one day's worth for four gateways.
+const FIGURES_MAX: i64 = 25_000;
+
+/// Reads the loss ratio and round-trip time of each of a host's gateways from history, oldest first, keeping one sample
+/// in `step`.
+pub(crate) async fn figures(
+    session: &mut DbSession,
+    host: &str,
+    (from, to): (UtcTime, UtcTime),
+    step: i64,
+) -> Result<Vec<FigureRow>, StoreError> {
+    let engine = session.engine();
+    let text = "SELECT meter.name, resource.resource_id, sample.timestamp, sample.volume \
+         FROM resource JOIN sample ON sample.resource_id = resource.internal_id JOIN meter ON meter.id = sample.meter_id \
+         WHERE resource.resource_id >= ? AND resource.resource_id < ? AND meter.name IN (?, ?) \
+         AND sample.timestamp >= ? AND sample.timestamp < ? AND sample.id % ? = 0 ORDER BY sample.timestamp LIMIT ?";
+    // `0` follows `/` in ASCII, so this range matches the prefix `HOST/`.
+    let values = values![
+        format!("{host}/"),
+        format!("{host}0"),
+        &*meters::GATEWAY_RTT.name,
+        &*meters::GATEWAY_LOSS_RATIO.name,
+        engine.format_time(from),
+        engine.format_time(to),
+        step,
+        FIGURES_MAX
+    ];
+    session
+        .fetch_all(
+            "failed to read gateway loss ratios and round-trip times",
+            text,
+            values,
+        )
+        .await
+}
+
+impl FromRow for FigureRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(FigureRow {
+            meter: row.read()?,
+            resource_id: row.read()?,
+            at: row.read_timestamp()?,
+            volume: row.read()?,
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! The [`Database`] methods that create, migrate and describe the schema.
+
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::schema::{self, DatabaseInfo};
+use crate::db::session::DbTarget;
+use crate::model::Secret;
+
+impl Database {
+    /// Creates or migrates the schema, adopting an existing Ceilometer database with its data.
+    /// Returns one line per action taken.
+    ///
+    /// Idempotent. It is atomic where the engine has transactional DDL; elsewhere a second run
+    /// completes an interrupted one. A newer schema or an unknown `migrate_version` is refused and
+    /// left unchanged.
+    pub async fn dbsync(connection: &Secret) -> Result<Vec<String>, StoreError> {
+        schema::dbsync(&DbTarget::of(connection)?).await
+    }
+
+    /// Migrates an outdated schema. Unlike [`Database::dbsync`], it never creates or adopts one.
+    pub(crate) async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
+        schema::upgrade(&DbTarget::of(connection)?).await
+    }
+
+    /// The hosts of a database migrated from release 0.1 that have not authenticated since.
+    pub(crate) async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
+        with_reader!(self, |session| schema::legacy::hosts(session))
+    }
+
+    /// Widens `sample.id` of an adopted database to 64 bits, reporting progress. This can take
+    /// hours, during which no readings are stored.
+    pub async fn widen(
+        connection: &Secret,
+        progress: &(dyn Fn(String) + Send + Sync),
+    ) -> Result<(), StoreError> {
+        schema::widen(&DbTarget::of(connection)?, progress).await
+    }
+
+    /// Whether the database was adopted from Ceilometer or migrated from release 0.1.
+    pub async fn is_taken_over(&self) -> Result<bool, StoreError> {
+        with_reader!(self, |session| schema::is_taken_over(session))
+    }
+
+    /// The fraction of sample IDs that is still unused.
+    pub async fn sample_id_headroom(&self) -> Result<f64, StoreError> {
+        let ids = with_reader!(self, |session| schema::sample_ids(session))?;
+        Ok(ids.headroom())
+    }
+
+    /// Returns the server version, schema version and database time.
+    pub async fn info(&self) -> Result<DatabaseInfo, StoreError> {
+        with_reader!(self, |session| schema::info(session))
+    }
+}

@@ -1,0 +1,94 @@
+//! Creates Ceilometer's history tables, or adopts those of an existing Ceilometer database.
+
+use super::versions::{Installed, SCHEMA_LOG, TAKEN_OVER, columns};
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, values};
+
+/// The Ceilometer schema version of a new database, which an adopted database must have too.
+pub(super) const MIGRATE_VERSION: i64 = 45;
+
+/// The columns that the collector writes or that consumers read. A database that lacks one cannot be adopted.
+const NEEDED_COLUMNS: &[(&str, &str)] = &[
+    ("meter", "id name type unit"),
+    (
+        "resource",
+        "internal_id user_id project_id source_id resource_id resource_metadata metadata_hash",
+    ),
+    (
+        "sample",
+        "id meter_id resource_id volume timestamp recorded_at message_signature message_id",
+    ),
+    ("metadata_text", "id meta_key value"),
+    ("metadata_int", "id meta_key value"),
+    ("metadata_float", "id meta_key value"),
+    ("metadata_bool", "id meta_key value"),
+];
+
+/// Creates Ceilometer's tables, or validates the existing ones. Returns what was done.
+pub(super) async fn create_or_adopt(
+    session: &mut DbSession,
+    installed: &Installed,
+) -> Result<Option<String>, StoreError> {
+    let has = |name: &str| installed.has_table(name);
+    let version = installed.version;
+    let mut versions: Vec<i64> = Vec::new();
+    if has("migrate_version") {
+        let text = "SELECT version FROM migrate_version WHERE repository_id = 'ceilometer'";
+        versions = session
+            .fetch_all("failed to read migrate_version", text, vec![])
+            .await?;
+    }
+    let has_any = has("migrate_version") || NEEDED_COLUMNS.iter().any(|(table, _)| has(table));
+    // An earlier run was interrupted while creating Ceilometer's tables, which MySQL cannot roll back: `ha_schema`
+    // exists, but `migrate_version` has no row yet.
+    let was_interrupted = version.is_none() && has("ha_schema") && versions.is_empty();
+    if !has_any || was_interrupted {
+        SCHEMA_LOG.create(session).await?;
+        let text = session.engine().choose(
+            include_str!("../sql/ceilometer_sqlite.sql"),
+            include_str!("../sql/ceilometer_mysql.sql"),
+        );
+        session
+            .run_all("failed to create Ceilometer's tables", text)
+            .await?;
+        let text = "INSERT INTO migrate_version (repository_id, repository_path, version) \
+             VALUES ('ceilometer', 'ceilometer/storage/sqlalchemy/migrate_repo', ?)";
+        let version = values![MIGRATE_VERSION];
+        session
+            .run("failed to write migrate_version", text, version)
+            .await?;
+        return Ok(Some(format!(
+            "created Ceilometer's tables (migrate_version {MIGRATE_VERSION})"
+        )));
+    }
+    let why = match versions.first() {
+        Some(&MIGRATE_VERSION) => None,
+        Some(found) => Some(format!(
+            "its migrate_version is {found}, expected {MIGRATE_VERSION}"
+        )),
+        None if has("migrate_version") => {
+            Some("its migrate_version table has no row for the repository ceilometer".to_owned())
+        }
+        None => Some("it has tables but no migrate_version table".to_owned()),
+    };
+    if let Some(why) = why {
+        return Err(StoreError::Foreign(why));
+    }
+    for (table, needed) in NEEDED_COLUMNS {
+        let found = columns(session, table).await?;
+        let is_missing = |column: &&str| !found.iter().any(|name| name == column);
+        if let Some(missing) = needed.split(' ').find(is_missing) {
+            let why = format!("its table {table} has no column {missing}");
+            return Err(StoreError::Foreign(why));
+        }
+    }
+    if version.is_some() {
+        return Ok(None);
+    }
+    SCHEMA_LOG.create(session).await?;
+    let what = format!(
+        "took over Ceilometer's tables (migrate_version {MIGRATE_VERSION}) with their data"
+    );
+    SCHEMA_LOG.record(session, TAKEN_OVER, &what).await?;
+    Ok(Some(what))
+}

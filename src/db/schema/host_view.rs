@@ -1,0 +1,107 @@
+//! Defines the view `ha_host`, which alone decides whether a host is dead.
+//!
+//! Pure: no I/O and no clock.
+
+use super::conditions::{
+    COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, is_overdue, is_proven, is_shared, is_unusable,
+    later, overdue_reason,
+};
+use crate::db::session::Engine;
+
+/// How long an announced reboot explains a host's silence: 15 minutes.
+pub(crate) const REBOOT_MICROS_MAX: i64 = 900_000_000;
+
+/// How long a host must keep reporting after it failed external probes to show that it ignores
+/// them. A host that has just returned is reported as down until the next probe.
+pub(crate) const IGNORING_MICROS: i64 = 2_000_000;
+
+/// How long a probe result outlives a failed poll, so that one late poll does not make a dead host flap.
+pub(crate) const FAILED_PROBE_SECONDS: i64 = 3;
+
+/// The definition of `ha_host`, which follows the statement's `CREATE VIEW`.
+pub(super) fn definition(engine: Engine) -> String {
+    let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
+    let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
+    let unproven_since = later("collector.listened_since", "agent.received_at");
+    // A host is not dead before its last ping reply, nor before an excuse ended.
+    let dead_since = [
+        "down_since",
+        "answered_at",
+        "maintenance_ended_at",
+        "reboot_ended_at",
+    ];
+    let dead_since = dead_since
+        .map(|time| format!("coalesce({time}, 0)"))
+        .join(", ");
+    let dead_since = format!(
+        "{}(silent_since, {dead_since})",
+        engine.choose("max", "GREATEST")
+    );
+    let integer = engine.choose("INTEGER", "SIGNED");
+    let is_valid = format!(
+        "(probe.reason IS NULL OR probe.reason = 'probe_failed' AND probe.age < {FAILED_PROBE_SECONDS})
+                AND (probe.value = 1 OR probe.fit_for_fencing = 1)"
+    );
+    let running = engine.choose(
+        "json_extract(shutdown_state.metadata, '$.running_instances')",
+        "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
+    );
+    let is_dead =
+        "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
+    format!(
+        "ha_host AS
+SELECT host,
+    CASE WHEN reason IS NULL THEN 'up' WHEN reason <> 'silent' THEN 'unknown'
+        WHEN {is_dead} THEN 'dead' ELSE 'silent' END AS state,
+    CASE WHEN reason = 'silent' THEN CASE WHEN {is_dead} THEN {dead_since} ELSE silent_since END END AS since,
+    age, reason, unusable, ignores_pings, announced, excuse,
+    maintenance_until, maintenance_reason, maintenance_by
+FROM (
+    SELECT agent.observer AS host,
+        (clock.now - agent.received_at) / 1e6 AS age,
+        CASE WHEN {is_shared} THEN 'identity_conflict'
+            WHEN agent.received_at > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {is_overdue} AND collector.collector IS NULL AND NOT coalesce({is_proven}, FALSE) THEN 'stale'
+            WHEN {is_overdue} THEN {overdue_reason} END AS reason,
+        CASE WHEN {is_proven} THEN 1 ELSE 0 END AS is_proven,
+        CASE WHEN {is_proven} THEN liveness.silent_since ELSE {unproven_since} END AS silent_since,
+        CASE WHEN {is_proven} THEN NULL WHEN {is_overdue} AND {is_unusable} THEN liveness.unusable_reason END AS unusable,
+        CASE WHEN agent.received_at > liveness.ping_failed_at + {IGNORING_MICROS}
+            OR probes.answers = 0 AND agent.received_at > probes.since + {IGNORING_MICROS} THEN 1 ELSE 0 END AS ignores_pings,
+        CASE WHEN heartbeat_state.quality = 'legacy' OR heartbeat_state.quality IS NOT NULL AND heartbeat_state.tags IS NULL THEN 1 ELSE 0 END AS is_legacy,
+        probes.answers AS answers,
+        probes.since AS down_since,
+        CAST(clock.now - probes.answered_age * 1e6 AS {integer}) AS answered_at,
+        ended_maintenance.expires_at AS maintenance_ended_at,
+        CASE WHEN shutdown_state.volume = 2 THEN agent.received_at + {REBOOT_MICROS_MAX} END AS reboot_ended_at,
+        CASE shutdown_state.volume WHEN 1 THEN 'stop' WHEN 2 THEN 'reboot' WHEN 3 THEN 'poweroff' END AS announced,
+        CASE WHEN maintenance.observer IS NOT NULL THEN 'maintenance'
+            WHEN shutdown_state.volume = 2 AND agent.received_at > clock.now - {REBOOT_MICROS_MAX} THEN 'reboot'
+            WHEN shutdown_state.volume = 3 AND {running} = 0 THEN 'poweroff' END AS excuse,
+        maintenance.expires_at AS maintenance_until,
+        maintenance.reason AS maintenance_reason,
+        maintenance.set_by AS maintenance_by
+    FROM ha_clock AS clock
+    CROSS JOIN ha_observer AS agent
+    {JOINS}
+    {COLLECTOR_JOINS}
+    LEFT JOIN ha_state AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
+        AND heartbeat_state.resource_id = agent.observer
+    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
+        AND shutdown_state.resource_id = agent.observer AND shutdown_state.epoch = agent.epoch
+    LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer AND maintenance.expires_at > clock.now
+    LEFT JOIN ha_maintenance AS ended_maintenance ON ended_maintenance.observer = agent.observer AND ended_maintenance.expires_at <= clock.now
+    LEFT JOIN (
+        SELECT coalesce(alias.observer, probe.host) AS host,
+            max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
+            max(CASE WHEN {is_valid} THEN probe.since END) AS since,
+            min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
+        FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
+        WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
+        GROUP BY coalesce(alias.observer, probe.host)
+    ) AS probes ON probes.host = agent.observer
+    WHERE instr(agent.observer, '@') = 0
+) AS classified;
+"
+    )
+}

@@ -1,0 +1,141 @@
+//! Creates, checks and migrates the database schema.
+//!
+//! Two tables record its state. `ha_schema` holds the compatibility version, which every program
+//! must match exactly. `ha_migration` lists additive migrations, which older programs ignore, so
+//! controllers can be upgraded one at a time.
+//!
+//! MySQL cannot roll back DDL. Every step is therefore repeatable and is recorded only after it
+//! has finished, and the next run completes an interrupted one.
+
+mod api;
+mod ceilometer;
+pub(crate) mod conditions;
+pub(crate) mod host_view;
+mod info;
+mod legacy;
+mod migrations;
+mod versions;
+pub(crate) mod view;
+
+use self::ceilometer::MIGRATE_VERSION;
+pub use self::info::DatabaseInfo;
+pub(crate) use self::info::{info, is_taken_over, sample_ids};
+use self::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION};
+use super::error::StoreError;
+use super::session::{Access, DbSession, DbTarget};
+
+/// Refuses a database whose compatibility version differs from this build's.
+pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<(), StoreError> {
+    let known = SCHEMA_VERSION;
+    match Installed::read(session).await?.version {
+        None => Err(StoreError::NoSchema(target.shown())),
+        Some(found) if found < known => Err(StoreError::OlderSchema { found, known }),
+        Some(_) => Ok(()),
+    }
+}
+
+/// Turns a failed query into None if a migration is pending, which explains a missing table.
+/// Programs keep working on an older schema until a collector or `dbsync` migrates it.
+pub(crate) async fn unless_outdated<T>(
+    session: &mut DbSession,
+    result: Result<T, StoreError>,
+) -> Result<Option<T>, StoreError> {
+    let error = match result {
+        Ok(value) => return Ok(Some(value)),
+        Err(error) => error,
+    };
+    match is_migrated(session).await {
+        Ok(false) => Ok(None),
+        _ => Err(error),
+    }
+}
+
+/// Whether no migration is pending.
+pub(crate) async fn is_migrated(session: &mut DbSession) -> Result<bool, StoreError> {
+    let installed = Installed::read(session).await?;
+    Ok(migrations::pending(session, &installed).await?.is_empty())
+}
+
+/// Creates or migrates the schema. Returns one line per action taken.
+pub(crate) async fn dbsync(target: &DbTarget) -> Result<Vec<String>, StoreError> {
+    let mut done = Vec::from_iter(target.create().await?);
+    let mut session = target.connect(Access::Migrate).await?;
+    session.begin_write("failed to lock the schema").await?;
+    done.extend(migrate(&mut session).await?);
+    session.commit("failed to commit the migration").await?;
+    if done.is_empty() {
+        done.push(format!(
+            "nothing to do: the schema is up to date (version {SCHEMA_VERSION}, Ceilometer version {MIGRATE_VERSION})"
+        ));
+    }
+    let ids = sample_ids(&mut session).await?;
+    if !ids.is_wide() {
+        done.push(format!(
+            "warning: sample.id is INT and has {:.1} % of its range left: \
+             run ceilometer-collector-ha dbsync --widen to make it BIGINT",
+            100.0 * ids.headroom()
+        ));
+    }
+    session.close().await;
+    Ok(done)
+}
+
+/// Runs [`dbsync`] if the schema exists and is outdated. An up-to-date database is only read.
+async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError> {
+    let mut session = target.connect(Access::Read).await?;
+    let installed = Installed::read(&mut session).await?;
+    let pending = migrations::pending(&mut session, &installed).await?;
+    session.close().await;
+    let is_complete = pending.is_empty() && !legacy::has_leftovers(&installed);
+    match installed.version {
+        None => Err(StoreError::NoSchema(target.shown())),
+        Some(SCHEMA_VERSION) if is_complete => Ok(Vec::new()),
+        Some(_) => dbsync(target).await,
+    }
+}
+
+async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+    let installed = Installed::read(session).await?;
+    let mut done = Vec::from_iter(ceilometer::create_or_adopt(session, &installed).await?);
+    if installed.version == Some(SCHEMA_VERSION) {
+        done.extend(migrations::apply_pending(session, &installed).await?);
+        if legacy::has_leftovers(&installed) {
+            legacy::clean_up(session).await?;
+            done.push("removed the leftovers of release 0.1's schema".to_owned());
+        }
+    } else if let Some(version) = installed.legacy_version {
+        done.push(legacy::migrate(session, &installed, version).await?);
+    } else {
+        migrations::create_schema(session, &installed).await?;
+        let what = migrations::BASELINE.description;
+        SCHEMA_LOG.record(session, SCHEMA_VERSION, what).await?;
+        done.push(format!("brought ha tables to version {SCHEMA_VERSION}"));
+    }
+    Ok(done)
+}
+
+/// Widens `sample.id` to 64 bits if necessary, reporting progress.
+pub(crate) async fn widen(
+    target: &DbTarget,
+    progress: &(dyn Fn(String) + Send + Sync),
+) -> Result<(), StoreError> {
+    let mut session = target.connect(Access::Migrate).await?;
+    check(&mut session, target).await?;
+    let ids = sample_ids(&mut session).await?;
+    if ids.is_wide() {
+        progress("nothing to do: sample.id has 64 bits".to_owned());
+    } else {
+        session.begin_write("failed to lock the schema").await?;
+        progress(format!(
+            "widening sample.id to BIGINT: copying up to {} rows; \
+             collectors buffer readings until this finishes",
+            ids.highest
+        ));
+        let text = "ALTER TABLE sample MODIFY id BIGINT NOT NULL AUTO_INCREMENT";
+        session.run_all("failed to widen sample.id", text).await?;
+        session.commit("failed to unlock the schema").await?;
+        progress("sample.id is BIGINT now".to_owned());
+    }
+    session.close().await;
+    Ok(())
+}

@@ -1,0 +1,139 @@
+//! Reads and records which schema version a database has.
+
+use sqlx::AssertSqlSafe;
+
+use super::view;
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, values};
+
+/// The compatibility version. Raising it locks out all older programs. The next value is 4, because release 0.1 would
+/// mistake 2 and 3 for its own versions.
+pub(super) const SCHEMA_VERSION: i64 = 1;
+
+/// The `ha_schema` row that marks an adopted database, whose history is by default neither downsampled nor expired.
+pub(super) const TAKEN_OVER: i64 = -1;
+
+/// The rows that release 0.1 wrote to `ha_schema`. Numbering restarted after that release, so only the descriptions
+/// identify them.
+const LEGACY_ROWS: [(i64, &str); 3] = [
+    (1, "current state, paths, and what was seen"),
+    (
+        2,
+        "observers, complete rounds of instances, and the quarantine",
+    ),
+    (3, "keys that hosts prove themselves by, and retired epochs"),
+];
+
+/// Compatibility versions.
+pub(super) const SCHEMA_LOG: VersionLog = VersionLog("ha_schema");
+/// Additive migrations.
+pub(super) const MIGRATION_LOG: VersionLog = VersionLog("ha_migration");
+
+/// The schema found in a database.
+pub(super) struct Installed {
+    tables: Vec<String>,
+    /// The compatibility version: None without the `ha_*` tables, 0 for release 0.1.
+    pub(super) version: Option<i64>,
+    /// The highest version recorded by release 0.1. Its `dbsync`, run by mistake, also adds such rows to a current
+    /// schema.
+    pub(super) legacy_version: Option<i64>,
+}
+
+impl Installed {
+    /// Inspects a database. Fails if its schema is too new for this build.
+    pub(super) async fn read(session: &mut DbSession) -> Result<Self, StoreError> {
+        let tables = tables(session).await?;
+        let mut rows: Vec<(i64, String)> = Vec::new();
+        if tables.iter().any(|table| table == "ha_schema") {
+            let text = "SELECT version, what FROM ha_schema ORDER BY version";
+            rows = session
+                .fetch_all("failed to read ha_schema", text, vec![])
+                .await?;
+        }
+        let (mut version, mut legacy_version) = (None, None);
+        for (number, what) in rows {
+            if LEGACY_ROWS.contains(&(number, what.as_str())) {
+                legacy_version = Some(number);
+                version = version.max(Some(0));
+            } else {
+                version = Some(number);
+            }
+        }
+        let known = SCHEMA_VERSION;
+        match version {
+            Some(found) if found > known => Err(StoreError::NewerSchema { found, known }),
+            _ => Ok(Installed {
+                tables,
+                version,
+                legacy_version,
+            }),
+        }
+    }
+
+    pub(super) fn has_table(&self, name: &str) -> bool {
+        self.tables.iter().any(|table| table == name)
+    }
+}
+
+/// A table with one row per applied version.
+pub(super) struct VersionLog(&'static str);
+
+impl VersionLog {
+    pub(super) async fn create(&self, session: &mut DbSession) -> Result<(), StoreError> {
+        let text = format!(
+            "CREATE TABLE IF NOT EXISTS {} (
+        version INTEGER NOT NULL PRIMARY KEY, what VARCHAR(255) NOT NULL, applied_at BIGINT NOT NULL) TABLE_OPTIONS",
+            self.0
+        );
+        run_ddl(session, "failed to create the schema version table", &text).await
+    }
+
+    pub(super) async fn record(
+        &self,
+        session: &mut DbSession,
+        version: i64,
+        what: &str,
+    ) -> Result<(), StoreError> {
+        let (table, now) = (self.0, view::clock(session.engine()));
+        let text = format!("INSERT INTO {table} (version, what, applied_at) VALUES (?,?,{now})");
+        let (text, values) = (AssertSqlSafe(text), values![version, what]);
+        let operation = "failed to record the schema version";
+        session.run(operation, text, values).await.map(drop)
+    }
+}
+
+/// Runs DDL in which `TABLE_OPTIONS` stands for the engine's table options.
+pub(super) async fn run_ddl(
+    session: &mut DbSession,
+    operation: &'static str,
+    text: &str,
+) -> Result<(), StoreError> {
+    let mysql = " ENGINE=InnoDB DEFAULT CHARSET=utf8mb4 COLLATE=OUR_COLLATION";
+    let text = text.replace(" TABLE_OPTIONS", session.engine().choose("", mysql));
+    session.run_all(operation, &text).await
+}
+
+/// The column names of a table; empty if it does not exist.
+pub(super) async fn columns(
+    session: &mut DbSession,
+    table: &str,
+) -> Result<Vec<String>, StoreError> {
+    let text = session.engine().choose(
+        "SELECT name FROM pragma_table_info(?)",
+        "SELECT column_name FROM information_schema.columns \
+         WHERE table_schema = DATABASE() AND table_name = ?",
+    );
+    session
+        .fetch_all("failed to list table columns", text, values![table])
+        .await
+}
+
+async fn tables(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+    let text = session.engine().choose(
+        "SELECT name FROM sqlite_master WHERE type = 'table'",
+        "SELECT table_name FROM information_schema.tables WHERE table_schema = DATABASE()",
+    );
+    session
+        .fetch_all("failed to list the database's tables", text, vec![])
+        .await
+}

@@ -1,0 +1,173 @@
+//! Defines the views `ha_clock` and `ha_present`, which alone decides whether a reading is current.
+//!
+//! Pure: no I/O and no clock.
+
+use super::conditions::{
+    self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_listening_too_briefly, is_shared,
+    overdue_reason,
+};
+use super::host_view;
+use crate::db::plan::identity::RIVAL_SLACK_MICROS;
+use crate::db::session::Engine;
+
+/// The SQL expression for the database's clock in Unix microseconds. SQLite's has millisecond resolution. MySQL's
+/// avoids the session time zone, because `now()` is off by an hour during the hour that repeats when daylight saving
+/// time ends.
+pub(crate) fn clock(engine: Engine) -> &'static str {
+    engine.choose(
+        "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
+        "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))",
+    )
+}
+
+/// Whether a state reports a failure in the first moments of an epoch that replaced a running one
+/// without notice. It may come from a clone, which only shows once the older epoch reports again.
+fn is_contested() -> String {
+    format!(
+        "state.since >= agent.began_at AND clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
+                AND replaced.seen_at > agent.began_at - {TIMEOUT} AND shutdown_state.epoch IS NULL"
+    )
+}
+
+/// Creates or replaces all views. Readers never find one missing: MySQL replaces a view atomically,
+/// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
+///
+/// Only rows migrated from release 0.1 have no `tags`.
+///
+/// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
+/// newest instance round, because the row of a removed instance is never updated.
+pub(crate) fn views(engine: Engine) -> String {
+    // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view outlives the user who created it.
+    let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
+    let drop = engine.choose(
+        "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",
+        "",
+    );
+    let joined = |texts: &[&str]| match engine {
+        Engine::Sqlite => format!("({})", texts.join(" || ")),
+        Engine::Mysql => format!("CONCAT({})", texts.join(", ")),
+    };
+    let now = clock(engine);
+    let is_shared = is_shared();
+    // Whether the meter is boolean.
+    let is_switch = "state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', \
+         'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power')";
+    // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
+    // for the instances of a repeated poll; see `plan::instance_lists`.
+    let repeated = |column: &str| {
+        format!(
+            "CASE WHEN round.round_place IS NOT NULL AND state.epoch = round.epoch
+                AND state.seq BETWEEN round.seq - round.volume AND round.seq THEN round.{column} END"
+        )
+    };
+    let [repeated_at, repeat_observed_at, repeats, advance] =
+        ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
+    let received_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
+    let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
+    let measured = match engine {
+        Engine::Sqlite => format!("json_extract(shared.volumes, {place})"),
+        Engine::Mysql => format!("(JSON_EXTRACT(shared.volumes, {place}) + 0e0)"),
+    };
+    let seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
+    let believed_for = "coalesce(round.believed_for, shared.believed_for, state.believed_for)";
+    let (is_overdue, is_proven) = (conditions::is_overdue(), conditions::is_proven());
+    let is_collector_silent = conditions::is_collector_silent();
+    let (silent_reason, stale_reason) = (overdue_reason("'silent'"), overdue_reason("'stale'"));
+    let is_storage_lost = "state.meter = 'storage_connectivity' AND state.volume = 0";
+    let is_contested = is_contested();
+    let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
+    let hosts = host_view::definition(engine);
+    let is_state_unmonitored = is_listening_too_briefly(seen_at, believed_for);
+    let of_gateway = joined(&[
+        "'storage_gateway'",
+        "substr(state.resource_id, instr(state.resource_id, '/'))",
+    ]);
+    let of_network = joined(&["'host_network/'", "state.resource_id"]);
+    let pollster = format!(
+        "CASE WHEN state.meter = 'instance.state' THEN 'instance.round'
+            WHEN substr(state.meter, 1, 16) = 'storage_gateway.' THEN {of_gateway}
+            WHEN substr(state.meter, 1, 13) = 'host_network.' THEN {of_network}
+            ELSE state.meter END"
+    );
+    let failed = joined(&["state.observer", "'/'", &pollster]);
+    format!(
+        "{drop}{create} ha_clock AS SELECT {now} AS now;
+{create} ha_present AS
+SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
+    CASE WHEN reason IS NOT NULL THEN 'unknown'
+        WHEN is_switch AND value = 0 THEN 'down'
+        WHEN is_switch OR meter = 'compute.heartbeat' THEN 'up'
+        ELSE 'known' END AS verdict,
+    reason, place, epoch, seq, quality, observed_at, confirmed_age, metadata, paths, fit_for_fencing
+FROM (
+    SELECT state.observer AS observer,
+        CASE WHEN state.meter IN ('host.connectivity', 'host.power') THEN state.resource_id
+            WHEN substr(state.meter, 1, 13) = 'host_network.'
+                THEN substr(state.resource_id, 1, instr(state.resource_id, '/') - 1)
+            ELSE state.observer END AS host,
+        state.cluster AS cluster,
+        state.meter AS meter,
+        state.resource_id AS resource,
+        coalesce({measured}, state.volume) AS value,
+        CASE WHEN {measured} IS NULL THEN state.since ELSE shared.received_at END AS since,
+        CASE WHEN shared.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
+            WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END AS rounds,
+        (clock.now - {received_at}) / 1e6 AS age,
+        {is_switch} AS is_switch,
+        CASE WHEN state.meter <> 'instance.state' THEN NULL
+            WHEN instance_round.seq IS NULL
+                OR (state.epoch, state.seq) >= (round.epoch, round.seq - instance_round.instances)
+                THEN 'there'
+            WHEN instance_round.missing = 0 THEN 'gone'
+            ELSE 'unconfirmed' END AS place,
+        CASE WHEN {is_shared} THEN 'identity_conflict'
+            WHEN {is_overdue} AND heartbeat.observer IS NOT NULL THEN {silent_reason}
+            WHEN {is_collector_silent} AND NOT coalesce({is_proven}, FALSE) THEN 'collector_silent'
+            WHEN failure.received_at >= clock.now - failure.believed_for THEN 'probe_failed'
+            WHEN coalesce(round.epoch, shared.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
+            WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {seen_at} < clock.now - {believed_for}
+                THEN CASE WHEN {is_overdue} THEN {stale_reason}
+                    WHEN {is_state_unmonitored} THEN 'collector_deaf'
+                    WHEN agent.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
+            WHEN {is_contested} THEN 'earlier_life'
+            WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
+        coalesce(shared.epoch, state.epoch) AS epoch,
+        CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
+            ELSE coalesce(shared.first_seq + state.round_place, state.seq + {advance}, state.seq) END AS seq,
+        state.quality AS quality,
+        coalesce(shared.observed_at, {repeat_observed_at}, state.observed_at) AS observed_at,
+        (clock.now - coalesce({repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
+        state.metadata AS metadata,
+        coalesce(shared.paths, state.paths) AS paths,
+        state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
+    FROM ha_clock AS clock
+    CROSS JOIN ha_state AS state
+    LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
+        AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)
+    LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
+    {JOINS}
+    {COLLECTOR_JOINS}
+    LEFT JOIN ha_seen AS replaced ON replaced.observer = state.observer
+        AND replaced.epoch = CASE WHEN {is_storage_lost} THEN (SELECT max(earlier.epoch) FROM ha_seen AS earlier
+            WHERE earlier.observer = state.observer AND earlier.epoch < agent.epoch) END
+    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
+        AND shutdown_state.resource_id = replaced.observer AND shutdown_state.epoch = replaced.epoch
+    LEFT JOIN ha_observer AS contradiction ON contradiction.observer =
+        CASE WHEN {is_storage_lost} THEN (SELECT max(path.observer) FROM ha_path AS path
+            WHERE path.observer = state.observer AND path.received_at >= state.since
+                AND path.received_at >= clock.now - {TIMEOUT} AND instr(state.metadata, {quoted_path}) > 0) END
+    LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
+        AND round.meter = 'instance.round' AND round.resource_id = state.observer
+    LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = round.observer
+        AND instance_round.epoch = round.epoch AND instance_round.seq = round.seq + coalesce(round.round_place, 0)
+    LEFT JOIN ha_state AS failure ON failure.observer = state.observer
+        AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
+        AND failure.resource_id = {failed}
+        AND (failure.epoch, failure.seq)
+            > (coalesce(round.epoch, shared.epoch, state.epoch),
+                coalesce(round.seq, shared.first_seq + state.round_place, state.seq))
+) AS classified;
+{create} {hosts}"
+    )
+}

@@ -1,0 +1,496 @@
+//! MySQL and MariaDB connections, with failover between the configured servers.
+//!
+//! Every write transaction first locks the single row of `ha_writer`. This serializes collectors,
+//! which prevents deadlocks and duplicate `resource` rows, and shows each collector whether another
+//! has written since its last transaction.
+
+mod migration_lock;
+
+use std::future::Future;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::TryStreamExt as _;
+use sqlx::mysql::{
+    MySqlConnectOptions, MySqlConnection, MySqlDatabaseError, MySqlRow, MySqlSslMode,
+};
+use sqlx::{
+    AssertSqlSafe, ConnectOptions as _, Connection as _, MySql, Row as _, SqlSafeStr, SqlStr,
+    raw_sql,
+};
+
+use self::migration_lock::MigrationLock;
+use super::{Access, SqlDone, SqlValue, arguments};
+use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
+use crate::db::error::{StoreError, StoreErrorKind};
+use crate::model::Secret;
+use crate::support::clock;
+
+/// The timeout for connecting and logging in, after which the next server is tried.
+const CONNECT_LIMIT: Duration = Duration::from_secs(5);
+
+/// The timeout for one statement. A server that exceeds it is assumed to hang, or its disk is. The connection is
+/// dropped, along with its open transaction.
+const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
+
+/// The timeout for one DDL statement. Copying a table with hundreds of millions of rows takes hours.
+const MIGRATION_LIMIT: Duration = Duration::from_secs(24 * 3600);
+
+/// The timeout for closing a connection.
+const CLOSE_LIMIT: Duration = Duration::from_secs(1);
+
+/// How many seconds a statement waits for another collector's lock. It is well below [`STATEMENT_LIMIT`], so that the
+/// server reports a lock timeout first.
+const LOCK_SECONDS: u32 = 3;
+
+/// How many seconds a transaction may be idle before the server ends it. A batch's statements follow each other within
+/// milliseconds. Only a suspended collector is slower, and it must not block the others.
+const IDLE_SECONDS_MAX: u32 = 5;
+
+/// The size of the prepared statement cache, which exceeds the number of distinct statements.
+const STATEMENTS_MAX: usize = 256;
+
+/// A connection idle for longer is pinged before use, since a server or proxy may have closed it.
+/// A running collector writes every second, so it needs no pings.
+const PING_AFTER: Duration = Duration::from_secs(2);
+
+/// `ER_ACCESS_DENIED_ERROR`.
+const ACCESS_DENIED: u16 = 1045;
+
+/// Errors for a database that does not exist or that the user may not access.
+const NO_DATABASE: [u16; 2] = [1044, 1049];
+
+/// Errors that call for failover to another server: read-only, cut off from its cluster, or shutting down.
+const FAILOVER_ERRORS: [u16; 5] = [1047, 1053, 1290, 1792, 1836];
+
+/// Errors for a table, column or index that already exists, as after an interrupted migration.
+const ALREADY_EXISTS: [u16; 3] = [1050, 1060, 1061];
+
+/// The placeholder in DDL for a binary `utf8mb4` collation in which trailing spaces are significant. MySQL and MariaDB
+/// name it differently.
+const COLLATION: &str = "OUR_COLLATION";
+
+/// The servers of a database, and the index of the one to try first.
+#[derive(Debug, Clone)]
+pub(crate) struct MysqlServers {
+    connection: Arc<MysqlConnection>,
+    preferred: Arc<AtomicUsize>,
+}
+
+impl MysqlServers {
+    pub(super) fn new(connection: MysqlConnection) -> Self {
+        MysqlServers {
+            connection: Arc::new(connection),
+            preferred: Arc::default(),
+        }
+    }
+
+    /// The database's display name, without the password.
+    pub(super) fn shown(&self) -> String {
+        Connection::Mysql((*self.connection).clone()).to_string()
+    }
+
+    /// Connects to the last working server, or else to the next one that works. Read-only servers are accepted only for
+    /// reading. If all fail, returns the first permanent error, or else the last error.
+    pub(super) async fn connect(&self, access: Access) -> Result<MysqlSession, StoreError> {
+        let endpoints = self.connection.endpoints.iter().enumerate();
+        let first = self.preferred.load(Ordering::Relaxed);
+        let in_turn = endpoints.clone().skip(first).chain(endpoints.take(first));
+        let mut failure: Option<StoreError> = None;
+        for (index, endpoint) in in_turn {
+            match self.connect_to(index, endpoint, access).await {
+                Ok(session) => {
+                    self.preferred.store(index, Ordering::Relaxed);
+                    return Ok(session);
+                }
+                Err(error) => {
+                    let permanent = failure.filter(|error| error.kind() == StoreErrorKind::Lasting);
+                    failure = Some(permanent.unwrap_or(error));
+                }
+            }
+        }
+        Err(failure.unwrap_or_else(|| StoreError::NoServer(self.shown())))
+    }
+
+    async fn connect_to(
+        &self,
+        index: usize,
+        endpoint: &Endpoint,
+        access: Access,
+    ) -> Result<MysqlSession, StoreError> {
+        let connecting = async {
+            let mut conn = self.log_in(endpoint).await?;
+            let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
+            let row = query.fetch_one(&mut conn).await?;
+            let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
+            // A number, except on MariaDB 12: OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
+            let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
+            let cluster = ClusterNode::detect(&mut conn).await?;
+            let settings = raw_sql(AssertSqlSafe(settings(access, is_mariadb, cluster)));
+            settings.execute(&mut conn).await?;
+            Ok((conn, is_mariadb, is_read_only, cluster))
+        };
+        let connected = within(CONNECT_LIMIT, connecting).await;
+        let (conn, is_mariadb, is_read_only, cluster) =
+            connected.map_err(|source| self.refused(endpoint, source))?;
+        if cluster == ClusterNode::Outside {
+            return Err(StoreError::OutsideCluster(endpoint.to_string()));
+        }
+        if is_read_only && access != Access::Read {
+            return Err(StoreError::ReadOnlyServer(endpoint.to_string()));
+        }
+        // The session's name must be unique, but need not be unpredictable.
+        let name = || RandomState::new().build_hasher().finish();
+        Ok(MysqlSession {
+            conn,
+            access,
+            is_mariadb,
+            is_broken: false,
+            name: format!("{:016x}{:016x}", name(), name()),
+            turn: 0,
+            written: None,
+            used_at: clock::now(),
+            migration_lock: None,
+            servers: self.clone(),
+            endpoint: endpoint.clone(),
+            next: (index + 1) % self.connection.endpoints.len(),
+        })
+    }
+
+    /// Opens an authenticated connection.
+    ///
+    /// When a password is not in MySQL's `caching_sha2_password` cache, sqlx asks for the server's
+    /// RSA key. On a Unix socket the server expects the password itself and denies access. sqlx
+    /// sends that only over TLS, so the login is repeated with TLS, which also fills the cache.
+    async fn log_in(&self, endpoint: &Endpoint) -> Result<MySqlConnection, sqlx::Error> {
+        let options = self.options(endpoint);
+        let is_socket = matches!(endpoint, Endpoint::Unix(_));
+        let denied = match options.connect().await {
+            Err(error) if is_socket && number(&error) == Some(ACCESS_DENIED) => error,
+            result => return result,
+        };
+        match options.ssl_mode(MySqlSslMode::Required).connect().await {
+            Err(sqlx::Error::Tls(_)) => Err(sqlx::Error::InvalidArgument(format!(
+                "{denied}; if the password is correct and the account uses caching_sha2_password, \
+                 connect over TCP or enable TLS on the server"
+            ))),
+            result => result,
+        }
+    }
+
+    fn refused(&self, endpoint: &Endpoint, source: sqlx::Error) -> StoreError {
+        let MysqlConnection { user, database, .. } = &*self.connection;
+        let user = user.clone();
+        match number(&source) {
+            Some(number) if NO_DATABASE.contains(&number) => StoreError::NoMysqlDatabase {
+                database: database.clone(),
+                user,
+            },
+            _ => StoreError::Connecting {
+                user,
+                place: endpoint.to_string(),
+                source,
+            },
+        }
+    }
+
+    fn options(&self, endpoint: &Endpoint) -> MySqlConnectOptions {
+        let MysqlConnection {
+            user,
+            password,
+            endpoints: _,
+            database,
+            tls,
+        } = &*self.connection;
+        let mut options = MySqlConnectOptions::new()
+            .username(user)
+            .database(database)
+            .statement_cache_capacity(STATEMENTS_MAX)
+            // Disable sqlx's session settings; `settings` defines all of them in one place.
+            .pipes_as_concat(false)
+            .no_engine_substitution(false)
+            .set_names(false)
+            .timezone(None)
+            .disable_statement_logging();
+        if let Some(password) = password.as_ref().map(Secret::expose) {
+            options = options.password(password);
+        }
+        match endpoint {
+            Endpoint::Unix(path) => return options.socket(path).ssl_mode(MySqlSslMode::Disabled),
+            Endpoint::Tcp(host, port) => options = options.host(host).port(*port),
+        }
+        if let Some(ca) = &tls.ca {
+            options = options.ssl_ca(ca);
+        }
+        if let Some((cert, key)) = &tls.identity {
+            options = options.ssl_client_cert(cert).ssl_client_key(key);
+        }
+        options.ssl_mode(match tls.mode {
+            TlsMode::Off => MySqlSslMode::Disabled,
+            TlsMode::Preferred => MySqlSslMode::Preferred,
+            TlsMode::Required => MySqlSslMode::Required,
+            TlsMode::VerifyCa => MySqlSslMode::VerifyCa,
+            TlsMode::VerifyIdentity => MySqlSslMode::VerifyIdentity,
+        })
+    }
+}
+
+/// A server's status in a Galera cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ClusterNode {
+    /// The server is not a cluster node.
+    None,
+    /// The node belongs to the primary component and is synchronized.
+    Ready,
+    /// The node is cut off or still receiving a state transfer. It accepts logins but rejects queries.
+    Outside,
+}
+
+impl ClusterNode {
+    async fn detect(conn: &mut MySqlConnection) -> Result<Self, sqlx::Error> {
+        // These statements work in any node state, and return no rows on plain MySQL.
+        let query = "SHOW GLOBAL VARIABLES LIKE 'wsrep_on'; SHOW GLOBAL STATUS LIKE 'wsrep_ready'";
+        let rows = raw_sql(query).fetch_all(conn).await?;
+        let answers = rows.iter().map(|row| row.try_get_unchecked::<String, _>(1));
+        let answers: Vec<String> = answers.collect::<Result<_, _>>()?;
+        Ok(
+            match answers.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+                ["ON", "ON"] => ClusterNode::Ready,
+                ["ON", _] => ClusterNode::Outside,
+                _ => ClusterNode::None,
+            },
+        )
+    }
+}
+
+/// The statements that configure a session, regardless of the server's defaults.
+fn settings(access: Access, is_mariadb: bool, cluster: ClusterNode) -> String {
+    let collation = collation(is_mariadb);
+    // A writer must see the previous writer's commits. A reader needs a consistent snapshot.
+    let isolation = match access {
+        Access::Read => "REPEATABLE READ",
+        Access::Migrate | Access::Write => "READ COMMITTED",
+    };
+    let idle = match access {
+        Access::Write if is_mariadb => format!(", idle_transaction_timeout = {IDLE_SECONDS_MAX}"),
+        // Make a lagging node catch up before it answers.
+        Access::Read if cluster == ClusterNode::Ready => ", wsrep_sync_wait = 1".to_owned(),
+        Access::Migrate | Access::Write | Access::Read => String::new(),
+    };
+    format!(
+        "SET NAMES utf8mb4 COLLATE {collation}; \
+         SET SESSION TRANSACTION ISOLATION LEVEL {isolation}; \
+         SET SESSION time_zone = '+00:00', foreign_key_checks = 1, autocommit = 1, \
+         sql_mode = 'STRICT_ALL_TABLES,NO_ENGINE_SUBSTITUTION', \
+         innodb_lock_wait_timeout = {LOCK_SECONDS}, lock_wait_timeout = {LOCK_SECONDS}{idle}"
+    )
+}
+
+/// Applies a timeout to a database call.
+async fn within<T>(
+    limit: Duration,
+    work: impl Future<Output = Result<T, sqlx::Error>>,
+) -> Result<T, sqlx::Error> {
+    match tokio::time::timeout(limit, work).await {
+        Ok(result) => result,
+        Err(_) => Err(sqlx::Error::Io(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("timed out after {} s", limit.as_secs()),
+        ))),
+    }
+}
+
+fn number(error: &sqlx::Error) -> Option<u16> {
+    let sqlx::Error::Database(refused) = error else {
+        return None;
+    };
+    let refused = refused.try_downcast_ref::<MySqlDatabaseError>()?;
+    Some(refused.number())
+}
+
+/// The collation that [`COLLATION`] stands for. Sessions use it too, so that parameters compare like the `ha_*`
+/// columns.
+fn collation(is_mariadb: bool) -> &'static str {
+    if is_mariadb {
+        "utf8mb4_nopad_bin"
+    } else {
+        "utf8mb4_0900_bin"
+    }
+}
+
+/// A connection to a server.
+#[derive(Debug)]
+pub(crate) struct MysqlSession {
+    conn: MySqlConnection,
+    access: Access,
+    is_mariadb: bool,
+    /// Whether the connection is unusable.
+    is_broken: bool,
+    /// The session's name in `ha_writer`.
+    name: String,
+    /// The number of write transactions that the session has begun.
+    turn: u64,
+    /// The number of the last committed write transaction, if known.
+    written: Option<u64>,
+    /// When the last statement finished.
+    used_at: Instant,
+    migration_lock: Option<MigrationLock>,
+    servers: MysqlServers,
+    /// The connected server.
+    endpoint: Endpoint,
+    /// The index of the server to try first if this one hangs.
+    next: usize,
+}
+
+impl MysqlSession {
+    /// Whether the connection is still open. One that was used recently is assumed to be.
+    pub(super) async fn is_alive(&mut self) -> bool {
+        if clock::now().saturating_duration_since(self.used_at) < PING_AFTER {
+            return true;
+        }
+        let result = within(CONNECT_LIMIT, self.conn.ping()).await;
+        self.record_result(result).is_ok()
+    }
+
+    pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
+        match self.access {
+            Access::Migrate => self.lock_migration().await.map(|()| true),
+            Access::Write | Access::Read => self.lock_writer().await,
+        }
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
+        // If the commit gets no reply, its outcome is unknown.
+        self.written = None;
+        if self.access == Access::Migrate {
+            return self.unlock_migration().await;
+        }
+        self.end_transaction("COMMIT").await?;
+        self.written = Some(self.turn);
+        Ok(())
+    }
+
+    pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {
+        if self.is_broken {
+            return Err(sqlx::Error::WorkerCrashed);
+        }
+        self.end_transaction("ROLLBACK").await
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        text: SqlStr,
+        values: Vec<SqlValue>,
+    ) -> Result<SqlDone, sqlx::Error> {
+        let query = sqlx::query_with(text, arguments::<MySql>(values)?);
+        let limit = self.limit();
+        let result = within(limit, query.execute(&mut self.conn)).await;
+        let done = self.record_result(result)?;
+        Ok(SqlDone {
+            changed: done.rows_affected(),
+            last_id: i64::try_from(done.last_insert_id()).unwrap_or(i64::MAX),
+        })
+    }
+
+    /// Runs statements without parameters. In a migration they run one by one, and objects that an interrupted run
+    /// already created are skipped.
+    pub(super) async fn run_all(&mut self, texts: &str) -> Result<(), sqlx::Error> {
+        if self.access != Access::Migrate {
+            return self.run_text(AssertSqlSafe(texts)).await;
+        }
+        let texts = texts.replace(COLLATION, collation(self.is_mariadb));
+        let texts = texts.split(";\n").map(str::trim);
+        for text in texts.filter(|text| !text.is_empty()) {
+            match self.run_text(AssertSqlSafe(text.to_owned())).await {
+                Err(error) if number(&error).is_some_and(|it| ALREADY_EXISTS.contains(&it)) => {}
+                result => result?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Converts each row as it arrives, to bound memory use.
+    pub(super) async fn fetch_all<T>(
+        &mut self,
+        text: SqlStr,
+        values: Vec<SqlValue>,
+        read: impl Fn(&MySqlRow) -> T,
+    ) -> Result<Vec<T>, sqlx::Error> {
+        let query = sqlx::query_with(text, arguments::<MySql>(values)?);
+        let limit = self.limit();
+        let rows = query.fetch(&mut self.conn);
+        let result = within(limit, rows.map_ok(|row| read(&row)).try_collect()).await;
+        self.record_result(result)
+    }
+
+    pub(super) async fn close(self) {
+        let _ = within(CLOSE_LIMIT, self.conn.close()).await;
+    }
+
+    fn limit(&self) -> Duration {
+        match self.access {
+            Access::Migrate => MIGRATION_LIMIT,
+            Access::Write | Access::Read => STATEMENT_LIMIT,
+        }
+    }
+
+    /// Marks the connection as broken after an error that is not specific to one statement.
+    fn record_result<T>(&mut self, result: Result<T, sqlx::Error>) -> Result<T, sqlx::Error> {
+        self.used_at = clock::now();
+        if let Err(error) = &result {
+            self.is_broken |= number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
+            if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
+                // The server might accept a new connection and hang again, so try the next one first.
+                self.servers.preferred.store(self.next, Ordering::Relaxed);
+            }
+        }
+        result
+    }
+
+    async fn run_text(&mut self, texts: impl SqlSafeStr) -> Result<(), sqlx::Error> {
+        let limit = self.limit();
+        let result = within(limit, raw_sql(texts).execute(&mut self.conn)).await;
+        self.record_result(result).map(|_| ())
+    }
+
+    /// Begins a transaction, locks `ha_writer` and records this session as the writer. Returns whether another session
+    /// has written since. The stored value differs each time, so that Galera detects concurrent writes on two nodes as
+    /// a conflict.
+    async fn lock_writer(&mut self) -> Result<bool, sqlx::Error> {
+        let written = self.written.map(|turn| format!("{} {turn}", self.name));
+        self.turn += 1;
+        let start = self.start_transaction();
+        let texts = format!(
+            "{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
+             UPDATE ha_writer SET writer = '{} {}' WHERE id = 1",
+            self.name, self.turn
+        );
+        let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
+        let result = within(STATEMENT_LIMIT, work).await;
+        let last: String = self.record_result(result)?.try_get_unchecked(0)?;
+        Ok(written != Some(last))
+    }
+
+    /// The statements that start a write transaction, which the server ends if it stays idle.
+    pub(super) fn start_transaction(&self) -> String {
+        // MySQL has no idle_transaction_timeout. Its wait_timeout would also close the connection
+        // between transactions, so it is lowered only for their duration.
+        let idle_limit = match self.is_mariadb {
+            true => String::new(),
+            false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
+        };
+        format!("{idle_limit}START TRANSACTION")
+    }
+
+    /// Commits or rolls back, and lifts the idle limit that [`Self::start_transaction`] set on MySQL.
+    async fn end_transaction(&mut self, statement: &'static str) -> Result<(), sqlx::Error> {
+        if self.is_mariadb {
+            return self.run_text(statement).await;
+        }
+        let texts = format!("{statement}; SET SESSION wait_timeout = DEFAULT");
+        self.run_text(AssertSqlSafe(texts)).await
+    }
+}

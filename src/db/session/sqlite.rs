@@ -1,0 +1,316 @@
+//! SQLite connections: one writer at a time, with readers that do not block it.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::time::Duration;
+
+use futures_util::TryStreamExt as _;
+use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteRow, SqliteSynchronous};
+use sqlx::{AssertSqlSafe, ConnectOptions, Connection as _, SqlStr, Sqlite, raw_sql};
+use tokio::task::JoinHandle;
+
+use super::checkpoints::{self, Checkpoints};
+use super::file::{OpenFile, replaced};
+use super::write_marks::WriteMarks;
+use super::{Access, Durability, SqlDone, SqlValue, arguments};
+use crate::db::error::{StoreError, during, is_sqlite_busy};
+use crate::support::clock;
+
+/// How long a statement waits for another process's lock before it fails with a transient error. A batch takes tens of
+/// milliseconds and a checkpoint a second, so a longer holder is stuck. It is well below a daemon's shutdown timeout,
+/// so that the shutdown can still be reported.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The pause between attempts to take a lock for which SQLite does not wait.
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// The writer's page cache in KiB, which SQLite takes as a negative number. It holds all pages that
+/// a transaction of 10,000 hosts changes; a smaller one would write some of them twice.
+const CACHE_KIB: &str = "-32768";
+
+/// The size of the prepared statement cache, which exceeds the number of distinct statements.
+const STATEMENTS_MAX: usize = 256;
+
+/// The mode of a new database file: readable by owner and group, subject to the umask.
+const FILE_MODE: u32 = 0o640;
+
+/// A connection to an SQLite file.
+#[derive(Debug)]
+pub(crate) struct SqliteSession {
+    conn: SqliteConnection,
+    file: OpenFile,
+    /// None unless the session is a writer.
+    checkpoints: Option<Checkpoints>,
+    durability: Durability,
+    /// Writes deferred commits to the disk, so that the next synchronous one has little to wait for.
+    log_sync: Option<JoinHandle<std::io::Result<()>>>,
+    /// The session's ID in [`WriteMarks`].
+    id: u64,
+    /// SQLite's `data_version` and the file's write marks, as of the last transaction.
+    seen: Option<(i64, WriteMarks)>,
+}
+
+/// Creates the database file if it is missing, and then returns a message for the operator.
+pub(super) async fn create(path: &Path) -> Result<Option<String>, StoreError> {
+    let mut options = tokio::fs::OpenOptions::new();
+    let options = options.write(true).create_new(true).mode(FILE_MODE);
+    match options.open(path).await {
+        Ok(_) => Ok(Some(format!(
+            "created database file {} (mode {FILE_MODE:04o})",
+            path.display()
+        ))),
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(None),
+        Err(source) => Err(StoreError::File(path.to_owned(), source)),
+    }
+}
+
+impl SqliteSession {
+    pub(super) async fn connect(path: &Path, access: Access) -> Result<Self, StoreError> {
+        let found = tokio::fs::metadata(path).await;
+        if found.is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            // SQLite would only report "unable to open".
+            return Err(StoreError::NoDatabase(path.display().to_string()));
+        }
+        let options = SqliteConnectOptions::new()
+            .filename(path)
+            .create_if_missing(false)
+            .busy_timeout(BUSY_TIMEOUT)
+            // Meter and resource IDs are cached, so a dangling ID must fail rather than be stored.
+            .foreign_keys(true)
+            .statement_cache_capacity(STATEMENTS_MAX)
+            .pragma("journal_size_limit", checkpoints::LOG_BYTES_KEPT)
+            .disable_statement_logging();
+        let options = match access {
+            Access::Read => options.read_only(true),
+            Access::Migrate | Access::Write => {
+                // The temporary store holds a copy of each page that a running statement changes. A migration also uses
+                // it to sort a large table for a new index.
+                let is_writer = access == Access::Write;
+                let temp_store = if is_writer { "MEMORY" } else { "FILE" };
+                options
+                    .synchronous(SqliteSynchronous::Full)
+                    .pragma("wal_autocheckpoint", checkpoints::AUTOMATIC_PAGES)
+                    .pragma("cache_size", CACHE_KIB)
+                    .pragma("temp_store", temp_store)
+            }
+        };
+        let file = OpenFile::at(path).await;
+        let connecting = options.connect().await;
+        Ok(SqliteSession {
+            conn: connecting.map_err(during("failed to open the SQLite database"))?,
+            file,
+            checkpoints: (access == Access::Write).then(|| Checkpoints::new(options)),
+            durability: Durability::Synchronous,
+            log_sync: None,
+            id: RandomState::new().hash_one(std::process::id()),
+            seen: None,
+        })
+    }
+
+    /// Switches the file to write-ahead logging, in which readers and the writer do not block each other. The mode
+    /// is stored in the file.
+    pub(crate) async fn enable_write_ahead_log(&mut self) -> Result<(), StoreError> {
+        // The switch upgrades a read lock, and SQLite skips its busy timeout for that to avoid a deadlock.
+        let deadline = clock::now() + BUSY_TIMEOUT;
+        loop {
+            match self.run_all("PRAGMA journal_mode = WAL").await {
+                Err(error) if is_sqlite_busy(&error) && clock::now() < deadline => {
+                    tokio::time::sleep(BUSY_RETRY_DELAY).await;
+                }
+                result => {
+                    return result.map_err(during("failed to enable SQLite write-ahead logging"));
+                }
+            }
+        }
+    }
+
+    pub(super) async fn is_in_place(&mut self) -> bool {
+        self.file.is_in_place().await
+    }
+
+    pub(super) async fn set_durability(&mut self, wanted: Durability) -> Result<(), sqlx::Error> {
+        if wanted != self.durability {
+            let text = match wanted {
+                Durability::Synchronous => "PRAGMA synchronous = FULL",
+                Durability::Deferred => "PRAGMA synchronous = NORMAL",
+            };
+            self.run_all(text).await?;
+            self.durability = wanted;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
+        // `IMMEDIATE` takes the write lock before any read, so the rows read cannot change.
+        self.run_all("BEGIN IMMEDIATE").await?;
+        let data_version = sqlx::query_scalar("PRAGMA data_version");
+        let data_version = data_version.fetch_one(&mut self.conn).await?;
+        let found = self.marks().await?;
+        let marked = found.after_write_by(self.id);
+        if marked != found {
+            self.set_marks(marked).await?;
+        }
+        let before = self.seen.replace((data_version, marked));
+        Ok(before.is_none_or(|(version, marks)| {
+            version != data_version && !found.shows_only_journal_since(marks)
+        }))
+    }
+
+    /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
+    #[cfg(feature = "decider")]
+    pub(super) async fn begin_journal_write(&mut self) -> Result<(), sqlx::Error> {
+        self.run_all("BEGIN IMMEDIATE").await?;
+        let marks = self.marks().await?;
+        self.set_marks(marks.after_journal_commit()).await
+    }
+
+    async fn marks(&mut self) -> Result<WriteMarks, sqlx::Error> {
+        let version = sqlx::query_scalar("PRAGMA user_version").fetch_one(&mut self.conn);
+        version.await.map(WriteMarks::from_user_version)
+    }
+
+    async fn set_marks(&mut self, marks: WriteMarks) -> Result<(), sqlx::Error> {
+        let text = format!("PRAGMA user_version = {}", marks.user_version());
+        self.run_all(&text).await
+    }
+
+    pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
+        self.run_all("COMMIT").await?;
+        if !self.file.is_in_place().await {
+            return Err(replaced());
+        }
+        let is_syncing = self.log_sync.as_ref().is_some_and(|it| !it.is_finished());
+        if self.durability == Durability::Deferred && !is_syncing {
+            self.log_sync = Some(self.file.start_log_sync());
+        }
+        if let Some(checkpoints) = &mut self.checkpoints {
+            checkpoints.after_commit(&mut self.conn).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn rollback(&mut self) -> Result<(), sqlx::Error> {
+        // This fails only if no transaction is open: after some errors, SQLite rolls back by itself.
+        let _ = self.run_all("ROLLBACK").await;
+        Ok(())
+    }
+
+    pub(super) async fn run(
+        &mut self,
+        text: SqlStr,
+        values: Vec<SqlValue>,
+    ) -> Result<SqlDone, sqlx::Error> {
+        let query = sqlx::query_with(text, arguments::<Sqlite>(values)?);
+        let done = query.execute(&mut self.conn).await?;
+        Ok(SqlDone {
+            changed: done.rows_affected(),
+            last_id: done.last_insert_rowid(),
+        })
+    }
+
+    pub(super) async fn run_all(&mut self, texts: &str) -> Result<(), sqlx::Error> {
+        raw_sql(AssertSqlSafe(texts))
+            .execute(&mut self.conn)
+            .await
+            .map(|_| ())
+    }
+
+    /// Converts each row as it arrives. Buffering the raw rows would take several times as much memory.
+    pub(super) async fn fetch_all<T>(
+        &mut self,
+        text: SqlStr,
+        values: Vec<SqlValue>,
+        read: impl Fn(&SqliteRow) -> T,
+    ) -> Result<Vec<T>, sqlx::Error> {
+        let query = sqlx::query_with(text, arguments::<Sqlite>(values)?);
+        let rows = query.fetch(&mut self.conn);
+        rows.map_ok(|row| read(&row)).try_collect().await
+    }
+
+    pub(super) async fn close(mut self) {
+        if let Some(checkpoints) = self.checkpoints {
+            checkpoints.finish().await;
+        }
+        let _ = self.conn.close().await;
+        // If the file was replaced, clean up its log now; this may be the last connection to it.
+        self.file.is_in_place().await;
+    }
+}
+
+#[cfg(test)]
+#[cfg(feature = "decider")]
+mod tests {
+    use super::*;
+    use crate::db::StoreErrorKind;
+
+    #[tokio::test]
+    async fn only_commits_to_the_journal_leave_a_writers_cache_valid() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let connect = async || {
+            SqliteSession::connect(file.path(), Access::Write)
+                .await
+                .unwrap()
+        };
+        let (mut writer, mut other) = (connect().await, connect().await);
+        writer.run_all("CREATE TABLE t (n)").await.unwrap();
+        for (commits, expected) in [
+            (&[][..], true),
+            (&[], false),
+            (&["journal"], false),
+            (&["journal", "journal"], false),
+            (&["collector"], true),
+            (&["journal", "collector", "journal"], true),
+            (&["unmarked"], true),
+            (&["journal"], false),
+        ] {
+            for kind in commits {
+                match *kind {
+                    "journal" => other.begin_journal_write().await.unwrap(),
+                    "collector" => drop(other.begin_write().await.unwrap()),
+                    _ => other.run_all("BEGIN").await.unwrap(),
+                }
+                let write = "INSERT INTO t VALUES (1); COMMIT";
+                other.run_all(write).await.unwrap();
+            }
+            assert_eq!(writer.begin_write().await.unwrap(), expected, "{commits:?}");
+            writer.commit().await.unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn enabling_the_log_waits_for_another_writer() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("database");
+        create(&path).await.unwrap();
+        let connect = async || SqliteSession::connect(&path, Access::Write).await.unwrap();
+        let (mut writer, mut other) = (connect().await, connect().await);
+        let lock = "CREATE TABLE t (n); BEGIN IMMEDIATE";
+        other.run_all(lock).await.unwrap();
+
+        let start = clock::now();
+        let error = writer.enable_write_ahead_log().await.unwrap_err();
+        assert!(clock::now() - start >= BUSY_TIMEOUT);
+        assert_eq!(error.kind(), StoreErrorKind::Passing);
+
+        let (enabled, _) = tokio::join!(writer.enable_write_ahead_log(), other.rollback());
+        enabled.unwrap();
+        let mode = sqlx::query_scalar::<_, String>("PRAGMA journal_mode");
+        assert_eq!(mode.fetch_one(&mut writer.conn).await.unwrap(), "wal");
+    }
+
+    #[tokio::test]
+    async fn commits_are_synchronous_again_after_deferred_ones() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let connecting = SqliteSession::connect(file.path(), Access::Write);
+        let mut session = connecting.await.unwrap();
+        let (full, normal) = ((Durability::Synchronous, 2), (Durability::Deferred, 1));
+        for (durability, expected) in [full, normal, normal, full, normal, full] {
+            session.set_durability(durability).await.unwrap();
+            session.begin_write().await.unwrap();
+            let level = raw_sql("PRAGMA synchronous").fetch_one(&mut session.conn);
+            assert_eq!(sqlx::Row::get::<i64, _>(&level.await.unwrap(), 0), expected);
+            session.commit().await.unwrap();
+        }
+    }
+}

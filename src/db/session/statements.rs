@@ -1,0 +1,391 @@
+//! Builds multi-row SQL statements of bounded size.
+//!
+//! Pure: no I/O and no clock.
+
+use std::iter;
+
+use super::{Engine, SqlValue};
+
+/// A column name and its value in one row.
+pub(crate) type SqlColumn = (&'static str, SqlValue);
+
+/// The maximum number of rows per statement. Statements hold a power of two of rows, so that few distinct ones are
+/// prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's 32,766 parameters, and larger
+/// statements are no faster.
+pub(super) const ROWS_PER_STATEMENT: usize = 256;
+
+/// At most one in this many rows of a statement may be padding. Repeating a row costs less than another statement,
+/// which waits for another thread or the network.
+const REPEATED_SHARE: usize = 4;
+
+/// The maximum size of the string and binary parameters of a multi-row statement. MySQL closes a connection that
+/// exceeds `max_allowed_packet`, which is at least 4 MiB in all supported versions. Further rows go into the next
+/// statement.
+const STATEMENT_BYTES_MAX: usize = 2 << 20;
+
+/// What to do when a row's key already exists. The listed columns keep their values.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum OnConflict {
+    /// The key is not expected to exist: a plain `INSERT`.
+    Fail,
+    /// Keep the existing row.
+    Ignore,
+    /// Update the existing row with the new values.
+    Update(&'static [&'static str]),
+    /// Like `Update`, for a new row that has all columns. SQLite then looks the row up once instead of three times.
+    Replace(&'static [&'static str]),
+    /// Like `Update`, but only if the new (epoch, seq) compares to the stored pair with this operator. The statement
+    /// itself compares them, so the newer reading wins when two collectors race.
+    UpdateIf(&'static str, &'static [&'static str]),
+}
+
+/// A table that rows are written into.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SqlTable {
+    /// The table name.
+    pub(crate) name: &'static str,
+    /// The error message for a failed write.
+    pub(crate) operation: &'static str,
+    existing: OnConflict,
+}
+
+/// Declares a table and how existing keys are handled.
+pub(crate) const fn table(
+    name: &'static str,
+    operation: &'static str,
+    existing: OnConflict,
+) -> SqlTable {
+    SqlTable {
+        name,
+        operation,
+        existing,
+    }
+}
+
+/// Makes the padding row that fills a statement from its last row; None if padding is not allowed.
+pub(super) type Padding = fn(&[SqlColumn]) -> Option<Vec<SqlColumn>>;
+
+/// Pads with a copy of the row, which has no further effect.
+pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
+/// Forbids padding, which would insert duplicates.
+const NO_PADDING: Padding = |_| None;
+
+impl SqlTable {
+    /// How statements that write to this table may be padded.
+    pub(super) fn padding(&self) -> Padding {
+        match self.existing {
+            OnConflict::Fail => NO_PADDING,
+            OnConflict::Ignore
+            | OnConflict::Update(_)
+            | OnConflict::Replace(_)
+            | OnConflict::UpdateIf(..) => REPEAT_ROW,
+        }
+    }
+}
+
+/// Splits rows into statements with their parameters. `text` builds the SQL from a template row and a row count.
+/// `rows_max` must be a power of two.
+pub(super) fn statements(
+    mut rows: Vec<Vec<SqlColumn>>,
+    rows_max: usize,
+    padding: Padding,
+    text: impl Fn(&[SqlColumn], usize) -> String,
+) -> Vec<(String, Vec<SqlValue>)> {
+    let tail = rows.len() % rows_max;
+    let whole = tail.next_power_of_two();
+    if let Some(last) = rows.last()
+        && (whole - tail) * REPEATED_SHARE <= whole
+        && let Some(last) = padding(last)
+    {
+        rows.extend(iter::repeat_n(last, whole - tail));
+    }
+    let sizes = (0..=rows_max.ilog2()).rev().map(|power| 1 << power);
+    let mut statements = Vec::new();
+    let mut rows = rows.into_iter();
+    while let Some(first) = rows.as_slice().first() {
+        let fits = |size: &usize| {
+            let rows = rows.as_slice().get(..*size);
+            rows.is_some_and(|rows| bytes(rows) <= STATEMENT_BYTES_MAX)
+        };
+        let size = sizes.clone().find(fits).unwrap_or(1);
+        let text = text(first, size);
+        let mut values = Vec::with_capacity(size * first.len());
+        for row in rows.by_ref().take(size) {
+            values.extend(row.into_iter().map(|(_, value)| value));
+        }
+        statements.push((text, values));
+    }
+    statements
+}
+
+fn bytes(rows: &[Vec<SqlColumn>]) -> usize {
+    let bytes = |(_, value): &SqlColumn| match value {
+        SqlValue::Text(text) => text.len(),
+        SqlValue::Bytes(bytes) => bytes.len(),
+        SqlValue::Null | SqlValue::Int(_) | SqlValue::Real(_) => 0,
+    };
+    rows.iter().flatten().map(bytes).sum()
+}
+
+/// Builds an `INSERT` for `count` rows with the columns of `row`.
+pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count: usize) -> String {
+    let columns: Vec<&str> = row.iter().map(|(column, _)| *column).collect();
+    let marks = format!("({})", vec!["?"; row.len()].join(","));
+    let rows = vec![marks.as_str(); count].join(",");
+    let existing = on_conflict(engine, table.name, table.existing, &columns);
+    let columns = columns.join(", ");
+    let insert = match (engine, table.existing) {
+        (Engine::Sqlite, OnConflict::Replace(_)) => "INSERT OR REPLACE",
+        _ => "INSERT",
+    };
+    format!(
+        "{insert} INTO {} ({columns}) VALUES {rows}{existing}",
+        table.name
+    )
+}
+
+fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
+    let changes = |kept: &[&str], change: &dyn Fn(&str) -> String| {
+        let changed = columns.iter().filter(|column| !kept.contains(column));
+        let changes: Vec<String> = changed.map(|column| change(column)).collect();
+        changes.join(", ")
+    };
+    match (engine, existing) {
+        (_, OnConflict::Fail) | (Engine::Sqlite, OnConflict::Replace(_)) => String::new(),
+        (Engine::Sqlite, OnConflict::Ignore) => " ON CONFLICT DO NOTHING".to_owned(),
+        (Engine::Sqlite, OnConflict::Update(kept)) => {
+            let changes = changes(kept, &|column| format!("{column} = excluded.{column}"));
+            format!(" ON CONFLICT DO UPDATE SET {changes}")
+        }
+        (Engine::Sqlite, OnConflict::UpdateIf(order, kept)) => {
+            let changes = on_conflict(engine, table, OnConflict::Update(kept), columns);
+            let places =
+                format!("(excluded.epoch, excluded.seq) {order} ({table}.epoch, {table}.seq)");
+            format!("{changes} WHERE {places}")
+        }
+        (Engine::Mysql, OnConflict::Ignore) => {
+            let first = columns.first().copied().unwrap_or_default();
+            format!(" ON DUPLICATE KEY UPDATE {first} = {first}")
+        }
+        (Engine::Mysql, OnConflict::Update(kept) | OnConflict::Replace(kept)) => {
+            let changes = changes(kept, &|column| format!("{column} = VALUES({column})"));
+            format!(" ON DUPLICATE KEY UPDATE {changes}")
+        }
+        (Engine::Mysql, OnConflict::UpdateIf(order, kept)) => {
+            let change = |column: &str| {
+                let is_newer = format!("(VALUES(epoch), VALUES(seq)) {order} (epoch, seq)");
+                format!("{column} = IF({is_newer}, VALUES({column}), {column})")
+            };
+            // MySQL assigns from left to right, so the compared columns come last: `seq`, then `epoch`.
+            let changes = changes(&[kept, &["epoch", "seq"]].concat(), &change);
+            let place = format!("{}, epoch = GREATEST(VALUES(epoch), epoch)", change("seq"));
+            format!(" ON DUPLICATE KEY UPDATE {changes}, {place}")
+        }
+    }
+}
+
+/// Builds a query that looks rows up by keys, whose first column is the key's index. It uses a join because neither
+/// MySQL nor MariaDB does a range scan over a list of composite keys.
+pub(super) fn lookup(
+    engine: Engine,
+    table: &str,
+    columns: &str,
+    key: &[SqlColumn],
+    count: usize,
+) -> String {
+    let on: Vec<String> = key
+        .iter()
+        .skip(1)
+        .map(|(column, _)| format!("{table}.{column} = wanted.{column}"))
+        .collect();
+    let on = on.join(" AND ");
+    let wanted = wanted(engine, key, count);
+    match engine {
+        Engine::Sqlite => format!(
+            "WITH {wanted} SELECT wanted.n, {columns} FROM wanted CROSS JOIN {table} ON {on}"
+        ),
+        Engine::Mysql => {
+            format!("SELECT STRAIGHT_JOIN wanted.n, {columns} FROM {wanted} JOIN {table} ON {on}")
+        }
+    }
+}
+
+/// Builds an `UPDATE` from a `SET` clause and a join condition, which refer to the keys as the table `wanted`.
+pub(super) fn change(
+    engine: Engine,
+    table: &str,
+    (set, on): (&str, &str),
+    key: &[SqlColumn],
+    count: usize,
+) -> String {
+    let wanted = wanted(engine, key, count);
+    match engine {
+        Engine::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),
+        Engine::Mysql => format!("UPDATE {wanted} STRAIGHT_JOIN {table} ON {on} SET {set}"),
+    }
+}
+
+/// Builds the derived table `wanted` with placeholders for `count` keys.
+fn wanted(engine: Engine, key: &[SqlColumn], count: usize) -> String {
+    match engine {
+        Engine::Sqlite => {
+            let marks = format!("({})", vec!["?"; key.len()].join(","));
+            let keys = vec![marks.as_str(); count].join(",");
+            let names: Vec<&str> = key.iter().map(|(column, _)| *column).collect();
+            format!("wanted({}) AS (VALUES {keys})", names.join(", "))
+        }
+        Engine::Mysql => {
+            let mark = |(column, value): &SqlColumn| match value {
+                SqlValue::Int(_) => format!("CAST(? AS SIGNED) AS {column}"),
+                _ => format!("CAST(? AS CHAR(255)) AS {column}"),
+            };
+            let marks: Vec<String> = key.iter().map(mark).collect();
+            let keys = vec![format!("SELECT {}", marks.join(", ")); count].join(" UNION ALL ");
+            format!("({keys}) AS wanted")
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rows(texts: Vec<&str>) -> Vec<Vec<SqlColumn>> {
+        let row = |text: &str| vec![("message_id", text.into()), ("seen_at", 0.into())];
+        texts.into_iter().map(row).collect()
+    }
+
+    fn sizes(rows: Vec<Vec<SqlColumn>>, padding: Padding) -> Vec<usize> {
+        let cut = statements(rows, ROWS_PER_STATEMENT, padding, |row, count| {
+            let table = table("t", "testing", OnConflict::Fail);
+            insert(Engine::Sqlite, &table, row, count)
+        });
+        let size = |(text, values): (String, Vec<SqlValue>)| {
+            let rows = text.matches("(?,?)").count();
+            assert_eq!(rows * 2, values.len());
+            rows
+        };
+        cut.into_iter().map(size).collect()
+    }
+
+    /// Simulates two collectors that each found no newer row and then write in turn.
+    #[tokio::test]
+    async fn the_conditional_upsert_keeps_the_newer_reading() {
+        use sqlx::{AssertSqlSafe, Connection, raw_sql};
+        let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
+            .await
+            .unwrap();
+        let tables = raw_sql(include_str!("../sql/ha_sqlite.sql"));
+        tables.execute(&mut conn).await.unwrap();
+        let columns = ["observer", "path", "epoch", "seq", "received_at"];
+        let row = columns.map(|column| (column, SqlValue::Null));
+        let paths = |order| {
+            let existing = OnConflict::UpdateIf(order, &["observer", "path"]);
+            table("ha_path", "testing", existing)
+        };
+        for (order, epoch, seq, at, kept) in [
+            (">", 2, 5, 1, (2, 5, 1)),
+            (">", 2, 4, 2, (2, 5, 1)),
+            (">", 1, 9, 3, (2, 5, 1)),
+            (">", 2, 5, 4, (2, 5, 1)),
+            (">=", 2, 5, 5, (2, 5, 5)),
+            (">=", 2, 4, 6, (2, 5, 5)),
+            (">", 2, 6, 7, (2, 6, 7)),
+            (">", 3, 1, 8, (3, 1, 8)),
+        ] {
+            let text = insert(Engine::Sqlite, &paths(order), &row, 1);
+            sqlx::query(AssertSqlSafe(text))
+                .bind("node-1")
+                .bind("storage")
+                .bind(epoch)
+                .bind(seq)
+                .bind(at)
+                .execute(&mut conn)
+                .await
+                .unwrap();
+            let found: (i64, i64, i64) =
+                sqlx::query_as("SELECT epoch, seq, received_at FROM ha_path")
+                    .fetch_one(&mut conn)
+                    .await
+                    .unwrap();
+            assert_eq!(found, kept);
+        }
+    }
+
+    /// For any number of keys, the update searches an index instead of scanning the table.
+    #[tokio::test]
+    async fn keyed_updates_use_an_index() {
+        use crate::db::write::state::{CONFIRM, SAMPLE};
+        use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
+        let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
+            .await
+            .unwrap();
+        let tables = raw_sql(include_str!("../sql/ha_sqlite.sql"));
+        tables.execute(&mut conn).await.unwrap();
+        let columns = [
+            "key_observer",
+            "key_epoch",
+            "first",
+            "last",
+            "key_meter",
+            "key_resource",
+            "at",
+            "sample_volume",
+        ];
+        let key = columns.map(|column| (column, SqlValue::Null));
+        let whole = "SEARCH ha_state USING COVERING INDEX ix_ha_state_meter (meter=? AND observer=? AND resource_id=?)";
+        let of_observer = "SEARCH ha_state USING PRIMARY KEY (observer=?)";
+        let all = [(CONFIRM, of_observer), (SAMPLE, whole)];
+        let counts = [1, 2, 8, 32, ROWS_PER_STATEMENT];
+        for (count, (what, expected)) in counts.iter().flat_map(|count| all.map(|it| (*count, it)))
+        {
+            let text = change(Engine::Sqlite, "ha_state", what, &key, count);
+            let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
+            let plan = plan.fetch_all(&mut conn).await.unwrap();
+            let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();
+            assert_eq!(plan.last().unwrap(), expected, "{plan:?}");
+        }
+    }
+
+    #[test]
+    fn rows_are_split_into_power_of_two_statements() {
+        for count in [0, 1, 7, 8, 63, 64, 255, 256, 1000, 1537] {
+            let sizes = sizes(rows(vec![""; count]), NO_PADDING);
+            assert!(sizes.iter().all(|size| size.is_power_of_two()));
+            assert_eq!(sizes.iter().sum::<usize>(), count);
+        }
+    }
+
+    #[test]
+    fn nearly_full_statements_are_padded() {
+        for (count, expected) in [
+            (0, &[][..]),
+            (1, &[1]),
+            (3, &[4]),
+            (5, &[4, 1]),
+            (50, &[64]),
+            (47, &[32, 8, 4, 2, 1]),
+            (256, &[256]),
+            (500, &[256, 256]),
+        ] {
+            assert_eq!(
+                sizes(rows(vec![""; count]), REPEAT_ROW),
+                expected,
+                "{count}"
+            );
+        }
+    }
+
+    #[test]
+    fn multi_row_statements_have_a_bounded_size() {
+        let long = "x".repeat(STATEMENT_BYTES_MAX / 8);
+        let expected = [[8; 8].as_slice(), &[4, 2, 1]].concat();
+        assert_eq!(sizes(rows(vec![long.as_str(); 71]), NO_PADDING), expected);
+        let huge = "x".repeat(STATEMENT_BYTES_MAX + 1);
+        assert_eq!(
+            sizes(rows(vec![huge.as_str(); 9]), NO_PADDING).len(),
+            9,
+            "a single row is never cut"
+        );
+    }
+}

@@ -1,0 +1,186 @@
+//! Converts Rust values to statement parameters, and result columns to Rust values.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use sqlx::mysql::MySqlRow;
+use sqlx::sqlite::SqliteRow;
+use sqlx::{Arguments as _, Database, Decode, Encode, MySql, Row as _, Sqlite, Type};
+
+use super::Engine;
+use crate::db::error::{StoreError, during};
+use crate::model::UtcTime;
+
+/// A statement parameter.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) enum SqlValue {
+    /// NULL.
+    Null,
+    /// An integer; booleans are 0 and 1.
+    Int(i64),
+    /// A floating-point number.
+    Real(f64),
+    /// Text.
+    Text(Arc<str>),
+    /// Bytes.
+    Bytes(Vec<u8>),
+}
+
+/// Builds a statement's parameter list.
+macro_rules! values {
+    ($($value:expr),* $(,)?) => {
+        vec![$($crate::db::session::SqlValue::from($value)),*]
+    };
+}
+pub(crate) use values;
+
+macro_rules! from {
+    ($($from:ty => $value:ident $sql:expr;)+) => {
+        $(impl From<$from> for SqlValue {
+            fn from($value: $from) -> Self {
+                $sql
+            }
+        })+
+    };
+}
+
+from! {
+    i64 => value SqlValue::Int(value);
+    f64 => value SqlValue::Real(value);
+    bool => value SqlValue::Int(value.into());
+    &str => value SqlValue::Text(value.into());
+    String => value SqlValue::Text(value.into());
+    &String => value SqlValue::Text(value.as_str().into());
+    Cow<'_, str> => value SqlValue::Text(value.into());
+    &Arc<str> => value SqlValue::Text(Arc::clone(value));
+    Vec<u8> => value SqlValue::Bytes(value);
+}
+
+impl<T: Into<SqlValue>> From<Option<T>> for SqlValue {
+    fn from(value: Option<T>) -> Self {
+        value.map_or(SqlValue::Null, Into::into)
+    }
+}
+
+/// Converts parameters to the driver's argument type.
+pub(super) fn arguments<D: Database>(values: Vec<SqlValue>) -> Result<D::Arguments, sqlx::Error>
+where
+    for<'t> Option<i64>: Encode<'t, D> + Type<D>,
+    for<'t> f64: Encode<'t, D> + Type<D>,
+    for<'t> Arc<str>: Encode<'t, D> + Type<D>,
+    for<'t> Vec<u8>: Encode<'t, D> + Type<D>,
+{
+    let mut arguments = D::Arguments::default();
+    arguments.reserve(values.len(), 0);
+    for value in values {
+        let added = match value {
+            SqlValue::Null => arguments.add(None::<i64>),
+            SqlValue::Int(value) => arguments.add(Some(value)),
+            SqlValue::Real(value) => arguments.add(value),
+            SqlValue::Text(value) => arguments.add(value),
+            SqlValue::Bytes(value) => arguments.add(value),
+        };
+        added.map_err(sqlx::Error::Encode)?;
+    }
+    Ok(arguments)
+}
+
+/// A type that can be read from a result row.
+pub(crate) trait FromRow: Sized {
+    /// Reads the value from the row's next columns.
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError>;
+}
+
+/// A cursor over the columns of a result row.
+pub(crate) struct SqlRow<'r> {
+    pub(super) row: EngineRow<'r>,
+    pub(super) next: usize,
+    pub(super) operation: &'static str,
+}
+
+/// A row of one of the engines.
+pub(super) enum EngineRow<'r> {
+    Sqlite(&'r SqliteRow),
+    Mysql(&'r MySqlRow),
+}
+
+impl SqlRow<'_> {
+    /// Reads the next column.
+    pub(crate) fn read<T>(&mut self) -> Result<T, StoreError>
+    where
+        T: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,
+    {
+        let column = self.next;
+        self.next += 1;
+        let value = match self.row {
+            EngineRow::Sqlite(row) => row.try_get_unchecked(column),
+            EngineRow::Mysql(row) => row.try_get_unchecked(column),
+        };
+        value.map_err(during(self.operation))
+    }
+
+    /// Reads the next column as a timestamp of Ceilometer's tables.
+    pub(crate) fn read_timestamp(&mut self) -> Result<Option<UtcTime>, StoreError> {
+        let engine = match self.row {
+            EngineRow::Sqlite(_) => Engine::Sqlite,
+            EngineRow::Mysql(_) => Engine::Mysql,
+        };
+        let text: Option<String> = self.read()?;
+        Ok(text.and_then(|text| engine.read_timestamp(&text)))
+    }
+
+    /// Reads the next column as a non-negative integer. A negative value means that the row is corrupt.
+    pub(crate) fn read_count(
+        &mut self,
+        table: &'static str,
+        subject: &str,
+    ) -> Result<u64, StoreError> {
+        intact(table, subject, u64::try_from(self.read::<i64>()?))
+    }
+}
+
+/// Converts a failure to parse a stored value into [`StoreError::Damaged`].
+pub(crate) fn intact<T, E>(
+    table: &'static str,
+    subject: &str,
+    read: Result<T, E>,
+) -> Result<T, StoreError> {
+    read.map_err(|_| StoreError::Damaged {
+        table,
+        subject: subject.to_owned(),
+    })
+}
+
+macro_rules! cells {
+    ($($cell:ty),+) => {
+        $(impl FromRow for $cell {
+            fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+                row.read()
+            }
+        })+
+    };
+}
+
+cells!(i64, String, Option<i64>, Option<String>);
+
+macro_rules! tuples {
+    ($($($cell:ident)+;)+) => {
+        $(impl<$($cell),+> FromRow for ($($cell,)+)
+        where
+            $($cell: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,)+
+        {
+            fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+                Ok(($(row.read::<$cell>()?,)+))
+            }
+        })+
+    };
+}
+
+tuples! {
+    A B;
+    A B C;
+    A B C D;
+    A B C D E;
+    A B C D E F;
+    A B C D E F G;
+}

@@ -1,0 +1,288 @@
+//! Caches IDs and states between batches to save database round trips.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, Hash, RandomState};
+use std::sync::Arc;
+
+use foldhash::{HashMap, HashSet};
+
+use crate::db::plan::batch::{EpochWindow, KnownState, ReceivePaths, StateKey};
+use crate::db::plan::frame_layout::FrameLayout;
+use crate::db::plan::identity::ObserverEpoch;
+use crate::db::plan::instance_lists::InstanceList;
+use crate::db::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
+use crate::db::plan::rows::ResourceOf;
+use crate::model::{Received, ReceivedMeter};
+use crate::transport::wire::RepeatedFrame;
+
+/// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
+/// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is
+/// needed again.
+const REMEMBERED_BYTES_MAX: usize = 128 << 20;
+
+/// The approximate size of a cached meter, observer or state.
+const ENTRY_BYTES: usize = 240;
+/// The average number of layouts per state above which a host's cached layouts are cleared.
+const SLOTS_PER_STATE: usize = 3;
+/// The approximate size of a cached resource.
+const RESOURCE_BYTES: usize = 50;
+/// The size of one range of sequence numbers.
+const RUN_BYTES: usize = 16;
+
+/// The minimum interval between writes of a host's key use, so that readings do not each cost a write.
+const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
+
+/// Cached rows and IDs, which are valid only while no other connection writes: an expirer deletes resources without
+/// samples, and SQLite reuses their IDs.
+#[derive(Debug, Default)]
+pub(crate) struct WriterCache {
+    /// Meter IDs.
+    pub(crate) meters: HashMap<ReceivedMeter, i64>,
+    /// Resource IDs.
+    pub(crate) resources: HashMap<ResourceHash, i64>,
+    /// The keyed hasher for [`ResourceHash`].
+    hasher: RandomState,
+    /// Whether the quarantined messages have been counted.
+    pub(crate) is_quarantine_counted: bool,
+    /// Whether the schema was seen to have all migrations.
+    pub(crate) is_migrated: bool,
+    /// When each (host, key number) use was last written.
+    pub(crate) key_uses: HashMap<(String, u32), i64>,
+    observers: HashMap<String, Observer>,
+    /// Interned meter names.
+    meter_names: HashSet<Arc<str>>,
+    /// Interned path lists.
+    paths: HashSet<ReceivePaths>,
+    /// The approximate size of the cached states and sequence numbers.
+    bytes: usize,
+}
+
+/// A keyed hash of the fields that identify a `resource` row. A collision cannot be forged without the key. By chance,
+/// one occurs in one of ten million collectors that each cache a million resources.
+pub(crate) type ResourceHash = u64;
+
+/// The cached data of one observer.
+#[derive(Debug, Default)]
+pub(crate) struct Observer {
+    /// The newest epoch, if the observer has a row in `ha_observer`.
+    pub(crate) current_epoch: Option<ObserverEpoch>,
+    /// The paths that have a row in `ha_path`.
+    pub(crate) paths: HashSet<String>,
+    /// The deduplication records, by epoch.
+    pub(crate) windows: HashMap<i64, EpochWindow>,
+    /// The states that may share a round, sorted by resource and then by meter.
+    states: Vec<(StateName, KnownState)>,
+    /// The shared rounds, by number.
+    pub(crate) rounds: HashMap<i64, SharedRound>,
+    /// Whether `states` and `rounds` have been fully loaded.
+    pub(crate) is_read: bool,
+    /// The layouts of recent frames, by ID. They refer to `states` by index.
+    layouts: Vec<(u64, Arc<FrameLayout>)>,
+    /// The stored instance list, while a poll can be recorded as a repeat of it.
+    pub(crate) instances: Option<InstanceList>,
+}
+
+/// Identifies a state within its observer.
+#[derive(Debug)]
+struct StateName {
+    resource: Arc<str>,
+    meter: Arc<str>,
+}
+
+impl Observer {
+    /// Counts the states in each round. The heartbeat's round is always included.
+    pub(crate) fn members(&self) -> BTreeMap<i64, usize> {
+        let mut members = BTreeMap::from([(HEARTBEAT_ROUND, 0)]);
+        for at in self.states.iter().filter_map(|(_, state)| state.place) {
+            *members.entry(at.round).or_default() += 1;
+        }
+        members
+    }
+
+    /// Yields the numbers of rounds that no state uses.
+    pub(crate) fn free_rounds(
+        &self,
+        members: &BTreeMap<i64, usize>,
+    ) -> impl Iterator<Item = i64> + use<> {
+        let known = self.rounds.keys().copied();
+        let mut unused: Vec<i64> = known.filter(|it| !members.contains_key(it)).collect();
+        unused.sort_unstable();
+        let last = members.keys().next_back().max(unused.last()).copied();
+        unused
+            .into_iter()
+            .chain(last.unwrap_or(HEARTBEAT_ROUND) + 1..)
+    }
+
+    /// Looks up a cached state.
+    pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
+        let (_, state) = self.states.get(self.find(key).ok()?)?;
+        Some(state)
+    }
+
+    /// The meter and the state at an index that a layout holds.
+    pub(crate) fn state_at(&self, index: usize) -> Option<(&str, &KnownState)> {
+        let (name, state) = self.states.get(index)?;
+        Some((&name.meter, state))
+    }
+
+    pub(crate) fn set_state_at(&mut self, index: usize, state: KnownState) {
+        if let Some((_, known)) = self.states.get_mut(index) {
+            *known = state;
+        }
+    }
+
+    pub(crate) fn layout(&self, id: u64) -> Option<&Arc<FrameLayout>> {
+        let known = self.layouts.iter().find(|(known, _)| *known == id);
+        known.map(|(_, layout)| layout)
+    }
+
+    /// A frame's layout. An unknown one is decoded and bound to the states; the readings are returned if that fails.
+    pub(crate) fn bind(
+        &mut self,
+        frame: &RepeatedFrame,
+    ) -> Result<Arc<FrameLayout>, Vec<Received>> {
+        if let Some(layout) = self.layout(frame.layout) {
+            return Ok(Arc::clone(layout));
+        }
+        let readings = frame.readings();
+        let find = |key: StateKey<'_>| self.find(key).ok().filter(|_| self.is_read);
+        let layout = Arc::new(FrameLayout::bind(&readings, find).ok_or(readings)?);
+        let slots: usize = self.layouts.iter().map(|(_, it)| it.slots.len()).sum();
+        if slots > SLOTS_PER_STATE * self.states.len() {
+            self.layouts.clear();
+        }
+        self.layouts.reserve_exact(1);
+        self.layouts.push((frame.layout, Arc::clone(&layout)));
+        Ok(layout)
+    }
+
+    /// The index of a state, or the index at which to insert it.
+    fn find(&self, key: StateKey<'_>) -> Result<usize, usize> {
+        self.states.binary_search_by(|(name, _)| {
+            let about = (&*name.resource, &*name.meter);
+            about.cmp(&(key.resource_id, key.meter))
+        })
+    }
+}
+
+impl WriterCache {
+    /// Clears everything that may be stale. `key_uses` only limits the write rate and is kept; otherwise each write by
+    /// another collector would cause the key uses to be rewritten.
+    pub(crate) fn forget(&mut self) {
+        *self = WriterCache {
+            key_uses: std::mem::take(&mut self.key_uses),
+            ..WriterCache::default()
+        };
+    }
+
+    /// Clears the cache if it is full.
+    pub(crate) fn clear_if_full(&mut self) {
+        let entries =
+            self.meters.len() + self.observers.len() + self.key_uses.len() + self.paths.len();
+        let bytes = self.bytes + entries * ENTRY_BYTES + self.resources.len() * RESOURCE_BYTES;
+        if bytes > REMEMBERED_BYTES_MAX {
+            *self = WriterCache::default();
+        }
+    }
+
+    /// The approximate number of reporting hosts. `key_uses` supplies it when another collector's writes keep
+    /// invalidating the rest.
+    pub(crate) fn hosts(&self) -> usize {
+        self.observers.len().max(self.key_uses.len())
+    }
+
+    /// Records that a host used a key, and returns whether that is due to be written.
+    pub(crate) fn record_key_use(&mut self, host: &str, number: u32, now: i64) -> bool {
+        let written = self.key_uses.entry((host.to_owned(), number));
+        let written = written.or_insert(i64::MIN);
+        // A write is also due if the clock was set back.
+        let is_due = !(*written..written.saturating_add(KEY_USES_EVERY_MICROS)).contains(&now);
+        if is_due {
+            *written = now;
+        }
+        is_due
+    }
+
+    /// The cache key of a message's resource.
+    pub(crate) fn resource_hash(&self, received: &Received) -> ResourceHash {
+        self.hasher.hash_one(ResourceOf(received))
+    }
+
+    /// The cached data of an observer.
+    pub(crate) fn observer(&self, observer: &str) -> Option<&Observer> {
+        self.observers.get(observer)
+    }
+
+    /// The cached data of an observer, which is created if missing.
+    pub(crate) fn observer_mut(&mut self, observer: &str) -> &mut Observer {
+        self.observers.entry(observer.to_owned()).or_default()
+    }
+
+    /// The cached data of an observer, if any, for modification.
+    pub(crate) fn known_observer_mut(&mut self, observer: &str) -> Option<&mut Observer> {
+        self.observers.get_mut(observer)
+    }
+
+    /// Looks up a cached state.
+    pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
+        self.observer(key.observer)?.state(key)
+    }
+
+    /// Caches a state, unless its meter is in [`rounds::UNSHARED_METERS`].
+    pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
+        if !rounds::may_share(key.meter) {
+            return;
+        }
+        state.paths = intern(&mut self.paths, &*state.paths);
+        if let Some(known) = self.observers.get_mut(key.observer)
+            && let Ok(at) = known.find(key)
+            && let Some((_, known)) = known.states.get_mut(at)
+        {
+            *known = state;
+            return;
+        }
+        let meter = intern(&mut self.meter_names, key.meter);
+        let known = self.observer_mut(key.observer);
+        let at = known.find(key).unwrap_or_else(|at| at);
+        let neighbours = known.states.get(at.saturating_sub(1)..).unwrap_or_default();
+        let mut neighbours = neighbours.iter().take(2).map(|(name, _)| &name.resource);
+        let resource = neighbours.find(|it| ***it == *key.resource_id).cloned();
+        let resource = resource.unwrap_or_else(|| key.resource_id.into());
+        let name = StateName { resource, meter };
+        if known.states.len() == known.states.capacity() {
+            // Most hosts have about a dozen states, so doubling would waste half of the capacity.
+            known.states.reserve_exact(known.states.len() / 4 + 2);
+        }
+        known.states.insert(at, (name, state));
+        known.layouts.clear();
+        self.bytes += ENTRY_BYTES;
+    }
+
+    /// The cached deduplication record of an epoch.
+    pub(crate) fn window(&self, (observer, epoch): (&str, i64)) -> Option<&EpochWindow> {
+        self.observer(observer)?.windows.get(&epoch)
+    }
+
+    /// Caches the deduplication record of an epoch.
+    pub(crate) fn set_window(&mut self, (observer, epoch): (&str, i64), window: EpochWindow) {
+        let runs = window.seen.weight();
+        let before = self.observer_mut(observer).windows.insert(epoch, window);
+        let more = runs.saturating_sub(before.map_or(0, |before| before.seen.weight()));
+        self.bytes += more * RUN_BYTES;
+    }
+}
+
+/// Returns the shared copy of a value, adding it to `known` if necessary.
+fn intern<T: ?Sized + Hash + Eq>(known: &mut HashSet<Arc<T>>, one: &T) -> Arc<T>
+where
+    for<'t> Arc<T>: From<&'t T>,
+{
+    if let Some(known) = known.get(one) {
+        return Arc::clone(known);
+    }
+    let copy: Arc<T> = one.into();
+    known.insert(Arc::clone(&copy));
+    copy
+}

@@ -1,0 +1,43 @@
+//! The lease that lets one collector at a time export samples to Gnocchi.
+//!
+//! The `sample` table is the queue; `ha_gnocchi` records the lease holder and the last exported ID.
+
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::queries::export::sample_range;
+use crate::db::session::values;
+
+/// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
+const CLAIM_MICROS: i64 = 120 * 1_000_000;
+
+impl Transaction {
+    /// Acquires or renews the export lease for this collector, and records `sent`, the last exported sample ID, if it
+    /// held the lease. Returns the last exported ID, or None if another collector holds the lease. The first holder
+    /// exports only samples stored from then on.
+    pub(crate) async fn claim_gnocchi(
+        &mut self,
+        sent: Option<i64>,
+    ) -> Result<Option<i64>, StoreError> {
+        let operation = "failed to acquire the Gnocchi export lease";
+        let text = "SELECT sent_id, collector, claimed_at FROM ha_gnocchi";
+        let found: Vec<(i64, String, i64)> =
+            self.session.fetch_all(operation, text, vec![]).await?;
+        let Some((before, collector, claimed_at)) = found.into_iter().next() else {
+            let (_, last) = sample_range(&mut self.session).await?;
+            let text =
+                "INSERT INTO ha_gnocchi (id, sent_id, collector, claimed_at) VALUES (1,?,?,?)";
+            let values = values![last, &self.collector, self.now];
+            self.session.run(operation, text, values).await?;
+            return Ok(Some(last));
+        };
+        let is_holder = collector == self.collector;
+        if !is_holder && self.now - claimed_at < CLAIM_MICROS {
+            return Ok(None);
+        }
+        let sent = sent.filter(|_| is_holder).unwrap_or(before);
+        let text = "UPDATE ha_gnocchi SET sent_id = ?, collector = ?, claimed_at = ?";
+        let values = values![sent, &self.collector, self.now];
+        self.session.run(operation, text, values).await?;
+        Ok(Some(sent))
+    }
+}

@@ -1,0 +1,447 @@
+//! Stores collector heartbeats, and with each one the periods in which the collector was listening.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use sqlx::AssertSqlSafe;
+
+use super::silence::{self, Overdue};
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
+use crate::db::schema;
+use crate::db::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+use crate::db::session::{
+    DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values,
+};
+use crate::model::{ClockOff, is_same_host};
+
+/// Each collector's newest heartbeat.
+const COLLECTORS: SqlTable = table(
+    "ha_collector",
+    "failed to store the collector heartbeat",
+    OnConflict::Update(&["collector"]),
+);
+
+/// Each collector's listening period per path.
+const LISTENERS: SqlTable = table(
+    "ha_listener",
+    "failed to store the collector's listening periods",
+    OnConflict::Update(&["collector", "path"]),
+);
+
+/// The `path` of the row that holds the period of the collector's own heartbeats.
+const OWN: &str = "";
+
+/// How long a collector without hosts, or a path without traffic, is remembered: a day.
+const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
+
+/// After this many consecutive heartbeats from another process, two collectors share a name.
+const FOREIGN_HEARTBEATS_MAX: u32 = 3;
+
+/// A collector's identity and its state between heartbeats.
+#[derive(Debug, Clone)]
+pub struct ListeningCollector {
+    /// The collector's name.
+    collector: String,
+    /// The machine that the collector runs on.
+    pub(super) host: String,
+    /// When the newest heartbeat that this process wrote was sent, by the database's clock.
+    written: Option<i64>,
+    /// The period of the collector's own heartbeats, which the database cannot hold while a migration is pending.
+    own_period: Option<Period>,
+    /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
+    /// [`FOREIGN_HEARTBEATS_MAX`].
+    foreign_heartbeats: u32,
+    /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
+    pub(crate) refused_hosts: Vec<(String, &'static str, Duration)>,
+}
+
+/// A heartbeat that a collector sent to itself and received through its socket and queue.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CollectorHeartbeat {
+    /// How long ago the heartbeat was sent.
+    pub age: Duration,
+    /// How long ago the collector last dropped a received message; None if it never did.
+    pub lost: Option<Duration>,
+    /// Hosts whose readings arrive with unacceptable timestamps.
+    pub clocks_off: Vec<ClockOff>,
+    /// How many messages the collector has refused since its start, by reason.
+    pub refused: BTreeMap<String, u64>,
+}
+
+/// The collector's reception status after a heartbeat.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub struct Listened {
+    /// How many hosts report to the collector, or did until all of them stopped.
+    pub hosts: u64,
+    /// For how long none of two or more hosts has reported; None if some do, or there are fewer.
+    pub deaf_for: Option<Duration>,
+    /// Whether another collector has the same name.
+    pub is_double: bool,
+}
+
+impl ListeningCollector {
+    /// Creates the state for the collector with this name, running on `host`.
+    pub fn new(collector: impl Into<String>, host: impl Into<String>) -> Self {
+        ListeningCollector {
+            collector: collector.into(),
+            host: host.into(),
+            written: None,
+            own_period: None,
+            foreign_heartbeats: 0,
+            refused_hosts: Vec::new(),
+        }
+    }
+
+    /// Whether another collector uses the same name. Each would vouch for the other's paths, so neither vouches until
+    /// it is restarted.
+    fn is_double(&mut self, sent_at: Option<i64>) -> bool {
+        let newer = sent_at.zip(self.written);
+        if newer.is_some_and(|(found, written)| found > written) {
+            self.foreign_heartbeats = self.foreign_heartbeats.saturating_add(1);
+        } else if self.foreign_heartbeats < FOREIGN_HEARTBEATS_MAX {
+            self.foreign_heartbeats = 0;
+        }
+        self.foreign_heartbeats >= FOREIGN_HEARTBEATS_MAX
+    }
+
+    /// Forgets the last written heartbeat, because the database was replaced.
+    pub(crate) fn forget(&mut self) {
+        self.written = None;
+    }
+}
+
+/// The data that a new connection reads before a heartbeat is stored.
+pub(crate) struct Reception {
+    now: i64,
+    /// When the collector's previous heartbeat was sent.
+    previous: Option<i64>,
+    /// The oldest heartbeat among the other running collectors.
+    stored_through: Option<i64>,
+    /// None while the migration that adds these tables is pending.
+    liveness: Option<LivenessTables>,
+}
+
+#[derive(Default)]
+struct LivenessTables {
+    listeners: BTreeMap<String, Listener>,
+    /// When each path last delivered to any collector. Read only if one of them is idle here.
+    deliveries: Option<BTreeMap<String, i64>>,
+    overdue: Vec<Overdue>,
+    /// Stopped collectors that still have hosts, with the paths of those hosts.
+    orphans: Vec<(String, String)>,
+}
+
+impl Reception {
+    /// Whether the database holds what the collector last wrote.
+    pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
+        let is_stored = |written| self.previous >= Some(written - HEARTBEAT_AGE_MICROS_MAX);
+        listener.written.is_none_or(is_stored)
+    }
+}
+
+/// Reads what a heartbeat needs, without holding the write lock.
+pub(crate) async fn read_reception(
+    session: &mut DbSession,
+    listener: &ListeningCollector,
+) -> Result<Reception, StoreError> {
+    let now = session.now().await?;
+    let operation = "failed to read the previous collector heartbeat";
+    // Read the collectors before the hosts, so that everything they had stored by their last heartbeat is visible
+    // below.
+    let text = "SELECT collector, sent_at FROM ha_collector";
+    let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
+    let own = others.iter().position(|it| it.0 == listener.collector);
+    let previous = own.map(|index| others.swap_remove(index).1);
+    let (running, stopped): (Vec<_>, Vec<_>) =
+        (others.into_iter()).partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
+    let read = read_liveness(session, &listener.collector, stopped, now).await;
+    Ok(Reception {
+        now,
+        previous,
+        stored_through: running.iter().map(|(_, sent_at)| *sent_at).min(),
+        liveness: schema::unless_outdated(session, read).await?,
+    })
+}
+
+async fn read_liveness(
+    session: &mut DbSession,
+    collector: &str,
+    stopped: Vec<(String, i64)>,
+    now: i64,
+) -> Result<LivenessTables, StoreError> {
+    let operation = "failed to read the collector's listening periods";
+    let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
+         FROM ha_listener WHERE collector = ?";
+    let rows: Vec<ListenerRow> = session
+        .fetch_all(operation, text, values![collector])
+        .await?;
+    let mut tables = LivenessTables {
+        listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
+        overdue: silence::overdue_hosts(session, now).await?,
+        ..LivenessTables::default()
+    };
+    let is_idle = |it: &Listener| it.is_remote && it.is_idle(now);
+    if tables.listeners.values().any(is_idle) {
+        let text = "SELECT path, max(received_at) FROM ha_path GROUP BY path";
+        let rows: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
+        tables.deliveries = Some(rows.into_iter().collect());
+    }
+    for (other, _) in stopped {
+        let text = format!(
+            "SELECT DISTINCT ha_observer.collector, path FROM ha_observer JOIN ha_path \
+             ON {USED_UNTIL_LAST_READING} WHERE ha_observer.collector = ?"
+        );
+        let operation = "failed to check for unresponsive collectors";
+        let fetch = session.fetch_all(operation, AssertSqlSafe(text), values![other]);
+        tables.orphans.extend(fetch.await?);
+    }
+    Ok(tables)
+}
+
+/// Whether a host used a path until its last reading.
+const USED_UNTIL_LAST_READING: &str = "ha_path.observer = ha_observer.observer \
+     AND ha_path.received_at >= ha_observer.received_at - ha_observer.believed_for";
+
+struct ListenerRow(String, Listener);
+
+impl FromRow for ListenerRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let path = row.read()?;
+        let listener = Listener {
+            period: Period {
+                since: row.read()?,
+                until: row.read()?,
+            },
+            received_at: row.read()?,
+            timeout: row.read()?,
+            hosts: row.read()?,
+            is_remote: row.read::<i64>()? != 0,
+        };
+        Ok(ListenerRow(path, listener))
+    }
+}
+
+impl Transaction {
+    /// Stores a heartbeat, and updates the listening periods and the hosts' silence.
+    pub(crate) async fn prove_listening(
+        &mut self,
+        collector: &mut ListeningCollector,
+        reception: Reception,
+        heartbeat: CollectorHeartbeat,
+    ) -> Result<Listened, StoreError> {
+        let Reception {
+            now,
+            previous,
+            stored_through,
+            liveness,
+        } = reception;
+        let ago = |age: Duration| now - i64::try_from(age.as_micros()).unwrap_or(i64::MAX);
+        let sent_at = ago(heartbeat.age);
+        let is_double = collector.is_double(previous);
+        let is_broken = is_double || self.is_rolled_back(collector, previous).await?;
+        let lost_at = heartbeat.lost.map(ago).max(is_broken.then_some(now));
+        let is_migrated = liveness.is_some();
+        let mut tables = liveness.unwrap_or_default();
+        let before = tables.listeners.remove(OWN).map(|it| it.period);
+        let before = before.or(collector.own_period.filter(|_| !is_migrated));
+        let own = Period::after_heartbeat(before, sent_at, lost_at);
+        let traffic = {
+            let mut receptions = self.receptions.lock();
+            for (host, reason, age) in &collector.refused_hosts {
+                receptions.record_refusal(host, ago(*age), reason);
+            }
+            receptions.summarize(self.now)
+        };
+        let known = tables.listeners.keys().chain(traffic.keys());
+        let listeners = known.filter_map(|path| {
+            let (before, traffic) = (tables.listeners.get(path), traffic.get(path));
+            let listener = Listener::after(before.copied(), path, traffic.copied(), own)?;
+            Some((path.clone(), listener))
+        });
+        let mut listeners: BTreeMap<String, Listener> = listeners.collect();
+
+        let name = collector.collector.as_str();
+        self.record_clock_skew(heartbeat.clocks_off.iter().map(|it| (it, ago(it.age))))
+            .await?;
+        if is_migrated {
+            if collector.written.is_none() {
+                self.delete_unused_collectors(now).await?;
+            }
+            if let Some(deliveries) = &tables.deliveries {
+                self.drop_moved_paths(name, &mut listeners, deliveries, sent_at)
+                    .await?;
+            }
+            self.put_listeners(name, own, &listeners).await?;
+            self.adopt(name, &tables.orphans, &listeners, sent_at)
+                .await?;
+            let period = |host: &str, path: &str| {
+                let listener = listeners.get(path)?;
+                (listener.is_remote || is_same_host(host, &collector.host))
+                    .then_some(listener.period)
+            };
+            let through = stored_through.unwrap_or(sent_at);
+            self.put_silence(&tables.overdue, period, (sent_at, through))
+                .await?;
+        }
+        // The path with the most recent traffic from other machines represents the collector.
+        let best = listeners.values();
+        let best = best.max_by_key(|it| (it.is_remote, it.period.until, it.hosts));
+        let (period, hosts) = best.map_or((own, 0), |it| (it.period, it.hosts));
+        let refused = serde_json::to_string(&heartbeat.refused).unwrap_or_default();
+        let row = vec![
+            ("collector", name.into()),
+            ("sent_at", sent_at.into()),
+            ("stored_at", self.now.into()),
+            ("listened_since", period.since.into()),
+            ("listened_until", period.until.into()),
+            ("hosts", hosts.into()),
+            ("refused", refused.into()),
+        ];
+        self.session.put(&COLLECTORS, vec![row]).await?;
+        (collector.written, collector.own_period) = (Some(sent_at), Some(own));
+        let deaf_for = best.and_then(|it| it.interrupted_for(sent_at));
+        Ok(Listened {
+            hosts: hosts.unsigned_abs(),
+            deaf_for: deaf_for.map(|micros| Duration::from_micros(micros.unsigned_abs())),
+            is_double,
+        })
+    }
+
+    /// Whether the collector's last heartbeat is missing, and with it possibly readings: after a
+    /// restore, or a failover to a lagging replica. That can also happen between the read of
+    /// `previous` and this transaction.
+    async fn is_rolled_back(
+        &mut self,
+        collector: &ListeningCollector,
+        previous: Option<i64>,
+    ) -> Result<bool, StoreError> {
+        let operation = "failed to read the previous collector heartbeat";
+        let text = "SELECT collector, sent_at FROM ha_collector WHERE collector = ?";
+        let values = values![&collector.collector];
+        let rows: Vec<(String, i64)> = self.session.fetch_all(operation, text, values).await?;
+        let current = rows.first().map(|(_, sent_at)| *sent_at);
+        Ok(previous.min(current) < collector.written)
+    }
+
+    async fn delete_unused_collectors(&mut self, now: i64) -> Result<(), StoreError> {
+        let operation = "failed to delete stale collector records";
+        let text = "DELETE FROM ha_collector WHERE sent_at < ? \
+             AND collector NOT IN (SELECT collector FROM ha_observer)";
+        let values = values![now - REMEMBERED_MICROS];
+        self.session.run(operation, text, values).await?;
+        let text =
+            "DELETE FROM ha_listener WHERE collector NOT IN (SELECT collector FROM ha_collector)";
+        self.session.run(operation, text, vec![]).await.map(drop)
+    }
+
+    /// Drops idle paths that now deliver to another collector, as a virtual IP address can, or that
+    /// the hosts no longer use.
+    async fn drop_moved_paths(
+        &mut self,
+        collector: &str,
+        listeners: &mut BTreeMap<String, Listener>,
+        deliveries: &BTreeMap<String, i64>,
+        sent_at: i64,
+    ) -> Result<(), StoreError> {
+        let newest = deliveries.values().max().copied().unwrap_or(sent_at);
+        let is_gone = |path: &String, it: &mut Listener| {
+            let is_elsewhere = |at: &i64| *at > it.received_at + it.timeout;
+            let is_unused = newest - it.received_at > REMEMBERED_MICROS;
+            it.is_remote
+                && it.is_idle(sent_at)
+                && (is_unused || deliveries.get(path).is_none_or(is_elsewhere))
+        };
+        let gone: Vec<(String, Listener)> = listeners.extract_if(.., is_gone).collect();
+        for (path, _) in gone {
+            self.receptions.lock().forget(&path);
+            let text = "DELETE FROM ha_listener WHERE collector = ? AND path = ?";
+            let values = values![collector, path];
+            self.session.run(LISTENERS.operation, text, values).await?;
+        }
+        Ok(())
+    }
+
+    async fn put_listeners(
+        &mut self,
+        collector: &str,
+        own: Period,
+        listeners: &BTreeMap<String, Listener>,
+    ) -> Result<(), StoreError> {
+        let own = Listener {
+            period: own,
+            received_at: own.until,
+            timeout: HEARTBEAT_GAP_MICROS,
+            hosts: 0,
+            is_remote: false,
+        };
+        let paths = listeners.iter();
+        let mut rows = vec![listener_row(collector, OWN, &own)];
+        rows.extend(paths.map(|(path, listener)| listener_row(collector, path, listener)));
+        self.session.put(&LISTENERS, rows).await
+    }
+
+    /// Takes over the hosts of stopped collectors that use a path on which this one receives, so
+    /// that their readings stay valid.
+    async fn adopt(
+        &mut self,
+        collector: &str,
+        orphans: &[(String, String)],
+        listeners: &BTreeMap<String, Listener>,
+        sent_at: i64,
+    ) -> Result<(), StoreError> {
+        let is_working = |it: &Listener| it.is_remote && sent_at - it.period.until <= it.timeout;
+        for (stopped, path) in orphans {
+            if listeners.get(path).is_some_and(is_working) {
+                let text = AssertSqlSafe(format!(
+                    "UPDATE ha_observer SET collector = ? WHERE collector = ? \
+                     AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_LAST_READING} AND path = ?)"
+                ));
+                let operation = "failed to take over hosts from an unresponsive collector";
+                let values = values![collector, stopped, path];
+                self.session.run(operation, text, values).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn record_clock_skew(
+        &mut self,
+        hosts: impl Iterator<Item = (&ClockOff, i64)>,
+    ) -> Result<(), StoreError> {
+        for (off, seen_at) in hosts {
+            // The host's history must have grown, which a replay cannot cause. A refused epoch has no history.
+            let text = "UPDATE ha_observer SET clock_off_at = ? WHERE observer = ? \
+                 AND (epoch < ? OR EXISTS (SELECT 1 FROM ha_seen WHERE ha_seen.observer = ha_observer.observer \
+                 AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";
+            let epoch = i64::try_from(off.epoch).unwrap_or(i64::MAX);
+            let recently = seen_at - HEARTBEAT_GAP_MICROS;
+            let values = values![seen_at, &off.observer, epoch, epoch, recently];
+            self.session
+                .run("failed to record host clock skew", text, values)
+                .await?;
+        }
+        Ok(())
+    }
+}
+
+fn listener_row(collector: &str, path: &str, listener: &Listener) -> Vec<SqlColumn> {
+    let Listener {
+        period: Period { since, until },
+        received_at,
+        timeout,
+        hosts,
+        is_remote,
+    } = *listener;
+    vec![
+        ("collector", collector.into()),
+        ("path", path.into()),
+        ("listened_since", since.into()),
+        ("listened_until", until.into()),
+        ("received_at", received_at.into()),
+        ("timeout", timeout.into()),
+        ("hosts", hosts.into()),
+        ("is_remote", is_remote.into()),
+    ]
+}

@@ -1,0 +1,181 @@
+//! Records repeated instance polls, and writes them into the instances' rows before anything changes.
+
+use super::state::STATES;
+use super::state_rows::of_observer;
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::batch::{HistoryPart, StateChange, StateKey};
+use crate::db::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
+use crate::db::plan::rows::{AgentReading, Row};
+use crate::db::schema;
+use crate::db::session::{OnConflict, SqlColumn, SqlTable, table};
+use crate::model::{as_count, meters};
+
+const REPEATS: SqlTable = table(
+    "ha_state",
+    "failed to record unchanged instance lists",
+    OnConflict::Fail,
+);
+
+/// Selects a host's `instance.round` row.
+const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.meter = 'instance.round' \
+     AND ha_state.resource_id = wanted.key_observer";
+
+/// Selects the instances of a stored poll. The unary plus stops SQLite from using the meter index.
+const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
+     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
+
+/// An `instance.round` row with repeats: epoch, seq, instances, advance, repeats and the two times.
+type RepeatedRound = (i64, i64, f64, i64, i64, i64, i64);
+
+/// The instance polls of a batch, split into repeats and others.
+#[derive(Default)]
+pub(super) struct InstancePolls<'r, 'a> {
+    /// The sorted hosts whose poll repeated the stored one, and the number of readings in those polls.
+    pub(super) repeated: Vec<&'a str>,
+    pub(super) readings: usize,
+    /// The other hosts, with their poll if it is complete.
+    pub(super) others: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
+}
+
+impl InstancePolls<'_, '_> {
+    /// Whether a reading belongs to a poll that was stored as a repeat.
+    pub(super) fn has_repeated(&self, row: &Row<'_>) -> bool {
+        let is_of =
+            |reading: AgentReading<'_>| self.repeated.binary_search(&reading.observer).is_ok();
+        concerns_list(&row.received.meter.name, &row.received.resource_id)
+            && row.reading.is_some_and(is_of)
+    }
+}
+
+impl Transaction {
+    /// Records the polls that repeat their host's stored list, and prepares the rows of the other hosts for changes.
+    pub(super) async fn put_repeats<'r, 'a>(
+        &mut self,
+        all: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
+        history: &mut HistoryPart,
+    ) -> Result<InstancePolls<'r, 'a>, StoreError> {
+        let (mut polls, mut rows) = (InstancePolls::default(), Vec::new());
+        for (host, poll) in all {
+            let repeat = match &poll {
+                Some(poll) => self.repeat(host, poll, history).await?,
+                None => None,
+            };
+            if let Some((repeat, poll)) = repeat.zip(poll.as_ref()) {
+                rows.push(repeat_row(host, repeat));
+                polls.repeated.push(host);
+                polls.readings += poll.readings();
+            } else {
+                polls.others.push((host, poll));
+            }
+        }
+        let set = "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
+             observed_at = wanted.observed, received_at = wanted.received";
+        self.session
+            .change(&REPEATS, (set, ROUND_ROW), rows)
+            .await?;
+        let others = Vec::from_iter(polls.others.iter().map(|(host, _)| *host));
+        self.apply_repeats(&others).await?;
+        Ok(polls)
+    }
+
+    /// Remembers the complete polls that are being stored in full. `changes` are in the order of their keys.
+    pub(super) fn remember_lists<'a>(
+        &mut self,
+        polls: Vec<(&'a str, Option<InstancePoll<'_, 'a>>)>,
+        changes: &[(StateKey<'a>, StateChange<'_, 'a>)],
+    ) {
+        let moved = |key| {
+            let at = changes.binary_search_by_key(&key, |(key, _)| *key).ok()?;
+            let (_, change) = changes.get(at)?;
+            change.is_moved.then_some(&change.state)
+        };
+        for (host, poll) in polls {
+            self.cache.observer_mut(host).instances = poll.and_then(|poll| poll.stored(moved));
+        }
+    }
+
+    async fn repeat(
+        &mut self,
+        host: &str,
+        poll: &InstancePoll<'_, '_>,
+        history: &mut HistoryPart,
+    ) -> Result<Option<Repeat>, StoreError> {
+        let list = self
+            .cache
+            .observer(host)
+            .and_then(|it| it.instances.as_ref());
+        if !list.is_some_and(|list| list.is_repeated_by(poll)) {
+            return Ok(None);
+        }
+        // Views from before the migration do not account for repeats.
+        if !self.cache.is_migrated {
+            self.cache.is_migrated = schema::is_migrated(&mut self.session).await?;
+        }
+        let is_migrated = self.cache.is_migrated;
+        let list = self.cache.observer_mut(host).instances.as_mut();
+        let list = list.filter(|_| is_migrated);
+        Ok(list.and_then(|list| list.repeat(poll, self.downsampling, history)))
+    }
+
+    /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
+    async fn apply_repeats(&mut self, hosts: &[&str]) -> Result<(), StoreError> {
+        let key = |host: &&str| {
+            let mut key = of_observer(host);
+            key.push(("meter", (&*meters::INSTANCE_ROUND.name).into()));
+            key.push(("resource_id", (*host).into()));
+            key
+        };
+        let columns = "epoch, seq, volume, round_place, round_before, observed_at, received_at";
+        let condition = "round_place IS NOT NULL AND round_before IS NOT NULL";
+        let find = self
+            .session
+            .find_where(&STATES, columns, condition, hosts, key);
+        let found: Vec<(&&str, RepeatedRound)> = find.await?;
+        let (mut instances, mut rounds) = (Vec::new(), Vec::new());
+        for (host, (epoch, seq, count, advance, repeats, observed_at, received_at)) in found {
+            let repeat = Repeat {
+                advance,
+                repeats,
+                observed_at,
+                received_at,
+            };
+            let first = seq - i64::from(as_count(count).unwrap_or(0));
+            let mut row = repeat_row(host, repeat);
+            row.extend(
+                [("key_epoch", epoch), ("first", first), ("last", seq)]
+                    .map(|(name, it)| (name, it.into())),
+            );
+            instances.push(row);
+            rounds.push(vec![
+                ("key_observer", (*host).into()),
+                ("last", (seq + advance).into()),
+            ]);
+        }
+        let set = "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
+             observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received";
+        self.session
+            .change(&REPEATS, (set, INSTANCE_ROWS), instances)
+            .await?;
+        let set = "seq = wanted.last, round_place = NULL, round_before = NULL";
+        self.session
+            .change(&REPEATS, (set, ROUND_ROW), rounds)
+            .await
+    }
+}
+
+fn repeat_row(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
+    let Repeat {
+        advance,
+        repeats,
+        observed_at,
+        received_at,
+    } = repeat;
+    vec![
+        ("key_observer", host.into()),
+        ("advance", advance.into()),
+        ("repeats", repeats.into()),
+        ("observed", observed_at.into()),
+        ("received", received_at.into()),
+    ]
+}

@@ -1,0 +1,51 @@
+//! Records in `ha_change` which storage a host has lost, so that past events can name the affected instances.
+
+use crate::db::plan::batch::{KnownState, StateChange, StateKey};
+use crate::db::session::SqlColumn;
+use crate::model::Value;
+use crate::model::storage_probe::LOST_STORAGE;
+
+/// The most entries of one verdict that are recorded; events omit the instances on the others.
+const ENTRIES_MAX: usize = 32;
+
+/// The width of `resource_id`. A longer entry is not recorded.
+const ENTRY_BYTES_MAX: usize = 255;
+
+/// One row for each entry of the `lost_storage` of a `storage_connectivity` state, when a loss begins or its metadata changes.
+pub(super) fn rows(
+    key: StateKey<'_>,
+    before: Option<&KnownState>,
+    change: &StateChange<'_, '_>,
+) -> Vec<Vec<SqlColumn>> {
+    let is_new =
+        || !change.changes.is_empty() || before.is_none_or(|it| it.tags != change.state.tags);
+    let is_verdict = key.resource_id == key.observer;
+    let Some((row, reading)) = change
+        .shown
+        .filter(|(_, reading)| is_verdict && reading.volume == 0.0 && change.is_moved && is_new())
+    else {
+        return Vec::new();
+    };
+    let metadata = row.received.metadata.as_map().unwrap_or_default();
+    let Some((_, Value::List(entries))) = metadata.iter().find(|(key, _)| key == LOST_STORAGE)
+    else {
+        return Vec::new();
+    };
+    let entries = entries.iter().filter_map(Value::as_str);
+    let entries =
+        entries.filter(|entry| entry.len() <= ENTRY_BYTES_MAX && !entry.contains(char::is_control));
+    let row = |entry: &str| {
+        vec![
+            ("since", reading.received_at.into()),
+            ("observer", key.observer.into()),
+            ("meter", LOST_STORAGE.into()),
+            ("resource_id", entry.into()),
+            ("epoch", reading.order.epoch.into()),
+            ("seq", reading.order.seq.into()),
+            ("volume", 0.0.into()),
+            ("before_volume", None::<f64>.into()),
+            ("before_until", None::<i64>.into()),
+        ]
+    };
+    entries.take(ENTRIES_MAX).map(row).collect()
+}

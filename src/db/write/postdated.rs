@@ -1,0 +1,118 @@
+//! Keeps plain samples from outvoting a host's first authenticated readings.
+//!
+//! Plain samples about a host are rejected once it has authenticated. Those stored earlier can have timestamps in the
+//! future, and would then rank above the host's own readings in the released "last six" query. Their timestamps are
+//! moved to just before the first authenticated reading.
+
+use std::collections::{BTreeMap, HashSet};
+
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::batch::Deduplicated;
+use crate::db::plan::rows::Row;
+use crate::db::session::values;
+use crate::model::{UtcTime, meters};
+
+/// The "last six" query counts samples recorded within this many microseconds.
+const WINDOW_MICROS: i64 = 240_000_000;
+/// The "last six" query counts timestamps up to this far in the future.
+const AHEAD_MICROS: i64 = 60_000_000;
+
+const OPERATION: &str = "failed to correct post-dated samples";
+
+impl Transaction {
+    /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
+    pub(super) async fn correct_postdated(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+    ) -> Result<(), StoreError> {
+        let uses = self.cache.key_uses.iter();
+        let written = uses.filter(|(_, at)| **at == self.now);
+        let written: HashSet<&str> = written.map(|((host, _), _)| host.as_str()).collect();
+        let mut earliest: BTreeMap<&str, UtcTime> = BTreeMap::new();
+        let readings = sorted.new.iter().filter_map(Row::live);
+        for reading in readings.filter(|reading| written.contains(reading.observer)) {
+            let at = reading.observed_at;
+            let known = earliest.entry(reading.observer).or_insert(at);
+            *known = at.min(*known);
+        }
+        let hosts = Vec::from_iter(earliest);
+        let engine = self.engine;
+        let operation = "failed to look up newly authenticated hosts";
+        let query = "min(first_used_at) FROM ha_host_key WHERE observer = ?";
+        let fetch = self
+            .session
+            .fetch_each(operation, query, &hosts, |(host, _)| {
+                values![engine.text(host)]
+            });
+        let mut new: Vec<(&(&str, UtcTime), Option<i64>)> = fetch.await?;
+        new.retain(|(_, authenticated_at)| *authenticated_at == Some(self.now));
+        let Some(from) = new.iter().map(|((_, first), _)| *first).min() else {
+            return Ok(());
+        };
+        // One query for all hosts, since a whole fleet can be new at once. As in "last six", the database compares
+        // the names, and SQLite's unary plus selects the timestamp index.
+        let text = "SELECT ha_host_key.observer, sample.id, sample.message_id, sample.timestamp FROM sample \
+             JOIN meter ON meter.id = +sample.meter_id \
+             JOIN resource ON resource.internal_id = +sample.resource_id \
+             JOIN ha_host_key ON ha_host_key.observer = resource.resource_id AND ha_host_key.first_used_at = ? \
+             WHERE meter.name = ? AND sample.timestamp >= ? AND sample.timestamp <= ? AND sample.recorded_at >= ?";
+        let moment = |micros| engine.format_time(UtcTime::from_unix_micros(micros));
+        let values = values![
+            self.now,
+            &*meters::STORAGE_CONNECTIVITY.name,
+            engine.format_time(from),
+            moment(self.now + WINDOW_MICROS + AHEAD_MICROS),
+            moment(self.now - WINDOW_MICROS)
+        ];
+        let found: Vec<(String, i64, Option<String>, String)> =
+            self.session.fetch_all(OPERATION, text, values).await?;
+        let own = sorted.new.iter();
+        let own = own
+            .filter_map(|row| Some((row.reading?.observer, engine.text(&row.received.message_id))));
+        let own: HashSet<_> = own.collect();
+        let mut plain: BTreeMap<&str, Vec<(UtcTime, i64)>> = BTreeMap::new();
+        for (host, id, message_id, timestamp) in &found {
+            let is_own = |id: &str| own.contains(&(host.as_str(), id.into()));
+            if !message_id.as_deref().is_some_and(is_own) {
+                let samples = plain.entry(host).or_default();
+                samples.extend(engine.read_timestamp(timestamp).map(|at| (at, *id)));
+            }
+        }
+        for ((host, first), _) in new {
+            let mut samples = plain.remove(host).unwrap_or_default();
+            samples.retain(|(at, _)| at >= first);
+            samples.sort_unstable();
+            self.move_before(host, *first, &samples).await?;
+        }
+        Ok(())
+    }
+
+    /// Moves samples, given in order as timestamp and ID, to just before `first`.
+    async fn move_before(
+        &mut self,
+        host: &str,
+        first: UtcTime,
+        samples: &[(UtcTime, i64)],
+    ) -> Result<(), StoreError> {
+        let (Some((oldest, _)), Some((newest, _))) = (samples.first(), samples.last()) else {
+            return Ok(());
+        };
+        let corrected = UtcTime::from_unix_micros(first.unix_micros().min(self.now) - 1);
+        let text = format!(
+            "UPDATE sample SET timestamp = '{}' WHERE id IN (*)",
+            self.engine.format_time(corrected)
+        );
+        let ids: Vec<i64> = samples.iter().map(|(_, id)| *id).collect();
+        self.session.run_for(OPERATION, &text, &ids).await?;
+        tracing::warn!(
+            host,
+            samples = ids.len(),
+            %oldest,
+            %newest,
+            %corrected,
+            "corrected unauthenticated samples that were dated after the host's first authenticated reading"
+        );
+        Ok(())
+    }
+}

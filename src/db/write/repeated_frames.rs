@@ -1,0 +1,67 @@
+//! Stores frames that repeat their predecessor.
+//!
+//! This is a shortcut with the same result as [`Transaction::store`], which gets every frame that
+//! does not simply continue its host's cached states. A second thread computes the rows while the
+//! database writes the earlier ones.
+
+use std::mem::take;
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+
+use super::repeat_planner::{Chunk, RepeatPlanner};
+use super::report::StoreReport;
+use super::state::{KEY_USES, OBSERVERS, PATHS, SHARED_ROUNDS, STATES};
+use super::transaction::{SEEN, Transaction};
+use crate::db::error::StoreError;
+use crate::db::plan::rows;
+use crate::db::session::intact;
+use crate::model::Received;
+use crate::transport::wire::RepeatedFrame;
+
+/// How many chunks, of about 1 MB each, the planner may be ahead of the database.
+const CHUNKS_AHEAD: usize = 8;
+
+impl Transaction {
+    /// Stores the frames that continue their states, and returns the readings of the others.
+    pub(super) async fn store_repeats(
+        &mut self,
+        frames: Arc<[RepeatedFrame]>,
+    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        // After an error the cache is not put back. A failed transaction discards it anyway.
+        let planner = RepeatPlanner {
+            cache: take(&mut self.cache),
+            now: self.now,
+            ahead: self.ahead,
+            collector: self.collector.clone(),
+            receptions: Arc::clone(&self.receptions),
+            downsampling: self.downsampling,
+            first_samples: self.first_samples,
+            report: StoreReport::default(),
+            samples: Vec::new(),
+            others: Vec::new(),
+        };
+        let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
+        let planning = tokio::task::spawn_blocking(move || {
+            planner.plan(&frames, |chunk| sender.blocking_send(chunk).ok())
+        });
+        while let Some(chunk) = chunks.recv().await {
+            self.put_chunk(chunk).await?;
+        }
+        let planner = planning.await.ok().flatten().ok_or(());
+        let planner = intact("ha_state", "a cached frame layout", planner)?;
+        (self.cache, self.first_samples) = (planner.cache, planner.first_samples);
+        let samples = rows::rows_of(&Vec::from_iter(&planner.samples), &mut Vec::new());
+        self.put_history(&Vec::from_iter(&samples)).await?;
+        Ok((planner.report, planner.others))
+    }
+
+    async fn put_chunk(&mut self, chunk: Chunk) -> Result<(), StoreError> {
+        self.session.put(&SHARED_ROUNDS, chunk.rounds).await?;
+        self.session.put(&STATES, chunk.states).await?;
+        self.session.put(&OBSERVERS, chunk.observers).await?;
+        self.session.put(&PATHS, chunk.paths).await?;
+        self.session.put(&SEEN, chunk.seen).await?;
+        self.session.put(&KEY_USES, chunk.key_uses).await
+    }
+}

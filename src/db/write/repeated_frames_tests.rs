@@ -1,0 +1,296 @@
+//! Checks that the shortcuts for unchanged hosts store the same data as plain messages written without a cache.
+
+use std::hash::RandomState;
+use std::time::Duration;
+
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
+use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
+
+use crate::config::HistorySettings;
+use crate::config::pipeline::Emitter;
+use crate::db::Database;
+use crate::model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
+use crate::support::clock;
+use crate::transport::wire::{self, Frame, RepeatedFrame, Signing, Verifier, Via};
+
+const SECOND: i64 = 1_000_000;
+const PATHS: [&str; 2] = ["udp://storage:4953", "udp://management:4953"];
+
+/// Queries for all of a host's data in the documented tables and views. Arrival times are rounded to seconds.
+const QUERIES: [&str; 6] = [
+    "SELECT json_array(meter, resource, value, round(since / 1e6), rounds, place, epoch, seq, quality, observed_at, \
+     metadata, paths, cluster, round(now / 1e6 - age), round(now / 1e6 - confirmed_age)) \
+     FROM ha_present, ha_clock WHERE observer = ?",
+    "SELECT json_array(name, resource.resource_id, resource_metadata, volume, timestamp, message_id) FROM sample \
+     JOIN meter ON meter.id = meter_id JOIN resource ON internal_id = sample.resource_id \
+     WHERE json_extract(resource_metadata, '$.node') = ?",
+    "SELECT json_array(meter, resource_id, epoch, seq, volume, before_volume, round(before_until / 1e6)) \
+     FROM ha_change WHERE observer = ?",
+    "SELECT json_array(path, epoch, seq, round(received_at / 1e6)) FROM ha_path WHERE observer = ?",
+    "SELECT json_array(epoch, seq, instances, missing) FROM ha_instance_round WHERE observer = ?",
+    "SELECT json_array(agent.epoch, seq, observed_at, seen.epoch, hex(runs)) \
+     FROM ha_observer AS agent JOIN ha_seen AS seen USING (observer) WHERE observer = ?",
+];
+
+/// One second of a host, and what happens to its datagrams.
+#[derive(Debug, Clone, Default)]
+struct Tick {
+    toggles_storage: bool,
+    rtt: i64,
+    /// The instances' states from now on.
+    instances: Option<Vec<i64>>,
+    libvirt_fails: bool,
+    is_retagged: bool,
+    agent_restarts: bool,
+    collector_restarts: bool,
+    /// Seconds without any poll before this one.
+    pause: i64,
+    /// For each datagram and path: 0 is lost, 1 late, 2 doubled; others arrive once.
+    fates: Vec<u8>,
+    shares_batch_with_next: bool,
+}
+
+fn ticks() -> impl Strategy<Value = Vec<Tick>> {
+    let rarely = || prop::bool::weighted(0.04);
+    let instances = prop::option::weighted(0.1, prop::collection::vec(1..3_i64, 0..5));
+    let pause = prop_oneof![30 => Just(0), 1 => 1..9_i64];
+    let fates = prop::collection::vec(0..80_u8, 8);
+    let changes = (rarely(), 1..3_i64, instances, rarely(), rarely());
+    let faults = (rarely(), rarely(), pause, fates, prop::bool::weighted(0.2));
+    let tick = (changes, faults).prop_map(|(changes, faults)| Tick {
+        toggles_storage: changes.0,
+        rtt: changes.1,
+        instances: changes.2,
+        libvirt_fails: changes.3,
+        is_retagged: changes.4,
+        agent_restarts: faults.0,
+        collector_restarts: faults.1,
+        pause: faults.2,
+        fates: faults.3,
+        shares_batch_with_next: faults.4,
+    });
+    prop::collection::vec(tick, 1..30)
+}
+
+/// The readings of one datagram, and its path.
+type Delivery = (Vec<Reading>, &'static str);
+
+struct Agent {
+    host: String,
+    emitter: Emitter,
+    storage: i64,
+    instances: Vec<i64>,
+}
+
+impl Agent {
+    fn new(host: &str) -> Self {
+        Agent {
+            host: host.to_owned(),
+            emitter: Emitter::new(host, 1, metadata([("cluster", "west".into())])),
+            storage: 1,
+            instances: vec![1, 1, 1],
+        }
+    }
+
+    /// The datagrams of one second: health, and every other second the instances in groups of three.
+    fn poll(&mut self, tick: &Tick, second: i64) -> Vec<Vec<Reading>> {
+        self.storage ^= i64::from(tick.toggles_storage);
+        self.instances = tick.instances.clone().unwrap_or(self.instances.clone());
+        if tick.is_retagged {
+            let cluster = second.to_string().into();
+            self.emitter.retag(metadata([("cluster", cluster)]));
+        }
+        if tick.agent_restarts {
+            self.emitter.begin(self.emitter.epoch() + 1);
+        }
+        let host = self.host.as_str();
+        let at = |micros| UtcTime::from_unix_micros(second * SECOND + micros);
+        let own = |meter, volume, micros| Sample::of_host(meter, volume, host, at(micros));
+        let about = |resource: String, sample| Sample {
+            resource_id: resource,
+            ..sample
+        };
+        // Readings expire after three intervals: halfway between two arrivals, whatever the jitter.
+        let emit = |seconds: u64, samples| {
+            let mut all = Vec::new();
+            (self.emitter).emit(Duration::from_millis(seconds * 1000 + 167), samples, |it| {
+                all = it;
+            });
+            all
+        };
+        let rtt = about(format!("{host}/g"), own(meters::GATEWAY_RTT, tick.rtt, 0));
+        let mut health = emit(
+            1,
+            vec![own(meters::STORAGE_CONNECTIVITY, self.storage, 0), rtt],
+        );
+        health.extend(emit(1, vec![own(meters::HEARTBEAT, 0, 1)]));
+        let mut samples = Vec::new();
+        if tick.libvirt_fails {
+            let failure = own(meters::POLLSTER_FAILED, 1, 2);
+            samples.push(about(format!("{host}/instance.round"), failure));
+        } else if second % 2 == 0 {
+            let mut count = 0;
+            for state in &self.instances {
+                let sample = own(meters::INSTANCE_STATE, *state, 2);
+                samples.push(about(format!("{host}-vm-{count}"), sample));
+                count += 1;
+            }
+            samples.push(Sample {
+                volume: Volume::Int(count),
+                ..own(meters::INSTANCE_ROUND, 0, 2)
+            });
+        }
+        let instances = emit(2, samples);
+        let instances = instances.chunks(3).map(<[Reading]>::to_vec);
+        [health].into_iter().chain(instances).collect()
+    }
+}
+
+/// Two databases that get the same readings: one as frames, the other as messages and without a cache.
+struct Pair {
+    directory: tempfile::TempDir,
+    databases: [Database; 2],
+    signing: Signing,
+    hasher: RandomState,
+    /// How many readings the first database stored without decoding them.
+    undecoded: usize,
+}
+
+impl Pair {
+    async fn new(history_seconds: u64) -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let open = async |index: usize| {
+            let url = Secret::new(format!("sqlite:///{}/{index}", directory.path().display()));
+            Database::dbsync(&url).await.unwrap();
+            let database = Database::open(&url).await.unwrap();
+            database.set_history(HistorySettings {
+                interval: Some(Duration::from_secs(history_seconds)),
+                ..HistorySettings::EVERYTHING
+            });
+            database
+        };
+        Pair {
+            databases: [open(0).await, open(1).await],
+            directory,
+            signing: Signing::new("openstack", Secret::new("secret")),
+            hasher: RandomState::new(),
+            undecoded: 0,
+        }
+    }
+
+    async fn run(&mut self, host: &str, ticks: &[Tick], paths: usize) {
+        let (mut agent, mut second) = (Agent::new(host), clock::utc().unix_micros() / SECOND - 400);
+        let (mut batch, mut late) = (Vec::new(), Vec::new());
+        for (index, tick) in ticks.iter().enumerate() {
+            second += 1 + tick.pause;
+            let (mut arriving, mut fates) = (Vec::new(), tick.fates.iter());
+            let overdue: Vec<Delivery> = std::mem::take(&mut late);
+            for readings in agent.poll(tick, second) {
+                for path in &PATHS[..paths] {
+                    let delivery = (readings.clone(), *path);
+                    match fates.next() {
+                        Some(0) => {}
+                        Some(1) => late.push(delivery),
+                        Some(2) => arriving.extend([delivery.clone(), delivery]),
+                        _ => arriving.push(delivery),
+                    }
+                }
+            }
+            batch.extend(arriving.into_iter().chain(overdue).map(|it| (it, second)));
+            if tick.collector_restarts {
+                self.databases[0].close().await;
+            }
+            if !tick.shares_batch_with_next || index + 1 == ticks.len() {
+                self.store(&std::mem::take(&mut batch)).await;
+            }
+        }
+    }
+
+    async fn store(&mut self, batch: &[(Delivery, i64)]) {
+        let verifier = Verifier::new(Secret::new("secret"));
+        let (mut frames, mut messages) = (Vec::new(), Vec::<Received>::new());
+        for ((readings, path), second) in batch {
+            let arrived_at = UtcTime::from_unix_micros(second * SECOND);
+            let bytes = wire::frames(readings, path, &self.signing, 1200)
+                .remove(0)
+                .bytes;
+            let frame = Frame::open(&bytes).unwrap();
+            let measurements = frame.measurements().unwrap().into_iter();
+            frames.push(RepeatedFrame {
+                observer: frame.observer.to_owned(),
+                epoch: frame.epoch,
+                path: frame.path.to_owned(),
+                proof: Proof::SharedSecret,
+                layout: frame.layout_id(&self.hasher),
+                measurements: measurements.map(|it| (it, arrived_at)).collect(),
+                datagram: bytes.into(),
+            });
+            for reading in readings {
+                let datagram = wire::encode(reading, path, &self.signing);
+                let mut message = wire::receive(&datagram, &verifier, Via::Anywhere)
+                    .0
+                    .remove(0);
+                message.arrived_at = Some(arrived_at);
+                messages.push(message);
+            }
+        }
+        let frames = frames.into();
+        let (report, decoded) = self.databases[0].store_repeats(&frames).await.unwrap();
+        self.undecoded += messages.len() - decoded.len();
+        self.databases[1].close().await;
+        let expected = self.databases[1].store(&messages).await.unwrap();
+        let counts = [report, expected].map(|it| (it.stored, it.duplicates, it.thinned));
+        assert_eq!(counts[0], counts[1]);
+    }
+
+    async fn rows(&self, database: usize, query: &str, host: &str) -> Vec<String> {
+        let file = format!("{}/{database}", self.directory.path().display());
+        let mut connection = SqliteConnection::connect(&file).await.unwrap();
+        let query = sqlx::query_scalar(AssertSqlSafe(format!("{query} ORDER BY 1"))).bind(host);
+        query.fetch_all(&mut connection).await.unwrap()
+    }
+
+    async fn assert_same(&self, host: &str) {
+        for query in QUERIES {
+            let found = self.rows(0, query, host).await;
+            assert_eq!(found, self.rows(1, query, host).await, "{query}");
+        }
+    }
+}
+
+fn converges(history_seconds: u64) {
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let pair = std::cell::RefCell::new((runtime.block_on(Pair::new(history_seconds)), 0));
+    let config = Config {
+        cases: 16,
+        max_shrink_iters: 50,
+        ..Config::default()
+    };
+    let random = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let outcome = TestRunner::new_with_rng(config, random).run(&(ticks(), 1..3_usize), |case| {
+        let (pair, cases) = &mut *pair.borrow_mut();
+        *cases += 1;
+        let host = format!("node-{cases}");
+        runtime.block_on(pair.run(&host, &case.0, case.1));
+        runtime.block_on(pair.assert_same(&host));
+        Ok(())
+    });
+    outcome.unwrap();
+    assert!(pair.borrow().0.undecoded > 100, "the shortcut was not used");
+}
+
+#[test]
+fn both_formats_converge_under_loss_duplication_reordering_and_restarts() {
+    converges(30);
+}
+
+#[test]
+fn both_formats_converge_with_frequent_history() {
+    converges(2);
+}
+
+#[test]
+fn both_formats_converge_with_complete_history() {
+    converges(0);
+}

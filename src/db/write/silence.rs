@@ -1,0 +1,105 @@
+//! Reads the hosts whose readings are overdue, and stores which of them are silent.
+
+use sqlx::AssertSqlSafe;
+
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::listening::Period;
+use crate::db::plan::silence::{OverdueHost, Silence};
+use crate::db::schema::conditions::{JOINS, TIMEOUT};
+use crate::db::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
+
+/// What the collectors have concluded about hosts. Each writer sets only its own columns.
+pub(super) const LIVENESS: SqlTable = table(
+    "ha_liveness",
+    "failed to store host liveness",
+    OnConflict::Update(&["observer"]),
+);
+
+/// An overdue host and one of the paths that it used until its last reading.
+pub(super) struct Overdue {
+    name: String,
+    path: String,
+    /// When the path last delivered a reading from the host.
+    delivered_at: i64,
+    host: OverdueHost,
+}
+
+impl FromRow for Overdue {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (name, path, delivered_at) = (row.read()?, row.read()?, row.read()?);
+        let timeout = row.read()?;
+        let seen: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
+        let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
+        let host = OverdueHost {
+            last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
+            timeout,
+            proof: (since.zip(until)).map(|(since, until)| Silence { since, until }),
+        };
+        Ok(Overdue {
+            name,
+            path,
+            delivered_at,
+            host,
+        })
+    }
+}
+
+/// The hosts that are overdue `now`, in order, once for each of their paths.
+pub(super) async fn overdue_hosts(
+    session: &mut DbSession,
+    now: i64,
+) -> Result<Vec<Overdue>, StoreError> {
+    // The first condition is the shortest timeout. It spares the joins for nearly all hosts.
+    let text = AssertSqlSafe(format!(
+        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, agent.clock_off_at, \
+         liveness.unusable_at, liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
+         LEFT JOIN ha_path AS path ON path.observer = agent.observer \
+         WHERE agent.received_at < ? - 3000000 AND agent.received_at + {TIMEOUT} < ? \
+         AND path.received_at >= agent.received_at - {TIMEOUT} ORDER BY agent.observer"
+    ));
+    let operation = "failed to list hosts with overdue readings";
+    session.fetch_all(operation, text, values![now, now]).await
+}
+
+impl Transaction {
+    /// Records which overdue hosts sent unusable messages, and proves the silence of the others.
+    ///
+    /// `period` returns this collector's listening period for a host and path.
+    pub(super) async fn put_silence(
+        &mut self,
+        overdue: &[Overdue],
+        period: impl Fn(&str, &str) -> Option<Period>,
+        (sent_at, stored_through): (i64, i64),
+    ) -> Result<(), StoreError> {
+        let (mut doubts, mut proofs) = (Vec::new(), Vec::new());
+        for paths in overdue.chunk_by(|a, b| a.name == b.name) {
+            let Some(Overdue { name, host, .. }) = paths.first() else {
+                continue;
+            };
+            let receptions = self.receptions.lock();
+            let is_own_path =
+                |it: &&Overdue| !receptions.went_elsewhere(name, &it.path, it.delivered_at);
+            let periods = paths
+                .iter()
+                .filter(is_own_path)
+                .filter_map(|it| period(name, &it.path));
+            if let Some((at, reason)) = receptions.unusable(name).filter(|it| it.0 > host.last_seen)
+            {
+                doubts.push(vec![
+                    ("observer", name.into()),
+                    ("unusable_at", at.into()),
+                    ("unusable_reason", reason.into()),
+                ]);
+            } else if let Some(proof) = host.prove(periods, sent_at, stored_through) {
+                proofs.push(vec![
+                    ("observer", name.into()),
+                    ("silent_since", proof.since.into()),
+                    ("silent_until", proof.until.into()),
+                ]);
+            }
+        }
+        self.session.put(&LIVENESS, doubts).await?;
+        self.session.put(&LIVENESS, proofs).await
+    }
+}

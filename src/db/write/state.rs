@@ -1,0 +1,565 @@
+//! Writes current state to the `ha_*` tables, with one function per table.
+
+use std::collections::BTreeMap;
+
+use super::lost_storage;
+use super::report::StoreReport;
+use super::state_rows::{
+    change_row, key_number, key_use_row, observer_row, of_observer, path_row, round_row,
+    shared_round_row, state_row,
+};
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::json;
+use crate::db::plan::batch::{
+    self, ByState, Deduplicated, HistoryPart, KnownState, MAX_PATHS, StateChange, StateKey,
+    Windows, distinct,
+};
+use crate::db::plan::identity::{self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch};
+use crate::db::plan::instance_lists;
+use crate::db::plan::instance_rounds::{self, InstanceRound};
+use crate::db::plan::probed_host;
+use crate::db::plan::rounds::{self, InRound, Moved};
+use crate::db::session::{OnConflict, SqlTable, table, values};
+use crate::model::{UtcTime, meters};
+
+/// The newest reading of each observer, meter and resource, with the paths over which it was received.
+pub(super) const STATES: SqlTable = table(
+    "ha_state",
+    "failed to update current states",
+    OnConflict::UpdateIf(">=", &["observer", "meter", "resource_id"]),
+);
+
+/// The target for confirming the instances that a complete round listed.
+const CONFIRMED: SqlTable = table(
+    "ha_state",
+    "failed to refresh unchanged instance states",
+    OnConflict::Fail,
+);
+
+/// The `SET` and `WHERE` clauses for [`CONFIRMED`]. The unary plus stops SQLite from using the meter index, which would
+/// scan the instances of all hosts.
+pub(crate) const CONFIRM: (&str, &str) = (
+    "confirmed_at = wanted.at",
+    "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
+     AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
+);
+
+/// The target for recording a history sample of a state that was already updated ahead of its history.
+const SAMPLED: SqlTable = table(
+    "ha_state",
+    "failed to record the latest sample of each state",
+    OnConflict::Fail,
+);
+
+/// The `SET` and `WHERE` clauses for [`SAMPLED`].
+pub(crate) const SAMPLE: (&str, &str) = (
+    "history_at = wanted.at, history_volume = wanted.sample_volume",
+    "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
+     AND ha_state.resource_id = wanted.key_resource",
+);
+
+/// The shared rows of states that are polled together.
+pub(super) const SHARED_ROUNDS: SqlTable = table(
+    "ha_round",
+    "failed to update polling rounds",
+    OnConflict::Replace(&["observer", "round"]),
+);
+
+/// State changes, each with its time and the previous value.
+const CHANGES: SqlTable = table(
+    "ha_change",
+    "failed to record state changes",
+    OnConflict::Fail,
+);
+
+/// Each observer's newest epoch and reading, and any older epoch that is still reporting.
+pub(super) const OBSERVERS: SqlTable = table(
+    "ha_observer",
+    "failed to update agent records",
+    OnConflict::UpdateIf(">", &["observer"]),
+);
+
+/// The newest reading received over each path.
+pub(super) const PATHS: SqlTable = table(
+    "ha_path",
+    "failed to record the hosts' publisher URLs",
+    OnConflict::UpdateIf(">", &["observer", "path"]),
+);
+
+/// The keys with which hosts have authenticated. Key 0 is derived from the shared secret, and shows only that the host
+/// runs an agent.
+pub(super) const KEY_USES: SqlTable = table(
+    "ha_host_key",
+    "failed to record host key usage",
+    OnConflict::Update(&["observer", "number", "first_used_at"]),
+);
+
+/// The retained instance polling rounds.
+const INSTANCE_ROUNDS: SqlTable = table(
+    "ha_instance_round",
+    "failed to update instance polling rounds",
+    OnConflict::Fail,
+);
+
+/// How many state rows are buffered before they are written. Those of a whole new fleet would take tens of megabytes.
+const STATES_AT_ONCE: usize = 512;
+
+/// Identifies a group of readings that were polled together: epoch, timestamp, whether it is the heartbeat, and the
+/// probed host. Probes are grouped per host because some of a thousand targets are always late, and a round that lacks
+/// one state costs a row for each of the others.
+type PollKey<'a> = (i64, UtcTime, bool, Option<&'a str>);
+
+/// The effect of a batch on current state.
+pub(crate) struct StateChanges<'r, 'a> {
+    by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
+    /// The readings selected for history.
+    pub(crate) history: HistoryPart,
+    /// The hosts, in order, whose instance poll was stored as a repeat.
+    repeated: Vec<&'a str>,
+}
+
+impl Transaction {
+    /// Updates states and observers, records paths and key uses, and completes instance rounds.
+    pub(crate) async fn put_current_state(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+        mut changes: StateChanges<'_, '_>,
+        windows: &Windows<'_>,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        self.record_receptions(sorted);
+        let repeated = std::mem::take(&mut changes.repeated);
+        self.put_states(changes).await?;
+        // Observers come before paths, which are recorded only for known observers.
+        self.put_observers(sorted, report).await?;
+        self.put_paths(sorted).await?;
+        let uses = sorted.new.iter().filter_map(|row| {
+            Some((
+                row.live()?.observer,
+                key_number(row.received.evidence.proof)?,
+            ))
+        });
+        self.put_key_uses(uses.collect()).await?;
+        // Instance rounds come after the states that they confirm.
+        self.put_instance_rounds(sorted, windows, &repeated).await
+    }
+
+    /// Records the arrivals, including those of readings that another collector has stored.
+    fn record_receptions(&self, sorted: &Deduplicated<'_>) {
+        let mut receptions = self.receptions.lock();
+        let mut previous = None;
+        for row in sorted.new.iter().chain(&sorted.duplicates) {
+            if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
+                // The readings of one poll mostly arrive together.
+                let arrival = (
+                    reading.received_at,
+                    reading.believed_for,
+                    reading.observer,
+                    path,
+                );
+                if previous.replace(arrival) != Some(arrival) {
+                    receptions.record(path, &reading, self.now);
+                }
+                if row.received.meter.name == *meters::SHUTDOWN.name {
+                    receptions.record_shutdown(reading.observer);
+                }
+            }
+        }
+    }
+
+    /// Computes a batch's effect on current state. Only readings that are `deduplicated` can be stored as repeats.
+    pub(crate) async fn state_changes<'r, 'a>(
+        &mut self,
+        sorted: &'r Deduplicated<'a>,
+        deduplicated: bool,
+        report: &mut StoreReport,
+    ) -> Result<StateChanges<'r, 'a>, StoreError> {
+        let all = sorted.new.iter().chain(&sorted.duplicates);
+        let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
+        self.read_states(hosts).await?;
+        let firsts = self
+            .first_samples
+            .limit(self.cache.hosts(), sorted.new.len());
+        let mut history = HistoryPart::of(&sorted.new, self.downsampling, firsts);
+        let polls = instance_lists::polls(sorted, deduplicated);
+        let polls = self.put_repeats(polls, &mut history).await?;
+        report.moved += polls.readings as u64;
+        let mut readings = ByState::of(sorted, |row| polls.has_repeated(row));
+        let mut by_state = readings.states();
+        let keys: Vec<StateKey<'a>> = by_state.iter().map(|(key, _)| *key).collect();
+        let unshared = self.read_unshared_states(keys).await?;
+        let mut changes = StateChanges {
+            by_state: Vec::with_capacity(by_state.len()),
+            history,
+            repeated: polls.repeated,
+        };
+        // Rotate the order, so that different states get the history budget when it is too small for all.
+        let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
+        by_state.rotate_left(first);
+        for (key, readings) in by_state {
+            let stored = match rounds::may_share(key.meter) {
+                true => self.cache.state(key),
+                false => unshared.get(&key),
+            };
+            report.late += readings.late(stored);
+            let change = readings.change(stored, self.downsampling, &mut changes.history);
+            if let Some(change) = change {
+                report.moved += u64::from(change.is_moved);
+                changes.by_state.push((key, change));
+            }
+        }
+        self.first_samples = (self.first_samples).reduced_to(changes.history.firsts_left());
+        changes.by_state.sort_by_key(|(key, _)| *key);
+        self.remember_lists(polls.others, &changes.by_state);
+        Ok(changes)
+    }
+
+    /// Writes the updated states and records their changes in `ha_change`.
+    async fn put_states(&mut self, changes: StateChanges<'_, '_>) -> Result<(), StoreError> {
+        let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
+        let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
+        for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
+            changed.extend(change.changes.iter().map(|change| change_row(key, change)));
+            if key.meter == meters::STORAGE_CONNECTIVITY.name {
+                changed.extend(lost_storage::rows(key, self.cache.state(key), &change));
+            }
+            let mut state = change.state;
+            match in_round {
+                Some(InRound::Carried(shown)) => {
+                    self.cache.set_state(key, shown);
+                    continue;
+                }
+                Some(InRound::Placed(place)) => state.place = Some(place),
+                None => {}
+            }
+            match &change.shown {
+                Some((row, reading)) => {
+                    states.push(state_row(row.received, reading, &state));
+                    if states.len() == STATES_AT_ONCE {
+                        self.session
+                            .put(&STATES, std::mem::take(&mut states))
+                            .await?;
+                    }
+                }
+                None if change.is_same_run => {
+                    sampled.push(vec![
+                        ("key_observer", key.observer.into()),
+                        ("key_meter", key.meter.into()),
+                        ("key_resource", key.resource_id.into()),
+                        ("at", state.in_history.map(|it| it.at).into()),
+                        ("sample_volume", state.in_history.map(|it| it.volume).into()),
+                    ]);
+                }
+                // A late reading showed that the value has held for less time than recorded.
+                None => {
+                    self.detach_from_round(key, &state).await?;
+                    state.place = None;
+                }
+            }
+            self.cache.set_state(key, state);
+        }
+        self.session.put(&CHANGES, changed).await?;
+        self.session.change(&SAMPLED, SAMPLE, sampled).await?;
+        self.session.put(&STATES, states).await
+    }
+
+    /// Writes the shared rounds, and returns how each state is stored, in the order of `changes`.
+    async fn put_shared_rounds(
+        &mut self,
+        changes: &[(StateKey<'_>, StateChange<'_, '_>)],
+    ) -> Result<Vec<Option<InRound>>, StoreError> {
+        let (mut in_rounds, mut rows) = (Vec::with_capacity(changes.len()), Vec::new());
+        for changes in changes.chunk_by(|(one, _), (next, _)| one.observer == next.observer) {
+            let before = in_rounds.len();
+            in_rounds.resize_with(before + changes.len(), || None);
+            let observer = changes.first().map_or("", |(key, _)| key.observer);
+            let known = self.cache.observer_mut(observer);
+            let members = known.members();
+            let mut free = known.free_rounds(&members);
+            for ((_, _, is_heartbeat, _), indexes) in group_by_poll(changes) {
+                let moved = |index: &usize| {
+                    let (key, change) = changes.get(*index)?;
+                    Some(Moved {
+                        before: known.state(*key),
+                        after: &change.state,
+                        reading: *change.shown?.1,
+                        meter: key.meter,
+                    })
+                };
+                let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();
+                let write =
+                    rounds::write_round(&group, is_heartbeat, &known.rounds, &members, &mut free);
+                let Some(write) = write else {
+                    continue;
+                };
+                if let Some(row) = write.row {
+                    rows.push(shared_round_row(observer, write.round, &row));
+                    known.rounds.insert(write.round, row);
+                }
+                for (index, state) in indexes.into_iter().zip(write.states) {
+                    if let Some(in_round) = in_rounds.get_mut(before + index) {
+                        *in_round = Some(state);
+                    }
+                }
+            }
+        }
+        self.session.put(&SHARED_ROUNDS, rows).await?;
+        Ok(in_rounds)
+    }
+
+    /// Copies a state's data from its shared round into its own row, and removes it from the round.
+    async fn detach_from_round(
+        &mut self,
+        key: StateKey<'_>,
+        state: &KnownState,
+    ) -> Result<(), StoreError> {
+        let StateKey {
+            observer,
+            meter,
+            resource_id,
+        } = key;
+        let KnownState {
+            run,
+            paths,
+            in_history,
+            place,
+            tags: _,
+        } = state;
+        let known = self.cache.observer(observer);
+        let round = place.and_then(|at| {
+            let round = known?.rounds.get(&at.round)?;
+            // Otherwise the state's own row is newer than the round.
+            (round.order(at.place) == run.order).then_some(round)
+        });
+        let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
+             rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
+             observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
+             WHERE observer = ? AND meter = ? AND resource_id = ?";
+        let values = values![
+            run.order.epoch,
+            run.order.seq,
+            run.volume,
+            run.since,
+            run.began.epoch,
+            run.began.seq,
+            run.rounds,
+            run.received_at,
+            json::write_texts(&**paths),
+            in_history.map(|it| it.at),
+            in_history.map(|it| it.volume),
+            round.map(|round| round.observed_at),
+            round.map(|round| round.believed_for),
+            observer,
+            meter,
+            resource_id
+        ];
+        let operation = "failed to update a current state";
+        self.session.run(operation, text, values).await.map(drop)
+    }
+
+    /// Updates each observer's newest reading, and records identity conflicts.
+    async fn put_observers(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        let live = sorted.new.iter().chain(&sorted.duplicates);
+        let observers = live.filter_map(|row| Some(row.live()?.observer));
+        let unknown = distinct(observers.filter(|it| self.current_epoch(it).is_none()));
+        let columns = "epoch, began_at, received_at";
+        let find = self
+            .session
+            .find(&OBSERVERS, columns, &unknown, of_observer);
+        let found: Vec<(&&str, (i64, i64, i64))> = find.await?;
+        for (observer, (epoch, began_at, last_seen_at)) in found {
+            self.cache.observer_mut(observer).current_epoch = Some(ObserverEpoch {
+                epoch,
+                began_at,
+                last_seen_at,
+            });
+        }
+        let (mut rows, mut rivals) = (Vec::new(), Vec::new());
+        for (observer, new) in identity::by_observer(sorted) {
+            let Some(change) = identity::after_readings(self.current_epoch(observer), &new) else {
+                continue;
+            };
+            rows.push(observer_row(&change, &self.collector));
+            let ObserverChange {
+                current_epoch,
+                rival,
+                ..
+            } = change;
+            self.cache.observer_mut(observer).current_epoch = Some(current_epoch);
+            rivals.extend(rival.map(|rival| (observer, current_epoch, rival)));
+        }
+        self.session.put(&OBSERVERS, rows).await?;
+        for (observer, current_epoch, (rival_epoch, at)) in rivals {
+            // Only a newer sighting of the second agent updates the row.
+            let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
+                 WHERE observer = ? AND coalesce(rival_at, 0) < ?";
+            let values = values![rival_epoch, at, observer, at];
+            self.session
+                .run("failed to record a duplicate host name", text, values)
+                .await?;
+            self.record_conflict(observer, current_epoch, at).await?;
+            report.conflicts.push(IdentityConflict {
+                observer: observer.to_owned(),
+                epoch: current_epoch.epoch,
+                rival_epoch,
+            });
+        }
+        Ok(())
+    }
+
+    /// Marks the changes of an epoch as contested, from its start until a rival was last seen.
+    async fn record_conflict(
+        &mut self,
+        observer: &str,
+        current_epoch: ObserverEpoch,
+        seen_at: i64,
+    ) -> Result<(), StoreError> {
+        let text = "DELETE FROM ha_change WHERE observer = ? AND since = ? AND meter = ?";
+        let values = values![observer, current_epoch.began_at, CONFLICT];
+        self.session.run(CHANGES.operation, text, values).await?;
+        let row = vec![
+            ("since", current_epoch.began_at.into()),
+            ("observer", observer.into()),
+            ("meter", CONFLICT.into()),
+            ("resource_id", observer.into()),
+            ("epoch", current_epoch.epoch.into()),
+            ("seq", 0.into()),
+            ("volume", 1.0.into()),
+            ("before_volume", 1.0.into()),
+            ("before_until", seen_at.into()),
+        ];
+        self.session.put(&CHANGES, vec![row]).await
+    }
+
+    fn current_epoch(&self, observer: &str) -> Option<ObserverEpoch> {
+        self.cache.observer(observer)?.current_epoch
+    }
+
+    /// Records the paths. Duplicates from a removed host do not recreate its paths.
+    async fn put_paths(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
+        let mut newest = batch::newest_by_path(sorted);
+        newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
+        let rows = newest
+            .iter()
+            .map(|((_, path), reading)| path_row(path, reading));
+        self.session.put(&PATHS, rows).await?;
+        let mut new = Vec::new();
+        for ((observer, path), _) in newest {
+            let known = &mut self.cache.observer_mut(observer).paths;
+            if !known.contains(path) {
+                known.insert(path.to_owned());
+                new.push(observer);
+            }
+        }
+        let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let query = "count(*) FROM ha_path WHERE observer = ?";
+        let values = |observer: &&str| values![*observer];
+        for observer in self.over_limit(query, limit, &new, values).await? {
+            self.trim_paths(observer).await?;
+        }
+        Ok(())
+    }
+
+    async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
+        let operation = "failed to delete a host's oldest publisher URLs";
+        let text = "SELECT path FROM ha_path WHERE observer = ? \
+             ORDER BY epoch DESC, seq DESC, path LIMIT 4096 OFFSET ?";
+        let limit = i64::try_from(MAX_PATHS).unwrap_or(i64::MAX);
+        let fetch = self
+            .session
+            .fetch_all(operation, text, values![observer, limit]);
+        let excess: Vec<String> = fetch.await?;
+        for path in excess {
+            let text = "DELETE FROM ha_path WHERE observer = ? AND path = ?";
+            let values = values![observer, path.as_str()];
+            self.session.run(operation, text, values).await?;
+            self.cache.observer_mut(observer).paths.remove(&path);
+        }
+        Ok(())
+    }
+
+    /// Records the keys that authenticated live readings, unless they were recorded recently.
+    async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
+        let (mut uses, now) = (distinct(uses.into_iter()), self.now);
+        uses.retain(|(host, number)| self.cache.record_key_use(host, *number, now));
+        let row = |(host, number): (&str, u32)| key_use_row(host, number, now);
+        let rows = Vec::from_iter(uses.into_iter().map(row));
+        self.session.put(&KEY_USES, rows).await
+    }
+
+    /// Stores the instance rounds, and records for each instance when a complete round last listed it.
+    async fn put_instance_rounds(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+        windows: &Windows<'_>,
+        repeated: &[&str],
+    ) -> Result<(), StoreError> {
+        let new = instance_rounds::by_observer(sorted);
+        let observers: Vec<&str> = new.keys().copied().collect();
+        let columns = "epoch, seq, instances, missing, received_at";
+        let find = self
+            .session
+            .find(&INSTANCE_ROUNDS, columns, &observers, of_observer);
+        let found: Vec<(&&str, InstanceRound)> = find.await?;
+        let mut stored: BTreeMap<&str, Vec<InstanceRound>> = BTreeMap::new();
+        for (observer, round) in found {
+            stored.entry(observer).or_default().push(round);
+        }
+        let (mut changed, mut rows, mut completed) = (Vec::new(), Vec::new(), Vec::new());
+        for (observer, new) in &new {
+            let mut stored = stored.remove(observer).unwrap_or_default();
+            stored.sort_unstable_by_key(|round| round.order);
+            let settled = instance_rounds::settle(observer, &stored, new, windows);
+            let is_written = |_: &&InstanceRound| repeated.binary_search(observer).is_err();
+            completed.extend(settled.completed.iter().filter(is_written).map(|round| {
+                vec![
+                    ("key_observer", (*observer).into()),
+                    ("key_epoch", round.order.epoch.into()),
+                    ("first", round.first().into()),
+                    ("last", round.order.seq.into()),
+                    ("at", round.received_at.into()),
+                ]
+            }));
+            if settled.kept != stored {
+                changed.push(*observer);
+                rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
+            }
+        }
+        self.session.change(&CONFIRMED, CONFIRM, completed).await?;
+        let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
+        let drop = self
+            .session
+            .run_for(INSTANCE_ROUNDS.operation, text, &changed);
+        drop.await?;
+        self.session.put(&INSTANCE_ROUNDS, rows).await
+    }
+}
+
+/// Groups the indexes of one observer's updated states by the poll that produced them.
+fn group_by_poll<'a>(
+    changes: &[(StateKey<'a>, StateChange<'_, '_>)],
+) -> BTreeMap<PollKey<'a>, Vec<usize>> {
+    let mut polls: BTreeMap<PollKey<'_>, Vec<usize>> = BTreeMap::new();
+    for (index, (key, change)) in changes.iter().enumerate() {
+        if let Some((_, reading)) = change.shown.filter(|_| change.is_moved)
+            && rounds::may_share(key.meter)
+        {
+            let is_heartbeat =
+                key.meter == meters::HEARTBEAT.name && key.resource_id == key.observer;
+            let other = probed_host::host_of(key.observer, key.meter, key.resource_id);
+            let poll = (
+                reading.order.epoch,
+                reading.observed_at,
+                is_heartbeat,
+                other,
+            );
+            polls.entry(poll).or_default().push(index);
+        }
+    }
+    polls
+}

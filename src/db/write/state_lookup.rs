@@ -1,0 +1,177 @@
+//! Loads the stored states and polling rounds that a batch is about to update.
+
+use foldhash::HashMap;
+
+use super::state::{SHARED_ROUNDS, STATES};
+use super::state_rows::of_observer;
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::json;
+use crate::db::plan::batch::{KnownState, RoundPlace, StateKey};
+use crate::db::plan::downsampling::NewestSample;
+use crate::db::plan::instance_rounds::InstanceRound;
+use crate::db::plan::rounds::{self, SharedRound};
+use crate::db::plan::rows::ReadingOrder;
+use crate::db::plan::value_run::ValueRun;
+use crate::db::session::{FromRow, SqlRow};
+
+impl Transaction {
+    /// Reads those of the given states that are never cached because they share no round.
+    pub(super) async fn read_unshared_states<'a>(
+        &mut self,
+        mut keys: Vec<StateKey<'a>>,
+    ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
+        keys.retain(|key| !rounds::may_share(key.meter));
+        let key = |key: &StateKey<'_>| {
+            vec![
+                ("observer", key.observer.into()),
+                ("meter", key.meter.into()),
+                ("resource_id", key.resource_id.into()),
+            ]
+        };
+        let found = self
+            .session
+            .find(&STATES, KNOWN_COLUMNS, &keys, key)
+            .await?;
+        Ok(found
+            .into_iter()
+            .map(|(key, state)| (*key, state))
+            .collect())
+    }
+
+    /// Loads the shared rounds of these observers, and the states that may share them, unless they are cached.
+    pub(super) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
+        let is_read = |observer: &&str| {
+            let known = self.cache.observer(observer);
+            known.is_some_and(|known| known.is_read)
+        };
+        unread.retain(|observer| !is_read(observer));
+        let columns = "round, epoch, first_seq, observed_at, received_at, believed_for, count, paths, volumes";
+        let find = self
+            .session
+            .find(&SHARED_ROUNDS, columns, &unread, of_observer);
+        let found: Vec<(&&str, NumberedRound)> = find.await?;
+        for (observer, NumberedRound(number, round)) in found {
+            let known = self.cache.observer_mut(observer);
+            known.rounds.insert(number, round);
+        }
+        let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
+        let unshared = rounds::UNSHARED_METERS.each_ref().map(|meter| &*meter.name);
+        let may_share = format!("meter NOT IN ('{}')", unshared.join("', '"));
+        let find = self
+            .session
+            .find_where(&STATES, &columns, &may_share, &unread, of_observer);
+        let found: Vec<(&&str, OwnRow)> = find.await?;
+        for (observer, own) in found {
+            let OwnRow(meter, resource_id, own) = own;
+            let known = self.cache.observer(observer);
+            let round = own.place.and_then(|at| known?.rounds.get(&at.round));
+            let state = round.and_then(|round| round.shows(&own)).unwrap_or(own);
+            let key = StateKey {
+                observer,
+                meter: &meter,
+                resource_id: &resource_id,
+            };
+            self.cache.set_state(key, state);
+        }
+        for observer in unread {
+            self.cache.observer_mut(observer).is_read = true;
+        }
+        Ok(())
+    }
+}
+
+/// A state's meter, resource and the content of its own row.
+struct OwnRow(String, String, KnownState);
+
+impl FromRow for OwnRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
+    }
+}
+
+/// The columns of a state's own row that the writer needs.
+const KNOWN_COLUMNS: &str = "epoch, seq, volume, since, since_epoch, since_seq, rounds, received_at, \
+     paths, history_at, history_volume, round, round_place, round_before, tags";
+
+impl FromRow for KnownState {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let run = ValueRun {
+            order: ReadingOrder::from_row(row)?,
+            volume: row.read()?,
+            since: row.read()?,
+            began: ReadingOrder::from_row(row)?,
+            rounds: row.read()?,
+            received_at: row.read()?,
+        };
+        let paths: String = row.read()?;
+        let paths = json::read_texts(&paths);
+        let in_history = match (row.read()?, row.read()?) {
+            (Some(at), Some(volume)) => Some(NewestSample { at, volume }),
+            _ => None,
+        };
+        let place: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
+        let place = match place {
+            [Some(round), Some(place), Some(before)] => Some(RoundPlace {
+                round,
+                place,
+                before,
+                began: run.began,
+            }),
+            _ => None,
+        };
+        let tags: Option<i64> = row.read()?;
+        // Treat the tags of a corrupt row as unknown, which forces a rewrite.
+        let tags = tags.filter(|_| paths.is_ok());
+        Ok(KnownState {
+            run,
+            paths: paths.unwrap_or_default().into_iter().collect(),
+            in_history,
+            place,
+            tags: tags.unwrap_or(0).cast_unsigned(),
+        })
+    }
+}
+
+/// A round with its number.
+struct NumberedRound(i64, SharedRound);
+
+impl FromRow for NumberedRound {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let number: i64 = row.read()?;
+        let round = SharedRound {
+            first: ReadingOrder::from_row(row)?,
+            observed_at: row.read()?,
+            received_at: row.read()?,
+            believed_for: row.read()?,
+            count: row.read()?,
+            // The next poll overwrites corrupt values.
+            paths: json::read_texts(&row.read::<String>()?)
+                .unwrap_or_default()
+                .into_iter()
+                .collect(),
+            volumes: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
+        };
+        Ok(NumberedRound(number, round))
+    }
+}
+
+impl FromRow for ReadingOrder {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(ReadingOrder {
+            epoch: row.read()?,
+            seq: row.read()?,
+        })
+    }
+}
+
+impl FromRow for InstanceRound {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(InstanceRound {
+            order: ReadingOrder::from_row(row)?,
+            instances: row.read()?,
+            missing: row.read()?,
+            received_at: row.read()?,
+        })
+    }
+}

@@ -1,0 +1,160 @@
+//! Builds the rows of the current-state tables.
+//!
+//! Pure: no I/O and no clock.
+
+use crate::db::json::{self, NonFinite};
+use crate::db::plan::batch::{KnownState, StateKey};
+use crate::db::plan::identity::ObserverChange;
+use crate::db::plan::instance_rounds::InstanceRound;
+use crate::db::plan::rounds::SharedRound;
+use crate::db::plan::rows::{self, AgentReading};
+use crate::db::plan::value_run::ValueRun;
+use crate::db::session::SqlColumn;
+use crate::model::{Proof, Received};
+
+pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
+    vec![("observer", (*observer).into())]
+}
+
+pub(super) fn state_row(
+    received: &Received,
+    reading: &AgentReading<'_>,
+    KnownState {
+        run,
+        paths,
+        in_history,
+        place,
+        tags,
+    }: &KnownState,
+) -> Vec<SqlColumn> {
+    let quality = match received.evidence.proof {
+        Proof::LEGACY => "legacy",
+        Proof::SharedSecret => "shared_secret",
+        Proof::HostKey(_) => "host_key",
+    };
+    let metadata = received.metadata.as_map().unwrap_or_default();
+    vec![
+        ("observer", reading.observer.into()),
+        ("meter", (&received.meter.name).into()),
+        ("resource_id", (&received.resource_id).into()),
+        ("epoch", run.order.epoch.into()),
+        ("seq", run.order.seq.into()),
+        ("volume", run.volume.into()),
+        ("since", run.since.into()),
+        ("since_epoch", run.began.epoch.into()),
+        ("since_seq", run.began.seq.into()),
+        ("rounds", run.rounds.into()),
+        ("observed_at", reading.observed_at.unix_micros().into()),
+        ("received_at", run.received_at.into()),
+        ("believed_for", reading.believed_for.into()),
+        ("history_at", in_history.map(|it| it.at).into()),
+        ("history_volume", in_history.map(|it| it.volume).into()),
+        ("round", place.map(|at| at.round).into()),
+        ("round_place", place.map(|at| at.place).into()),
+        ("round_before", place.map(|at| at.before).into()),
+        ("tags", tags.cast_signed().into()),
+        ("quality", quality.into()),
+        ("cluster", rows::cluster(received).into()),
+        (
+            "metadata",
+            json::write_map(metadata, NonFinite::AsNull).into(),
+        ),
+        ("paths", json::write_texts(&**paths).into()),
+    ]
+}
+
+pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
+    let newest = &change.newest;
+    vec![
+        ("observer", newest.observer.into()),
+        ("epoch", newest.order.epoch.into()),
+        ("seq", newest.order.seq.into()),
+        ("began_at", change.current_epoch.began_at.into()),
+        ("observed_at", newest.observed_at.unix_micros().into()),
+        ("received_at", newest.received_at.into()),
+        ("believed_for", newest.believed_for.into()),
+        ("collector", collector.into()),
+    ]
+}
+
+pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
+    vec![
+        ("observer", newest.observer.into()),
+        ("path", path.into()),
+        ("epoch", newest.order.epoch.into()),
+        ("seq", newest.order.seq.into()),
+        ("received_at", newest.received_at.into()),
+    ]
+}
+
+/// The number that `ha_host_key` records for a reading with this proof.
+pub(super) fn key_number(proof: Proof) -> Option<u32> {
+    match proof {
+        // A row in `ha_host_key` would mark the host as upgraded.
+        Proof::LEGACY => None,
+        Proof::SharedSecret => Some(0),
+        Proof::HostKey(number) => Some(number),
+    }
+}
+
+pub(super) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
+    vec![
+        ("observer", host.into()),
+        ("number", i64::from(number).into()),
+        ("first_used_at", now.into()),
+        ("last_used_at", now.into()),
+    ]
+}
+
+pub(super) fn change_row(
+    key: StateKey<'_>,
+    (reading, before): &(AgentReading<'_>, Option<ValueRun>),
+) -> Vec<SqlColumn> {
+    vec![
+        ("since", reading.received_at.into()),
+        ("observer", key.observer.into()),
+        ("meter", key.meter.into()),
+        ("resource_id", key.resource_id.into()),
+        ("epoch", reading.order.epoch.into()),
+        ("seq", reading.order.seq.into()),
+        ("volume", reading.volume.into()),
+        ("before_volume", before.map(|run| run.volume).into()),
+        ("before_until", before.map(|run| run.received_at).into()),
+    ]
+}
+
+pub(super) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
+    let SharedRound {
+        first,
+        observed_at,
+        received_at,
+        believed_for,
+        count,
+        paths,
+        volumes,
+    } = row;
+    let volumes = serde_json::to_string(volumes).unwrap_or_default();
+    vec![
+        ("observer", observer.into()),
+        ("round", round.into()),
+        ("epoch", first.epoch.into()),
+        ("first_seq", first.seq.into()),
+        ("observed_at", (*observed_at).into()),
+        ("received_at", (*received_at).into()),
+        ("believed_for", (*believed_for).into()),
+        ("count", (*count).into()),
+        ("paths", json::write_texts(&**paths).into()),
+        ("volumes", volumes.into()),
+    ]
+}
+
+pub(super) fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+    vec![
+        ("observer", observer.into()),
+        ("epoch", round.order.epoch.into()),
+        ("seq", round.order.seq.into()),
+        ("instances", round.instances.into()),
+        ("missing", round.missing.into()),
+        ("received_at", round.received_at.into()),
+    ]
+}

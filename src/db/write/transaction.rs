@@ -1,0 +1,376 @@
+//! The write transaction. [`Transaction::store`] lists the steps that store a batch.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::cache::WriterCache;
+use super::report::StoreReport;
+use crate::db::error::StoreError;
+use crate::db::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
+use crate::db::plan::bisect::BatchPart;
+use crate::db::plan::downsampling::Downsampling;
+use crate::db::plan::first_samples::FirstSamples;
+use crate::db::plan::listening::Receptions;
+use crate::db::plan::rows::{self, HeldBack, Row, RowRefusal};
+use crate::db::plan::seq_set::SeqSet;
+use crate::db::session::{
+    DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values,
+};
+use crate::model::{Received, UtcTime, Value};
+
+/// The maximum number of epochs with deduplication records per observer. Each agent start adds one, so an agent that
+/// crashes every ten seconds reaches the limit in ten minutes. Readings of older epochs are then rejected, because
+/// duplicates could not be detected.
+const MAX_EPOCHS: i64 = 64;
+
+/// How long the message IDs of plain Ceilometer senders are kept: longer than a broker that was down overnight holds a
+/// duplicate. A later duplicate is stored twice, as in Ceilometer.
+pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
+
+/// The `retired_seq` of a fully retired epoch, none of whose readings update current state.
+pub(crate) const RETIRED: i64 = i64::MAX;
+
+/// The stored sequence numbers of each observer and epoch.
+pub(super) const SEEN: SqlTable = table(
+    "ha_seen",
+    "failed to store sequence numbers for deduplication",
+    OnConflict::Update(&["observer", "epoch"]),
+);
+
+/// The message IDs of plain Ceilometer senders.
+const SEEN_MESSAGES: SqlTable = table(
+    "ha_seen_message",
+    "failed to store message IDs for deduplication",
+    OnConflict::Update(&["message_id"]),
+);
+
+/// A write transaction that excludes other collectors' writes.
+pub(crate) struct Transaction {
+    /// The session that holds the transaction.
+    pub(crate) session: DbSession,
+    /// The session's SQL dialect.
+    pub(crate) engine: Engine,
+    /// The database's clock, read after the lock was acquired.
+    pub(crate) now: i64,
+    /// How far the database's clock is ahead of this machine's, in microseconds.
+    pub(crate) ahead: i64,
+    /// The writer's cache, which this transaction reads and updates.
+    pub(crate) cache: WriterCache,
+    /// The name of the collector that received the readings; empty if none did.
+    pub(crate) collector: String,
+    /// The collector's record of arrivals on each path.
+    pub(crate) receptions: Arc<Mutex<Receptions>>,
+    /// The downsampling period for history.
+    pub(crate) downsampling: Downsampling,
+    /// The allowance for the first history samples of states.
+    pub(crate) first_samples: FirstSamples,
+}
+
+impl Transaction {
+    /// Stores one part of a batch, and adds the outcome to the report.
+    pub(crate) async fn store(
+        &mut self,
+        batch: &[&Received],
+        part: &BatchPart,
+        report: &mut StoreReport,
+    ) -> Result<(), StoreError> {
+        // The indexes are relative to the part.
+        let mut refused = Vec::new();
+        let mut rows = Vec::new();
+        match (&part.rejection, batch.get(part.range.clone())) {
+            (None, Some(messages)) => rows = rows::rows_of(messages, &mut refused),
+            _ => refused.push((0, RowRefusal::DatabaseRefused)),
+        }
+        if self.engine == Engine::Mysql {
+            rows::retain_finite(&mut rows, &mut refused);
+        }
+        self.refuse_plain_for_authenticated(&mut rows, &mut refused)
+            .await?;
+        self.set_arrival_times(&mut rows);
+
+        let mut windows = self.windows(&rows).await?;
+        let mut fresh = self.fresh_messages(&rows).await?;
+        let sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
+        refused.extend_from_slice(&sorted.refused);
+        report.closed_gaps += batch::close_gaps(&mut windows);
+        report.stored += sorted.new.len();
+        report.duplicates += sorted.duplicates.len();
+        for row in sorted.new.iter().filter(|row| row.reading.is_some()) {
+            let reasons = HeldBack::ALL.iter().zip(&mut report.held_back);
+            let reason = reasons.filter(|(reason, _)| row.held_back == Some(**reason));
+            reason.for_each(|(_, count)| *count += 1);
+        }
+
+        report.thins = self.downsampling != Downsampling::default();
+        let changes = self.state_changes(&sorted, true, report).await?;
+        let history = sorted
+            .new
+            .iter()
+            .filter(|row| match (row.reading, row.held_back) {
+                (None, _) => true,
+                (Some(_), None | Some(HeldBack::Backlog)) => {
+                    changes.history.rows.contains(&row.index)
+                }
+                // This reading must not affect its state's downsampling, so decide by timestamp alone.
+                (Some(reading), Some(_)) => self
+                    .downsampling
+                    .selects_by_time(&row.received.meter.name, &reading),
+            });
+        let history: Vec<&Row<'_>> = history.collect();
+        report.thinned += sorted.new.len() - history.len();
+        self.put_history(&history).await?;
+        self.put_current_state(&sorted, changes, &windows, report)
+            .await?;
+        self.correct_postdated(&sorted).await?;
+        self.put_windows(&sorted, windows).await?;
+        self.quarantine(batch, part, &refused, report).await?;
+        let refused = refused.into_iter();
+        let refused = refused.map(|(index, reason)| (part.range.start + index, reason));
+        report.refused.extend(refused);
+        Ok(())
+    }
+
+    /// Updates current state from these readings ahead of their history. Returns the number of states updated.
+    ///
+    /// No reading is marked as seen, so each can still be stored as history later. A reading whose history is already
+    /// stored may have come from a backlog, so it still updates its state. Readings of a removed host are retired and
+    /// update nothing.
+    pub(crate) async fn store_states(
+        &mut self,
+        readings: &[Arc<Received>],
+    ) -> Result<u64, StoreError> {
+        let mut rows = rows::states_of(readings);
+        if self.engine == Engine::Mysql {
+            rows::retain_finite(&mut rows, &mut Vec::new());
+        }
+        self.set_arrival_times(&mut rows);
+        let mut windows = self.windows(&rows).await?;
+        let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
+        sorted.new.append(&mut sorted.duplicates);
+        let mut report = StoreReport::default();
+        // No history is written here, so these readings must not count as their period's sample.
+        self.downsampling = Downsampling::default();
+        // The rest of an instance poll may already be stored, or may arrive later from a backlog.
+        let changes = self.state_changes(&sorted, false, &mut report).await?;
+        self.put_current_state(&sorted, changes, &windows, &mut report)
+            .await?;
+        self.correct_postdated(&sorted).await?;
+        Ok(report.moved)
+    }
+
+    /// Sets each reading's arrival time by the database's clock, capped at the current time.
+    fn set_arrival_times(&self, rows: &mut [Row<'_>]) {
+        for row in rows {
+            if let Some(reading) = &mut row.reading {
+                reading.received_at = received_at(row.received.arrived_at, self.ahead, self.now);
+            }
+        }
+    }
+
+    /// Rejects plain Ceilometer samples about hosts that have authenticated. Such samples serve only as history for
+    /// hosts without an agent, because anyone can move the field boundaries of a signed message without invalidating
+    /// its signature.
+    ///
+    /// The database compares the names, in a column with the collation of `resource.resource_id`. A sample is therefore
+    /// rejected under every spelling that a history query would match to the host.
+    async fn refuse_plain_for_authenticated(
+        &mut self,
+        rows: &mut Vec<Row<'_>>,
+        refused: &mut Vec<(usize, RowRefusal)>,
+    ) -> Result<(), StoreError> {
+        let plain = rows.iter().filter(|row| row.reading.is_none());
+        let names = distinct(plain.flat_map(|row| hosts_in(row.received)));
+        let engine = self.engine;
+        let operation = "failed to look up authenticated hosts";
+        let query = "1 FROM ha_host_key WHERE observer = ?";
+        let fetch = self
+            .session
+            .fetch_each(operation, query, &names, |name| values![engine.text(name)]);
+        let found: Vec<(&&str, i64)> = fetch.await?;
+        let authenticated: HashSet<&str> = found.into_iter().map(|(name, _)| *name).collect();
+        rows.retain(|row| {
+            let is_plain = row.reading.is_none();
+            let is_refused =
+                is_plain && hosts_in(row.received).any(|name| authenticated.contains(name));
+            if is_refused {
+                refused.push((row.index, RowRefusal::AboutProvenHost));
+            }
+            !is_refused
+        });
+        Ok(())
+    }
+
+    /// Loads the deduplication record of each observer and epoch in the batch.
+    async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
+        let reading = rows.iter().filter_map(|row| row.reading);
+        let keys = distinct(reading.map(|reading| (reading.observer, reading.order.epoch)));
+        let is_unknown = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
+        let unknown: Vec<EpochKey<'_>> = keys.iter().filter(is_unknown).copied().collect();
+        let key = |(observer, epoch): &EpochKey<'_>| {
+            vec![("observer", (*observer).into()), ("epoch", (*epoch).into())]
+        };
+        let find = self.session.find(&SEEN, "runs, retired_seq", &unknown, key);
+        let found: Vec<(&EpochKey<'_>, (Vec<u8>, i64))> = find.await?;
+        for ((observer, epoch), (runs, retired_seq)) in found {
+            let seen = seen_of(observer, *epoch, &runs);
+            let window = EpochWindow { seen, retired_seq };
+            self.cache.set_window((observer, *epoch), window);
+        }
+        let is_new = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
+        let new: Vec<EpochKey<'_>> = unknown.iter().filter(is_new).copied().collect();
+        let forgotten = self.forgotten(&new).await?;
+        let window = |key: EpochKey<'a>| {
+            let window = self.cache.window(key).cloned();
+            let window = window.or_else(|| (!forgotten.contains(&key)).then(EpochWindow::default));
+            (key, window)
+        };
+        Ok(keys.into_iter().map(window).collect())
+    }
+
+    /// Returns the unknown epochs that are so old that their deduplication records may have been deleted.
+    async fn forgotten<'a>(
+        &mut self,
+        new: &[EpochKey<'a>],
+    ) -> Result<HashSet<EpochKey<'a>>, StoreError> {
+        let operation = "failed to count agent epochs";
+        let query = "count(*), min(epoch) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
+        let fetch = self
+            .session
+            .fetch_each(operation, query, new, |(observer, _)| {
+                values![*observer, RETIRED]
+            });
+        let found: Vec<(&EpochKey<'a>, (i64, Option<i64>))> = fetch.await?;
+        let is_forgotten = |(_, epoch): &EpochKey<'_>, count, oldest: Option<i64>| {
+            count >= MAX_EPOCHS && oldest.is_some_and(|oldest| *epoch < oldest)
+        };
+        let found = found.into_iter();
+        let forgotten = found.filter(|(key, (count, oldest))| is_forgotten(key, *count, *oldest));
+        Ok(forgotten.map(|(key, _)| *key).collect())
+    }
+
+    /// Stores the updated deduplication records.
+    async fn put_windows(
+        &mut self,
+        sorted: &Deduplicated<'_>,
+        mut windows: Windows<'_>,
+    ) -> Result<(), StoreError> {
+        let new = sorted.new.iter().filter_map(|row| row.reading);
+        let changed =
+            distinct(new.map(|reading| (reading.observer, reading.order.epoch))).into_iter();
+        let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
+            .filter_map(|key| Some((key, windows.remove(&key)??)))
+            .collect();
+        let rows = changed.iter();
+        let rows =
+            rows.map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));
+        self.session.put(&SEEN, rows).await?;
+        let mut new = Vec::new();
+        for (key, window) in changed {
+            if self.cache.window(key).is_none() {
+                new.push(key.0);
+            }
+            self.cache.set_window(key, window);
+        }
+        let query = "count(*) FROM ha_seen WHERE observer = ? AND retired_seq < ?";
+        let values = |observer: &&str| values![*observer, RETIRED];
+        for observer in self.over_limit(query, MAX_EPOCHS, &new, values).await? {
+            self.trim_epochs(observer).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the observers for which a counting query yields more than `limit`.
+    pub(crate) async fn over_limit<'o>(
+        &mut self,
+        query: &str,
+        limit: i64,
+        observers: &[&'o str],
+        values: impl Fn(&&'o str) -> Vec<SqlValue>,
+    ) -> Result<Vec<&'o str>, StoreError> {
+        let operation = "failed to count rows per host";
+        let fetch = self.session.fetch_each(operation, query, observers, values);
+        let found: Vec<(&&str, i64)> = fetch.await?;
+        let over_limit = found.into_iter().filter(|(_, count)| *count > limit);
+        Ok(over_limit.map(|(observer, _)| *observer).collect())
+    }
+
+    async fn trim_epochs(&mut self, observer: &str) -> Result<(), StoreError> {
+        let operation = "failed to delete a host's oldest agent epochs";
+        let text = "SELECT epoch FROM ha_seen WHERE observer = ? AND retired_seq < ? \
+             ORDER BY epoch DESC LIMIT 1 OFFSET ?";
+        let values = values![observer, RETIRED, MAX_EPOCHS];
+        let excess: Vec<i64> = self.session.fetch_all(operation, text, values).await?;
+        for epoch in excess {
+            let text = "DELETE FROM ha_seen WHERE observer = ? AND epoch <= ? AND retired_seq < ?";
+            let values = values![observer, epoch, RETIRED];
+            self.session.run(operation, text, values).await?;
+            let windows = &mut self.cache.observer_mut(observer).windows;
+            windows.retain(|known, _| *known > epoch);
+        }
+        Ok(())
+    }
+
+    /// Records the message IDs of plain Ceilometer senders, and returns those that are new.
+    async fn fresh_messages(&mut self, rows: &[Row<'_>]) -> Result<HashSet<String>, StoreError> {
+        let plain = rows.iter().filter(|row| row.reading.is_none());
+        let ids = plain.map(|row| row.received.message_id.as_str());
+        let ids = distinct(ids.filter(|id| !id.is_empty()));
+        let key = |id: &&str| vec![("message_id", (*id).into())];
+        let find = self.session.find(&SEEN_MESSAGES, "seen_at", &ids, key);
+        let found: Vec<(&&str, i64)> = find.await?;
+        let horizon = self.now - MESSAGE_HORIZON_MICROS;
+        let known = found.iter().filter(|(_, seen_at)| *seen_at >= horizon);
+        let known: HashSet<&str> = known.map(|(id, _)| **id).collect();
+        let fresh = ids.iter().filter(|id| !known.contains(*id));
+        let row = |id: &&str| vec![("message_id", (*id).into()), ("seen_at", self.now.into())];
+        let rows = fresh.clone().map(row);
+        self.session.put(&SEEN_MESSAGES, rows).await?;
+        Ok(fresh.map(|id| (*id).to_owned()).collect())
+    }
+}
+
+/// The time of an arrival by the database's clock, which shows `now` and is `ahead` of this machine's.
+pub(super) fn received_at(arrived_at: Option<UtcTime>, ahead: i64, now: i64) -> i64 {
+    let at = arrived_at.map(|at| at.unix_micros().saturating_add(ahead));
+    at.unwrap_or(now).min(now)
+}
+
+pub(super) fn seen_row(observer: &str, epoch: i64, seen: &SeqSet, now: i64) -> Vec<SqlColumn> {
+    vec![
+        ("observer", observer.into()),
+        ("epoch", epoch.into()),
+        ("runs", seen.encode().into()),
+        ("seen_at", now.into()),
+    ]
+}
+
+/// Decodes an epoch's stored sequence numbers. A corrupt row counts as empty and is rewritten, so that a damaged backup
+/// cannot block the storage of new readings.
+pub(crate) fn seen_of(observer: &str, epoch: i64, runs: &[u8]) -> SeqSet {
+    SeqSet::decode(runs).unwrap_or_else(|error| {
+        tracing::warn!(
+            observer,
+            epoch,
+            "resetting a row of ha_seen: {error} (possibly from a restore that altered binary data); duplicate samples may be stored"
+        );
+        SeqSet::default()
+    })
+}
+
+/// The metadata keys that name a sample's host.
+const HOST_KEYS: [&str; 3] = ["node", "host", "instance_host"];
+
+/// The separators after the host in a resource ID. MySQL's collation treats the full-width slash as a slash.
+const SLASHES: [char; 2] = ['/', '\u{ff0f}'];
+
+/// The names that may identify a sample's host: its resource ID, that ID's prefix, and the host keys in its metadata.
+fn hosts_in(received: &Received) -> impl Iterator<Item = &str> {
+    let resource = received.resource_id.as_str();
+    let owner = resource.split_once(SLASHES).map(|(owner, _)| owner);
+    let metadata = received.metadata.as_map().unwrap_or_default().iter();
+    let named = metadata.filter(|(key, _)| HOST_KEYS.contains(&key.as_str()));
+    let named = named.filter_map(|(_, value)| Value::as_str(value));
+    [resource].into_iter().chain(owner).chain(named)
+}

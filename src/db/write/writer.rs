@@ -1,0 +1,225 @@
+//! Owns the writer connection and its cache, and begins and ends transactions.
+//!
+//! A batch is one transaction unless the database rejects individual rows; then it is bisected.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::cache::WriterCache;
+use super::report::StoreReport;
+use super::transaction::Transaction;
+use crate::config::HistorySettings;
+use crate::db::connection::ManagedConnection;
+use crate::db::error::{StoreError, is_data_error, is_foreign_key_error};
+use crate::db::plan::bisect::BatchParts;
+use crate::db::plan::downsampling::Downsampling;
+use crate::db::plan::first_samples::FirstSamples;
+use crate::db::plan::listening::Receptions;
+use crate::db::plan::rows::RowRefusal;
+use crate::db::schema;
+use crate::db::session::{Access, DbSession, DbTarget, Durability};
+use crate::model::{Received, Shared};
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::transport::wire::RepeatedFrame;
+
+/// The writer connection and its cache.
+pub(crate) struct Writer {
+    connection: ManagedConnection,
+    cache: WriterCache,
+    /// The name of the collector that received the readings; empty if none did.
+    pub(crate) collector: String,
+    /// The downsampling and retention settings.
+    pub(crate) history: Shared<HistorySettings>,
+    is_taken_over: Option<bool>,
+    receptions: Arc<Mutex<Receptions>>,
+    first_samples: FirstSamples,
+    /// When the last transaction began and ended.
+    began_at: Instant,
+    ended_at: Instant,
+}
+
+impl Writer {
+    /// Creates a writer that connects on first use.
+    pub(crate) fn new(
+        target: DbTarget,
+        history: Shared<HistorySettings>,
+        receptions: Arc<Mutex<Receptions>>,
+    ) -> Self {
+        let now = clock::now();
+        Writer {
+            connection: ManagedConnection::new(target, Access::Write),
+            cache: WriterCache::default(),
+            collector: String::new(),
+            history,
+            is_taken_over: None,
+            receptions,
+            first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
+            began_at: now,
+            ended_at: now,
+        }
+    }
+
+    /// Opens the connection.
+    pub(crate) async fn connect(&mut self) -> Result<(), StoreError> {
+        self.connection.connect().await
+    }
+
+    /// Stores a batch in one transaction. If the engine rejects individual rows, the batch is bisected so that only
+    /// those rows are lost.
+    pub(crate) async fn store(&mut self, batch: &[&Received]) -> Result<StoreReport, StoreError> {
+        let mut report = StoreReport::default();
+        let mut parts = BatchParts::of(batch.len());
+        while let Some(part) = parts.take() {
+            let before = report.clone();
+            let mut transaction = self.begin().await?;
+            let stored = transaction.store(batch, &part, &mut report).await;
+            let Err(error) = self.end(transaction, stored).await else {
+                continue;
+            };
+            if !is_data_error(&error) {
+                return Err(error);
+            }
+            report = before;
+            let (first, message) = (part.range.start, Chain(&error).to_string());
+            if !parts.refused(part, is_foreign_key_error(&error), &message) {
+                report.refused.push((first, RowRefusal::DatabaseRefused));
+                report.quarantine_dropped += 1;
+            }
+        }
+        Ok(report)
+    }
+
+    /// Stores repeated frames in one transaction, or as an ordinary batch if the engine refuses some data.
+    pub(crate) async fn store_repeats(
+        &mut self,
+        frames: &Arc<[RepeatedFrame]>,
+    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
+        // synchronously.
+        let mut transaction = self.begin_with(Durability::Deferred).await?;
+        let stored = async {
+            let (mut report, others) = transaction.store_repeats(Arc::clone(frames)).await?;
+            let batch = Vec::from_iter(&others);
+            if let Some(whole) = BatchParts::of(batch.len()).take() {
+                transaction.store(&batch, &whole, &mut report).await?;
+            }
+            report.thins = transaction.downsampling != Downsampling::default();
+            Ok((report, others))
+        };
+        let stored = stored.await;
+        match self.end(transaction, stored).await {
+            Err(error) if is_data_error(&error) => {
+                let all = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+                Ok((self.store(&Vec::from_iter(&all)).await?, all))
+            }
+            result => result,
+        }
+    }
+
+    /// Begins a transaction and moves the cache into it.
+    pub(crate) async fn begin(&mut self) -> Result<Transaction, StoreError> {
+        self.begin_with(Durability::Synchronous).await
+    }
+
+    async fn begin_with(&mut self, durability: Durability) -> Result<Transaction, StoreError> {
+        let busy = self.ended_at.saturating_duration_since(self.began_at);
+        self.began_at = clock::now();
+        let idle = self.began_at.saturating_duration_since(self.ended_at);
+        let (mut session, is_reused) = self.connection.take().await?;
+        let known = self.is_taken_over.filter(|_| is_reused);
+        let (others_wrote, now, is_taken_over) = match begin(&mut session, durability, known).await
+        {
+            Ok(begun) => begun,
+            Err(error) => {
+                // The failed call may have been about to report another connection's writes.
+                self.cache.forget();
+                return self.connection.put_back(session, Err(error)).await;
+            }
+        };
+        self.is_taken_over = Some(is_taken_over);
+        let mut cache = std::mem::take(&mut self.cache);
+        if !is_reused {
+            cache = WriterCache::default();
+        } else if others_wrote {
+            cache.forget();
+        }
+        cache.clear_if_full();
+        Ok(Transaction {
+            engine: session.engine(),
+            session,
+            now,
+            // Read the local clock after the database's, so that a pause in between makes readings older, never
+            // fresher.
+            ahead: now.saturating_sub(clock::utc().unix_micros()),
+            cache,
+            collector: self.collector.clone(),
+            receptions: Arc::clone(&self.receptions),
+            downsampling: self.history.get().interval(is_taken_over).into(),
+            first_samples: self.first_samples.after(busy, idle),
+        })
+    }
+
+    /// Commits the transaction if `result` is Ok, and otherwise rolls it back. The cache is kept only after a
+    /// successful commit.
+    pub(crate) async fn end<T>(
+        &mut self,
+        mut transaction: Transaction,
+        result: Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let result = match result {
+            Ok(value) => {
+                let committed = transaction
+                    .session
+                    .commit("failed to commit the transaction")
+                    .await;
+                committed.map(|()| value)
+            }
+            Err(error) => Err(error),
+        };
+        (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
+        if result.is_ok() {
+            self.cache = transaction.cache;
+        }
+        self.connection.put_back(transaction.session, result).await
+    }
+
+    /// Rolls back the transaction of a dry run.
+    pub(crate) async fn undo<T>(
+        &mut self,
+        mut transaction: Transaction,
+        result: Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let undone = transaction
+            .session
+            .rollback("failed to roll back the dry run")
+            .await;
+        let result = result.and_then(|value| undone.map(|()| value));
+        self.connection.put_back(transaction.session, result).await
+    }
+
+    /// Closes the connection.
+    pub(crate) async fn close(&mut self) {
+        self.connection.close().await;
+    }
+}
+
+/// Begins a write transaction. Returns whether other connections have written, the database's clock after the lock was
+/// acquired, and whether the database was adopted, which is queried only if unknown.
+async fn begin(
+    session: &mut DbSession,
+    durability: Durability,
+    is_taken_over: Option<bool>,
+) -> Result<(bool, i64, bool), StoreError> {
+    session.set_durability(durability).await?;
+    let others_wrote = session
+        .begin_write("failed to start a write transaction")
+        .await?;
+    let is_taken_over = match is_taken_over {
+        Some(known) => known,
+        None => schema::is_taken_over(session).await?,
+    };
+    Ok((others_wrote, session.now().await?, is_taken_over))
+}

@@ -1,0 +1,83 @@
+//! Selects the findings that block a failover, as opposed to properties of single instances and an operator's choices.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::reasons::{Finding, Reason};
+use super::rows::HostRow;
+use crate::failover::core::Mode;
+
+/// The reasons that concern the decider's access to the cloud.
+const OF_CLOUD: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
+
+/// The reasons that prevent fencing of individual hosts.
+const OF_HOSTS: [Reason; 10] = [
+    Reason::NoAgent,
+    Reason::NoNovaService,
+    Reason::AgentUntrusted,
+    Reason::NoFenceDevice,
+    Reason::WrongFenceDevice,
+    Reason::FenceDeviceFailing,
+    Reason::IdentityUnverified,
+    Reason::OwnHost,
+    Reason::NoTargetHost,
+    Reason::PowerOffLimit,
+];
+
+/// Maximum number of hosts named in a message.
+const NAMED_MAX: usize = 3;
+
+/// Something that would stop a failover now.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Blocker {
+    /// A coverage reason, `openstack_unavailable` or `cloud_unlisted`.
+    pub code: String,
+    /// Whether the cause is the decider's access to OpenStack.
+    pub is_of_cloud: bool,
+    /// The description, which may quote names and errors from other systems.
+    pub message: String,
+    pub remedy: String,
+}
+
+impl Blocker {
+    /// Returns the coverage reasons that count as blockers.
+    pub(crate) fn reasons() -> impl Iterator<Item = Reason> {
+        OF_CLOUD.into_iter().chain(OF_HOSTS)
+    }
+}
+
+/// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
+pub(crate) fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
+    let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
+    for row in rows
+        .iter()
+        .filter(|it| it.mode != Mode::Observe && !it.instances.is_empty())
+    {
+        let findings = row.instances.iter().flat_map(|it| &it.findings);
+        for finding in row.findings.iter().chain(findings) {
+            if Blocker::reasons().any(|it| it == finding.reason) {
+                let (_, hosts) = found.entry(finding.reason).or_insert((finding, Vec::new()));
+                hosts.extend((hosts.last() != Some(&&*row.host)).then_some(&*row.host));
+            }
+        }
+    }
+    let blocker = |(reason, (first, hosts)): (Reason, (&Finding, Vec<&str>))| {
+        let mut names = hosts.get(..NAMED_MAX).unwrap_or(&hosts).join(", ");
+        if hosts.len() > NAMED_MAX {
+            names += &format!(" and {} more", hosts.len() - NAMED_MAX);
+        }
+        Blocker {
+            code: reason.to_string(),
+            is_of_cloud: OF_CLOUD.contains(&reason),
+            message: format!(
+                "instances on {names} would not be recovered: {}",
+                first.message
+            ),
+            remedy: first.remedy.clone(),
+        }
+    };
+    found.into_iter().map(blocker).collect()
+}

@@ -1,0 +1,151 @@
+//! Finds what would keep a dead host from being fenced.
+//!
+//! The gates decide whether there is a gap; this module only gives it a code.
+//!
+//! Pure: no I/O and no clock.
+
+use super::reasons::{Finding, Reason};
+use super::rehearsal::Rehearsal;
+use crate::failover::core::{
+    Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict, gates, verdict,
+};
+
+pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
+    let input = rehearsal.input;
+    let mut findings = Vec::new();
+    if input.facts.decider.is_stopped {
+        findings.push(Reason::StopFile.because("the stop file suspends all actions"));
+    }
+    if !rehearsal.services.contains_key(name) {
+        let message = "no single nova-compute service has the host's name";
+        findings.push(Reason::NoNovaService.because(message));
+    }
+    let Some(host) = input.facts.hosts.get(name).filter(|host| host.is_compute) else {
+        findings.push(Reason::NoAgent.because("no compute agent reports under the host's name"));
+        return findings;
+    };
+    if let Some(incident) = input.state.stored.incidents.get(name) {
+        findings.push(open_incident(incident));
+        return findings;
+    }
+    if input.policy.mode_of(&host.cluster) == Mode::Approve {
+        findings.push(Reason::ApproveMode.because("the cluster is in approve mode"));
+    }
+    let case = rehearsal.death(name, host, stakes);
+    findings.extend(no_incident(&case));
+    let closed = closed_gates(&case, Verdict::FailedDead);
+    findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
+    findings.extend(unusable_levels(&case));
+    if case.has_lost_an_observer() {
+        let message = "an observer is silent, so a dead host gets the long grace period";
+        findings.push(Reason::ObserverSilent.because(message));
+    }
+    findings.extend(storage_failure(&case, host, &closed));
+    if host.relies_on_ping() {
+        let message = "the storage is only pinged, so a hung server goes unnoticed and filtered pings look like a loss";
+        findings.push(Reason::PingOnly.because(message));
+    }
+    findings
+}
+
+pub(super) fn open_incident(incident: &Incident) -> Finding {
+    let message = format!("incident {} is open ({})", incident.id, incident.state());
+    Reason::OpenIncident.because(message)
+}
+
+fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
+    let mut gates = gates::check_all(case, verdict);
+    gates.retain(|gate| !gate.is_open);
+    gates
+}
+
+/// Why the host's death would open no incident.
+fn no_incident(case: &Case) -> Option<Finding> {
+    let found = verdict::find(case);
+    let message = format!("the host is not evaluated: {}", found.evidence);
+    match (found.verdict, case.host.excuse) {
+        (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
+        (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
+        _ => (case.record.is_abandoned)
+            .then(|| Reason::Abandoned.because("the host's last incident was abandoned")),
+    }
+}
+
+fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
+    let (levels, problems) = (&case.devices.levels, &case.record.device_problems);
+    let detail = gate.detail.as_str();
+    Some(match gate.cause? {
+        Cause::OwnHost => {
+            Reason::OwnHost.because("the only decider runs on this host and never fences it")
+        }
+        Cause::NoFenceDevice => Reason::NoFenceDevice.because(detail),
+        Cause::WrongFenceDevice => Reason::WrongFenceDevice.because(detail),
+        Cause::IdentityUnverified if levels.iter().all(|it| problems.contains_key(it)) => {
+            Reason::FenceDeviceFailing.because(detail)
+        }
+        Cause::IdentityUnverified => Reason::IdentityUnverified.because(detail),
+        Cause::PowerOffLimit => Reason::PowerOffLimit.because(detail),
+        Cause::MassFailure => Reason::MassFailure.because(format!("with this one, {detail}")),
+        Cause::Flapping => Reason::Flapping.because(detail),
+        Cause::ForcedDown => Reason::DisabledInNova.because(detail),
+        _ if gate.gate == Gate::Benefit && case.nova.targets == 0 => {
+            Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
+        }
+        cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),
+        Cause::AgentStopped => Reason::AgentStopped.because(detail),
+        Cause::TooFewObservers => {
+            let (found, required) = (case.unreachable_since().len(), case.observers_required());
+            let message = format!("{found} of {required} required observers probe the host");
+            Reason::TooFewObservers.because(message)
+        }
+        Cause::NoStorageObserver => Reason::NoStorageObserver.because(detail),
+        // The other causes end by waiting, have a finding of their own, or do not apply to a dead host.
+        _ => return None,
+    })
+}
+
+/// Reports unusable fence levels. The identity gate opens once one level is verified, but the fence fails unless a
+/// verified level still works.
+fn unusable_levels(case: &Case) -> Vec<Finding> {
+    let problems = &case.record.device_problems;
+    if case.levels().next().is_none() {
+        return Vec::new();
+    }
+    let reason = match case.levels().all(|level| problems.contains_key(level)) {
+        true => Reason::FenceDeviceFailing,
+        false => Reason::FenceLevelUnusable,
+    };
+    let describe = |level: &String| match problems.get(level) {
+        Some(problem) => Some(format!("{level} failed its check: {}", problem.message)),
+        None if case.record.is_verified(level, &case.host) => None,
+        None => Some(format!("{level} is not verified")),
+    };
+    let messages = case.devices.all_levels().filter_map(describe);
+    messages.map(|message| reason.because(message)).collect()
+}
+
+/// Warns if a loss of storage would be handled worse than a death. `host` is the host as it is now.
+fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
+    let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
+    let for_storage = closed_gates(case, Verdict::FailedStorage);
+    let role_gate = for_storage
+        .iter()
+        .find(|it| it.cause == Some(Cause::RoleDown));
+    if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
+        let message = "the agent is silent, so a loss of storage would go unnoticed";
+        Some(Reason::AgentSilent.because(message))
+    } else if host.is_alive() && host.storage == Storage::Unknown {
+        let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
+        Some(Reason::NoStorageReading.because(message))
+    } else if let Some(gate) = role_gate {
+        Some(Reason::ConvergedRole.because(format!(
+            "a loss of storage would need approval: {}",
+            gate.detail
+        )))
+    } else if has_benefit(closed) && !has_benefit(&for_storage) {
+        let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
+        Some(Reason::UnaffectedGuests.because(message))
+    } else {
+        None
+    }
+}

@@ -1,0 +1,58 @@
+//! Defines what a coverage report is computed from.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::failover::core::{
+    Facts, Guest, MarkSource, Migration, Policy, Preflight, Server, Service, State,
+};
+
+/// The leader's view after one step, and what was read for the report.
+#[derive(Debug, Clone)]
+pub struct Input {
+    pub policy: Policy,
+    pub state: State,
+    pub facts: Facts,
+    pub cloud: Cloud,
+    /// Every agent's reports of its guests.
+    pub guests: Vec<Guest>,
+    /// The result of testing [`samples`](super::samples).
+    pub preflight: Preflight,
+    /// By host, the observers that probe it on its storage network.
+    pub storage_observers: BTreeMap<String, BTreeSet<String>>,
+}
+
+/// What Nova and Placement list.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cloud {
+    pub services: Vec<Service>,
+    pub workloads: Vec<Workload>,
+    /// Why the `evacuable` marks of aggregates or images could not be read.
+    pub unread_marks: BTreeMap<MarkSource, String>,
+    /// The service types in Keystone's catalog.
+    pub catalog: BTreeSet<String>,
+    /// The unfinished migrations, and all other migrations of the same instances.
+    pub migrations: Vec<Migration>,
+    /// The free resources by provider name, or why they are unknown.
+    pub free: Result<BTreeMap<String, Resources>, String>,
+}
+
+/// An instance, with the additional details that only the coverage report needs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Workload {
+    pub server: Server,
+    pub size: Resources,
+    /// Whether the instance has an Ironic flavor.
+    pub is_bare_metal: bool,
+    /// Whether the instance has ever started.
+    pub has_launched: bool,
+}
+
+/// An amount of the resources that the estimate considers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Resources {
+    /// The number of shared and dedicated CPUs combined.
+    pub cpus: u64,
+    pub memory_mb: u64,
+}

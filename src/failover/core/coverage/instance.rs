@@ -1,0 +1,233 @@
+//! Finds what would keep an instance of a fenced host from being evacuated.
+//!
+//! A [`Tenancy`] searches its lists for every instance, so each instance gets one that holds only its own records.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, HashMap};
+use std::slice;
+
+use super::input::{Input, Workload};
+use super::reasons::{Finding, Reason};
+use crate::failover::core::eligibility::{Exclusion, Fences, Tenancy};
+use crate::failover::core::instances::blocker;
+use crate::failover::core::obstacle::Obstacle;
+use crate::failover::core::storage_loss::LostDisks;
+use crate::failover::core::targets::{Fit, Targets};
+use crate::failover::core::{Access, Guest, Migration, Policy, Server, Stakes, disks};
+
+/// An instance and the findings about it.
+pub(super) struct Resident<'a> {
+    pub(super) workload: &'a Workload,
+    pub(super) findings: Vec<Finding>,
+}
+
+/// The agents' reports and Nova's migrations, indexed.
+pub(super) struct Reports<'a> {
+    input: &'a Input,
+    policy: &'a Policy,
+    targets: &'a Targets,
+    /// The report assumes that a storage failure affects all shared disks.
+    lost: LostDisks<'a>,
+    by_instance: HashMap<&'a str, Vec<&'a Guest>>,
+    by_host: HashMap<&'a str, Vec<&'a Guest>>,
+    migrations: HashMap<&'a str, Vec<&'a Migration>>,
+}
+
+impl<'a> Reports<'a> {
+    pub(super) fn new(input: &'a Input, targets: &'a Targets) -> Self {
+        Reports {
+            policy: &input.policy,
+            input,
+            targets,
+            lost: LostDisks::shared(),
+            by_instance: index(&input.guests, |guest| &guest.instance),
+            by_host: index(&input.guests, |guest| &guest.host),
+            migrations: index(&input.cloud.migrations, |row| &row.instance),
+        }
+    }
+
+    /// Reviews the instances of one host, and adds up what fencing it would gain and cost.
+    pub(super) fn review<'w>(
+        &self,
+        host: &str,
+        workloads: &[&'w Workload],
+    ) -> (Vec<Resident<'w>>, Stakes) {
+        let own = self.by_host.get(host).into_iter().flatten();
+        let mut strays: HashMap<&str, &Guest> = own.map(|it| (&*it.instance, *it)).collect();
+        let (mut residents, mut stakes) = (Vec::new(), Stakes::default());
+        let empty = Tenancy {
+            host,
+            nova_host: "",
+            servers: &[],
+            migrations: &[],
+            guests: &[],
+            polled_at: &BTreeMap::new(),
+            preflight: Some(&self.input.preflight),
+            targets: self.targets,
+            hosting: self.input.facts.hosts.get(host).map(|it| &it.hosting),
+            fences: Some(Fences::of(&self.input.state.stored)),
+        };
+        for workload in workloads {
+            let server = &workload.server;
+            let guests = self.by_instance.get(&*server.id).into_iter().flatten();
+            let tenancy = Tenancy {
+                nova_host: server.host.as_deref().unwrap_or_default(),
+                servers: slice::from_ref(server),
+                migrations: &self.migrations_of(server),
+                guests: &Vec::from_iter(guests.copied().cloned()),
+                ..empty
+            };
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
+            strays.remove(&*server.id);
+            let findings = self.findings(workload, tenancy);
+            residents.push(Resident { workload, findings });
+        }
+        for guest in strays.into_values() {
+            let tenancy = Tenancy {
+                guests: slice::from_ref(guest),
+                ..empty
+            };
+            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
+        }
+        (residents, stakes)
+    }
+
+    /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
+    fn migrations_of(&self, server: &Server) -> Vec<Migration> {
+        let is_host = |name: &Option<String>| {
+            let names = name.as_ref().zip(server.host.as_ref());
+            names.is_some_and(|(one, other)| one.eq_ignore_ascii_case(other))
+        };
+        let rows = self.migrations.get(&*server.id).into_iter().flatten();
+        let rows = rows.filter(|row| is_host(&row.source) || is_host(&row.destination));
+        rows.copied().cloned().collect()
+    }
+
+    fn findings(&self, workload: &Workload, tenancy: Tenancy<'_>) -> Vec<Finding> {
+        let server = &workload.server;
+        let mut findings = match tenancy.exclusion(server, self.policy) {
+            Some(Exclusion::OptedOut(why)) => {
+                return vec![Reason::OptedOut.because(why.to_string())];
+            }
+            Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
+            None => self.risks(server, tenancy),
+        };
+        let blocked =
+            blocker(server, tenancy, 0, None).map(|why| Reason::InstanceBlocked.because(why));
+        let (fleet, now) = (
+            &self.input.state.stored.fleet,
+            self.input.facts.decider.read_at,
+        );
+        let repeated = (fleet.is_repeated(&server.id, None, now))
+            .then(|| Reason::Flapping.because("it was evacuated twice within an hour"));
+        let further = [
+            blocked,
+            repeated,
+            never_started(workload),
+            autostart(server, tenancy),
+        ];
+        findings.extend(further.into_iter().flatten());
+        findings
+    }
+
+    /// Returns the risks of evacuating an eligible instance.
+    fn risks(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
+        let (preflight, guest) = (&self.input.preflight, tenancy.own_guest(&server.id));
+        let rebuilt = disks::obstacle(server, guest).map(|obstacle| {
+            let message = format!("{obstacle}; a local disk would be rebuilt from the image");
+            Reason::DiskRebuilt.because(message)
+        });
+        let mut rights = tenancy.rights(server, self.policy);
+        let right = rights.find_map(|right| preflight.rights.get(&right)?.problem(right));
+        let groups = preflight.groups.as_ref().err().map(|why| {
+            Reason::GroupsUnverified.because(format!("server groups could not be listed: {why}"))
+        });
+        let findings = [
+            rebuilt,
+            right.map(|problem| Reason::RightUnverified.because(problem)),
+            groups,
+            guest.and_then(|guest| storage_of_targets(server, guest, tenancy)),
+        ];
+        findings.into_iter().flatten().collect()
+    }
+}
+
+fn storage_of_targets(server: &Server, guest: &Guest, tenancy: Tenancy<'_>) -> Option<Finding> {
+    if guest.nova_storage.is_none() && server.image.is_some() {
+        let message = "its agent is too old to report which storage another host would need";
+        return Some(Reason::TargetsUnverified.because(message));
+    }
+    let first = |fit| tenancy.candidates().that(fit, guest).next();
+    let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
+    if let Some(target) = first(Fit::Lacks) {
+        let message = format!("{} does not have its storage, {}", target.host, stores());
+        return Some(Reason::TargetsDiffer.because(message));
+    }
+    let (host, stores) = (&first(Fit::Unknown)?.host, stores());
+    let message = format!(
+        "{host} has not reported whether it has its storage, {stores}, without which a disk is replaced"
+    );
+    Some(Reason::TargetsUnverified.because(message))
+}
+
+fn ineligible(obstacle: &Obstacle) -> Finding {
+    let reason = match obstacle {
+        Obstacle::State(_) => Reason::InstanceState,
+        Obstacle::Disk(disk) if disk.starts_with("local:") => Reason::LocalDisk,
+        Obstacle::Disk(_) | Obstacle::UnreportedDisks => Reason::UnknownDisk,
+        Obstacle::NoStorage(_) => Reason::NoStorageTarget,
+        Obstacle::Vtpm => Reason::Vtpm,
+        Obstacle::Affinity(_) => Reason::Affinity,
+        Obstacle::Right(_, Access::Denied(_)) => Reason::MissingRight,
+        Obstacle::Right(..) | Obstacle::UnreadMarks => Reason::RightUnverified,
+    };
+    reason.because(obstacle.to_string())
+}
+
+fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
+    let message =
+        "libvirt starts it when its host boots, so it would run twice after an evacuation";
+    let guest = tenancy.own_guest(&server.id)?;
+    (guest.starts_on_boot).then(|| Reason::StartsOnBoot.because(message))
+}
+
+/// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.
+fn never_started(workload: &Workload) -> Option<Finding> {
+    let message = "Nova does not evacuate an instance that has never started";
+    let never_launched = !workload.has_launched && workload.server.vm_state != "building";
+    never_launched.then(|| Reason::InstanceState.because(message))
+}
+
+fn add(total: &mut Stakes, part: Stakes) {
+    let Stakes {
+        instances,
+        recoverable,
+        unaffected,
+        never_stop,
+        independent,
+        io_errors,
+        without_rights,
+        is_unchecked,
+        stopped,
+        // The rehearsal simulates its own failure, so no external evacuation counts as approval.
+        duplicates: _,
+    } = part;
+    total.instances += instances;
+    total.recoverable += recoverable;
+    total.unaffected += unaffected;
+    total.never_stop += never_stop;
+    total.independent += independent;
+    total.io_errors += io_errors;
+    total.without_rights += without_rights;
+    total.stopped += stopped;
+    total.is_unchecked |= is_unchecked;
+}
+
+fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {
+    let mut index: HashMap<&str, Vec<&T>> = HashMap::new();
+    for item in items {
+        index.entry(key(item)).or_default().push(item);
+    }
+    index
+}

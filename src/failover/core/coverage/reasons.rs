@@ -1,0 +1,178 @@
+//! Defines why a host or an instance is not protected, and what to do about it.
+//!
+//! Pure: no I/O and no clock.
+
+use serde::{Deserialize, Serialize};
+
+use crate::failover::core::codes::codes;
+
+codes! {
+    /// The predicted outcome for an instance if its host died now, from best to worst.
+    Protection {
+        Protected = "protected",
+        /// A precondition of the instance's recovery could not be checked.
+        Unverified = "unverified",
+        NeedsApproval = "needs_approval",
+        Unprotected = "unprotected",
+    }
+
+    /// The stable codes of findings.
+    Reason {
+        StopFile = "stop_file",
+        NoAgent = "no_agent",
+        NoNovaService = "no_nova_service",
+        AgentUntrusted = "agent_untrusted",
+        Excused = "excused",
+        OpenIncident = "open_incident",
+        Abandoned = "abandoned",
+        NoFenceDevice = "no_fence_device",
+        WrongFenceDevice = "wrong_fence_device",
+        FenceDeviceFailing = "fence_device_failing",
+        IdentityUnverified = "identity_unverified",
+        OwnHost = "own_host",
+        NoTargetHost = "no_target_host",
+        PowerOffLimit = "power_off_limit",
+
+        OptedOut = "opted_out",
+        LocalDisk = "local_disk",
+        UnknownDisk = "unknown_disk",
+        InstanceState = "instance_state",
+        Vtpm = "vtpm",
+        Affinity = "affinity",
+        MissingRight = "missing_right",
+        NoStorageTarget = "no_storage_target",
+        InstanceBlocked = "instance_blocked",
+        NoCapacityEstimated = "no_capacity_estimated",
+
+        ApproveMode = "approve_mode",
+        AgentStopped = "agent_stopped",
+        TooFewObservers = "too_few_observers",
+        NoStorageObserver = "no_storage_observer",
+        DisabledInNova = "disabled_in_nova",
+        MassFailure = "mass_failure",
+        ConvergedRole = "converged_role",
+        Flapping = "flapping",
+        NothingRunning = "nothing_running",
+
+        RightUnverified = "right_unverified",
+        TargetsUnverified = "targets_unverified",
+        GroupsUnverified = "groups_unverified",
+
+        ObserveMode = "observe_mode",
+        AgentSilent = "agent_silent",
+        ObserverSilent = "observer_silent",
+        NoStorageReading = "no_storage_reading",
+        PingOnly = "ping_only",
+        UnaffectedGuests = "unaffected_guests",
+        FenceLevelUnusable = "fence_level_unusable",
+        DiskRebuilt = "disk_rebuilt",
+        StartsOnBoot = "starts_on_boot",
+        CapacityUnknown = "capacity_unknown",
+        FlavorsHidden = "flavors_hidden",
+        TargetsDiffer = "targets_differ",
+        LimitedRights = "limited_rights",
+        Masakari = "masakari",
+        Ironic = "ironic",
+        UnusedSetting = "unused_setting",
+        MarksUnread = "marks_unread",
+    }
+}
+
+/// One gap or warning. Its text contains no timestamp, so that it changes only with its cause.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Finding {
+    pub reason: Reason,
+    /// The best protection possible with this finding. `protected` marks a warning.
+    pub effect: Protection,
+    /// A one-sentence description, which may quote names and errors from other systems.
+    pub message: String,
+    /// What the operator should do.
+    pub remedy: String,
+}
+
+impl Reason {
+    pub(super) fn because(self, message: impl Into<String>) -> Finding {
+        let (effect, remedy) = self.consequence();
+        Finding {
+            reason: self,
+            effect,
+            message: message.into(),
+            remedy: remedy.to_owned(),
+        }
+    }
+
+    /// Returns the best protection possible with this reason.
+    pub fn effect(self) -> Protection {
+        self.consequence().0
+    }
+
+    #[rustfmt::skip]
+    fn consequence(self) -> (Protection, &'static str) {
+        use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
+        match self {
+            Reason::StopFile => (Unprotected, "remove the file named by [decider] stop_file"),
+            Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
+            Reason::NoNovaService => (Unprotected, "use the same host name in the agent and in Nova, and check that Nova's cells are up"),
+            Reason::AgentUntrusted => (Unprotected, "run compute-ha doctor and fix what it finds"),
+            Reason::Excused => (Unprotected, "end the maintenance, or wait for the host to return"),
+            Reason::OpenIncident => (Unprotected, "see compute-ha incidents for the next step"),
+            Reason::Abandoned => (Unprotected, "repair the host; it is protected again once it is healthy"),
+            Reason::NoFenceDevice => (Unprotected, "add the host to the fence devices file and reload the decider"),
+            Reason::WrongFenceDevice => (Unprotected, "correct the host's entry in the fence devices file and reload the decider"),
+            Reason::FenceDeviceFailing => (Unprotected, "check the device's address and credentials; the decider checks it again within 5 min"),
+            Reason::IdentityUnverified => (Unprotected, "check that the device controls this host, then run compute-ha confirm-identity HOST"),
+            Reason::OwnHost => (Unprotected, "start a second decider on another host"),
+            Reason::NoTargetHost => (Unprotected, "enable or repair another compute host"),
+
+            Reason::OptedOut => (Unprotected, "if that is not intended, set HA_Enabled=true, remove any evacuable=false, and check the project lists"),
+            Reason::LocalDisk => (Unprotected, "move it to shared storage, or accept the loss of the disk with [decider] evacuate_local_disks"),
+            Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path"),
+            Reason::InstanceState => (Unprotected, "resume, unrescue, confirm or delete it, so that it is active or stopped"),
+            Reason::Vtpm => (Unprotected, "recreate it without hw:tpm_version and hw_tpm_version, or make its application redundant"),
+            Reason::Affinity => (Unprotected, "use a group with the policy soft-affinity, or delete the group"),
+            Reason::MissingRight => (Unprotected, "give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::NoStorageTarget => (Unprotected, "enable another host that keeps Nova's disks in the same pool or directory, under the same name"),
+            Reason::InstanceBlocked => (Unprotected, "wait for the operation to end, or clean up after it"),
+            Reason::NoCapacityEstimated => (Unprotected, "add or free capacity, or raise its ha_priority"),
+
+            Reason::ApproveMode => (NeedsApproval, "switch the cluster to auto mode when you trust its record"),
+            Reason::AgentStopped => (NeedsApproval, "start ceilometer-polling-ha on the host"),
+            Reason::TooFewObservers => (NeedsApproval, "run ceilometer-ha-observer on two controllers, and let the host answer their pings"),
+            Reason::NoStorageObserver => (NeedsApproval, "connect an observer to the storage network, or set [decider] storage_networks"),
+            Reason::DisabledInNova => (NeedsApproval, "clear forced_down, or move the instances away"),
+            Reason::MassFailure => (NeedsApproval, "repair any failed host, and wait: a host counts for 30 min after its fence, even if it is healthy again"),
+            Reason::NothingRunning => (NeedsApproval, "nothing, unless stopped instances must move when their host fails"),
+            Reason::PowerOffLimit => (Unprotected, "wait, or raise [decider] power_offs_per_hour"),
+            Reason::Flapping => (NeedsApproval, "find out why hosts keep failing; a fence counts for 24 h, and an evacuation for 1 h"),
+
+            Reason::RightUnverified => (Unverified, "fix the error or the decider's credential; an instance with a port or a volume is not evacuated meanwhile"),
+            Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
+            Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
+
+            Reason::ObserveMode => (Protected, "set [decider] mode or cluster_modes"),
+            Reason::AgentSilent => (Protected, "check the host and restart ceilometer-polling-ha"),
+            Reason::ObserverSilent => (Protected, "repair the observer, or run a third one"),
+            Reason::ConvergedRole => (Protected, "repair the other host"),
+            Reason::NoStorageReading => (Protected, "set [compute] storage_server_address on the host, and check its agent's log"),
+            Reason::PingOnly => (Protected, "add a ceph://, nfs:// or iscsi:// entry to [compute] storage_server_address, or set storage_paths"),
+            Reason::UnaffectedGuests => (Protected, "keep instances without shared disks on hosts of their own"),
+            Reason::FenceLevelUnusable => (Protected, "repair or verify that level; the others are used meanwhile"),
+            Reason::DiskRebuilt => (Protected, "move it to shared storage if its data matters"),
+            Reason::StartsOnBoot => (Protected, "run virsh autostart --disable UUID on its host"),
+            Reason::CapacityUnknown => (Protected, "check Placement, and merge placement-policy.yaml into its policy"),
+            Reason::FlavorsHidden => (Protected, "grant the policy rule os_compute_api:servers:show:flavor-extra-specs"),
+            Reason::TargetsDiffer => (Protected, "nothing; the decider names a host that has the storage, which takes longer if hosts are full"),
+            Reason::LimitedRights => (Protected, "give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::UnusedSetting => (Protected, "correct or remove the entry; cluster names are case-sensitive, and projects are given by ID"),
+            Reason::MarksUnread => (Protected, "check that service, and give the decider a credential as docs/guide/credentials.md describes"),
+            Reason::Masakari => (Protected, "remove these hosts from Masakari's failover segments"),
+            Reason::Ironic => (Protected, "if Ironic manages the compute hosts, set its [conductor] force_power_state_during_sync = false"),
+        }
+    }
+}
+
+/// Returns the worst effect among these findings.
+pub(super) fn worst(findings: &[Finding]) -> Protection {
+    let effects = findings.iter().map(|finding| finding.effect);
+    effects.max().unwrap_or(Protection::Protected)
+}

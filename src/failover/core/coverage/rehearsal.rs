@@ -1,0 +1,138 @@
+//! Builds the case that the decider would face if a host died now and stayed powered.
+//!
+//! That failure needs the most evidence. Conditions that end with time, such as the startup period, are assumed to have
+//! ended.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::input::Input;
+use crate::failover::core::census::Census;
+use crate::failover::core::notable::Notable;
+use crate::failover::core::targets::Targets;
+use crate::failover::core::timer::Timer;
+use crate::failover::core::{
+    Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
+    ProbeResult, Service, Stakes,
+};
+use crate::model::{UtcTime, is_same_host};
+
+/// The data shared by the simulated cases of all hosts.
+pub(super) struct Rehearsal<'a> {
+    pub(super) input: &'a Input,
+    pub(super) services: &'a BTreeMap<String, Service>,
+    /// The mode and the stop file are left out, because a gate reports only its first cause.
+    policy: Policy,
+    decider: Decider,
+    census: Census<'a>,
+    timer: Timer,
+    targets: &'a Targets,
+}
+
+impl<'a> Rehearsal<'a> {
+    pub(super) fn new(
+        input: &'a Input,
+        services: &'a BTreeMap<String, Service>,
+        targets: &'a Targets,
+    ) -> Self {
+        let Input { facts, state, .. } = input;
+        let timer = Timer {
+            now: facts.decider.read_at,
+            continuous_since: long_ago(),
+        };
+        let notable = Notable::find(facts, None);
+        Rehearsal {
+            policy: Policy {
+                mode: Mode::Auto,
+                cluster_modes: BTreeMap::new(),
+                ..input.policy.clone()
+            },
+            decider: Decider {
+                continuous_since: long_ago(),
+                is_stopped: false,
+                ..notable.with_usable_standbys(&facts.decider)
+            },
+            census: Census::take(facts, &notable, state, timer),
+            targets,
+            input,
+            services,
+            timer,
+        }
+    }
+
+    pub(super) fn death(&self, name: &str, host: &Host, stakes: Stakes) -> Case {
+        let Input { facts, state, .. } = self.input;
+        let mut decider = self.decider.clone();
+        if is_same_host(&decider.host, name)
+            && let Some(standby) = decider.standbys.pop()
+        {
+            decider.host = standby;
+        }
+        Case {
+            at: self.timer.now,
+            policy: self.policy.clone(),
+            decider,
+            name: name.to_owned(),
+            host: self.dead(name, host),
+            devices: facts.devices.get(name).cloned().unwrap_or_default(),
+            record: state.stored.hosts.get(name).cloned().unwrap_or_default(),
+            peers: self.peers(name, host),
+            nova: self.nova(name, host),
+            power: None,
+            answered_at: None,
+            stakes: Some(stakes),
+            kdump: KdumpWait::Over,
+            auto_since: None,
+            incident: None,
+        }
+    }
+
+    fn dead(&self, name: &str, host: &Host) -> Host {
+        let (mut host, since) = (host.clone(), long_ago());
+        host.read_at = self.timer.now;
+        if host.is_alive() {
+            host.heartbeat = Heartbeat::Silent { since };
+        }
+        let observers = self.input.storage_observers.get(name);
+        for probe in &mut host.probes {
+            if probe.result == ProbeResult::Answers {
+                let on_storage = observers.is_some_and(|all| all.contains(&probe.observer));
+                probe.result = ProbeResult::Down { since, on_storage };
+            }
+        }
+        host
+    }
+
+    fn peers(&self, name: &str, host: &Host) -> Peers {
+        let mut peers = self.census.peers(name, host);
+        peers.failed += usize::from(!self.census.counts_as_failed(name));
+        peers
+    }
+
+    fn nova(&self, name: &str, host: &Host) -> NovaView {
+        let (service, at) = (self.services.get(name), self.timer.now);
+        NovaView {
+            listing: Some(Listing {
+                id: 0,
+                sent_at: at,
+                at,
+            }),
+            error: None,
+            history: service.map(|service| History {
+                service: service.clone(),
+                still_since: long_ago(),
+                report: None,
+                disabled_no_later: None,
+            }),
+            other_report: None,
+            resumed_at: None,
+            targets: self.targets.count(&host.hosting, service),
+        }
+    }
+}
+
+/// Returns a time so early that every waiting period has elapsed.
+fn long_ago() -> UtcTime {
+    UtcTime::from_unix_micros(0)
+}

@@ -1,0 +1,150 @@
+//! Defines the coverage report. The database holds these types as JSON, so a new field needs a default.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::reasons::{Finding, Protection, Reason};
+use crate::failover::core::{Access, Mode, Right};
+use crate::model::UtcTime;
+
+/// The kind under which each [`HostRow`] is published, named by its host.
+pub const HOST_KIND: &str = "coverage_host";
+
+/// The kind and name under which [`Latest`] is published, after the rows.
+pub const LATEST_KIND: &str = "coverage";
+pub const LATEST_NAME: &str = "latest";
+
+/// What could prevent a recovery, or make it unsafe, and is visible neither in Nova's listings nor to the agents.
+pub const UNCHECKED: [&str; 4] = [
+    "guests that libvirt-guests or Nova starts at boot",
+    "whether every API server has the same policy",
+    "Manila shares and accelerator ports",
+    "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
+];
+
+/// The result of the leader's latest attempt.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Latest {
+    /// When the attempt began.
+    pub attempted_at: UtcTime,
+    /// Why the attempt failed. The summary and the rows are then those of an earlier attempt.
+    pub error: Option<String>,
+    /// The summary of the latest successful attempt; None if there has been none.
+    pub summary: Option<Summary>,
+}
+
+/// A whole report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Coverage {
+    pub summary: Summary,
+    /// The host rows, sorted by name.
+    pub hosts: Vec<HostRow>,
+}
+
+/// The totals, and the findings that concern no particular host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Summary {
+    /// The time of the evidence. Nova was read after it.
+    pub at: UtcTime,
+    pub hosts: Counts,
+    pub instances: Counts,
+    /// The number of instances without a host, such as shelved ones. No host row lists them.
+    pub instances_without_host: usize,
+    /// Warnings about the whole report, such as observe mode.
+    pub findings: Vec<Finding>,
+    /// The test result of each right that some instance needs.
+    #[serde(default)]
+    pub rights: BTreeMap<Right, Access>,
+}
+
+/// How many hosts or instances have each protection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Counts {
+    pub protected: usize,
+    #[serde(default)]
+    pub unverified: usize,
+    pub needs_approval: usize,
+    pub unprotected: usize,
+}
+
+/// The coverage of one compute host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HostRow {
+    /// The agent's name, or Nova's if it has no agent.
+    pub host: String,
+    pub cluster: String,
+    /// In `observe` mode, the row shows what `auto` would do.
+    pub mode: Mode,
+    /// The protection of an instance that has no finding of its own.
+    pub protection: Protection,
+    /// The host's findings, worst first. They apply to all its instances.
+    pub findings: Vec<Finding>,
+    /// The host's instances, worst protection first, then by name.
+    pub instances: Vec<InstanceRow>,
+}
+
+/// The coverage of one instance.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct InstanceRow {
+    pub id: String,
+    /// The instance name, which a tenant controls.
+    pub name: String,
+    /// The worst effect among the findings of the instance and of its host.
+    pub protection: Protection,
+    /// The instance's own findings, worst first.
+    pub findings: Vec<Finding>,
+}
+
+impl Counts {
+    pub fn get(self, protection: Protection) -> usize {
+        match protection {
+            Protection::Protected => self.protected,
+            Protection::Unverified => self.unverified,
+            Protection::NeedsApproval => self.needs_approval,
+            Protection::Unprotected => self.unprotected,
+        }
+    }
+}
+
+impl FromIterator<Protection> for Counts {
+    fn from_iter<I: IntoIterator<Item = Protection>>(protections: I) -> Self {
+        let mut counts = Counts::default();
+        for protection in protections {
+            match protection {
+                Protection::Protected => counts.protected += 1,
+                Protection::Unverified => counts.unverified += 1,
+                Protection::NeedsApproval => counts.needs_approval += 1,
+                Protection::Unprotected => counts.unprotected += 1,
+            }
+        }
+        counts
+    }
+}
+
+impl HostRow {
+    /// Counts the host's instances by protection.
+    pub fn counts(&self) -> Counts {
+        self.instances.iter().map(|one| one.protection).collect()
+    }
+
+    /// The worst protection of the host and its instances.
+    pub fn worst(&self) -> Protection {
+        let protections = self.instances.iter().map(|one| one.protection);
+        protections.fold(self.protection, Ord::max)
+    }
+
+    /// The reasons of the host and its instances, worst first, with the number of instances that each affects.
+    pub fn reasons(&self) -> BTreeMap<Reason, usize> {
+        let all = |finding: &Finding| (finding.reason, self.instances.len());
+        let mut reasons = BTreeMap::from_iter(self.findings.iter().map(all));
+        for instance in &self.instances {
+            for reason in BTreeSet::from_iter(instance.findings.iter().map(|it| it.reason)) {
+                *reasons.entry(reason).or_default() += 1;
+            }
+        }
+        reasons
+    }
+}

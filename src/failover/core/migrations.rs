@@ -1,0 +1,231 @@
+//! Reads Nova's migration records, which it does not always close.
+//!
+//! If the conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
+//! that old record, and leaves its own `accepted`. So an open record counts only while the instance agrees with it.
+//!
+//! Pure: no I/O and no clock.
+
+use super::cloud::{Guest, GuestState, Migration, Server};
+use super::eligibility::Tenancy;
+use crate::model::UtcTime;
+
+/// The statuses of a migration that took effect.
+const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
+
+/// The terminal statuses of a migration that failed. Any status in neither list, recognised or not, counts as open.
+const FAILURES: [&str; 3] = ["error", "failed", "cancelled"];
+
+impl Migration {
+    /// Whether the migration is still in progress, according to its status.
+    pub fn is_open(&self) -> bool {
+        !self.has_succeeded() && !FAILURES.contains(&self.status.as_str())
+    }
+
+    fn has_succeeded(&self) -> bool {
+        SUCCESSES.contains(&self.status.as_str())
+    }
+
+    pub(super) fn is_evacuation(&self) -> bool {
+        self.kind == "evacuation"
+    }
+
+    fn is_live(&self) -> bool {
+        self.kind == "live-migration"
+    }
+
+    /// Whether this is an evacuation that no host has started.
+    pub(super) fn is_unclaimed(&self) -> bool {
+        self.is_evacuation() && self.status == "accepted"
+    }
+}
+
+impl Server {
+    /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
+    /// state.
+    pub(super) fn is_idle_in_error(&self) -> bool {
+        self.vm_state == "error" && self.task_state.is_none()
+    }
+}
+
+impl<'a> Tenancy<'a> {
+    /// The evacuations away from the host.
+    pub(super) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
+        let rows = self.migrations.iter();
+        rows.filter(move |row| row.is_evacuation() && self.is_host(row.source.as_deref()))
+    }
+
+    pub(super) fn evacuations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
+        self.evacuations().filter(move |row| row.instance == id)
+    }
+
+    /// Returns an unfinished evacuation from the host. One that Nova left `accepted` does not count once its instance
+    /// is elsewhere.
+    pub(super) fn open_evacuation(self) -> Option<&'a Migration> {
+        self.evacuations().find(|row| {
+            let is_here = self
+                .server(&row.instance)
+                .is_some_and(|it| self.is_here(it));
+            row.is_open() && (is_here || !row.is_unclaimed())
+        })
+    }
+
+    /// Whether nova-compute has destroyed the old guest of every evacuation from the host.
+    pub(super) fn is_cleaned_up(self) -> bool {
+        self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
+    }
+
+    /// Whether the agent last saw a guest active that Nova has evacuated, or is evacuating.
+    pub(super) fn is_duplicated(self, guest: &Guest) -> bool {
+        let server = self.server(&guest.instance);
+        let is_under_way = |row: &Migration| match server.filter(|it| self.is_here(it)) {
+            Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
+            // An unclaimed record may be left over from an earlier stay on the host.
+            None => row.is_open() && !row.is_unclaimed() || row.status == "done",
+        };
+        guest.state != GuestState::Stopped && self.evacuations_of(&guest.instance).any(is_under_way)
+    }
+
+    /// Whether a live migration can no longer produce a guest, given that the host's own guests had ended by this time.
+    pub(super) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
+        let target = row.destination.as_ref();
+        row.is_live()
+            && (server.task_state.is_none() || target.is_none_or(|it| self.has_listed(it, since)))
+    }
+
+    /// The destination of the instance's latest migration, if that was a live one that did not succeed, the guest was not
+    /// seen here, and the destination has not listed its guests since this time.
+    pub(super) fn unchecked_destination(
+        self,
+        server: &Server,
+        since: UtcTime,
+    ) -> Option<&'a String> {
+        let rows = self
+            .migrations
+            .iter()
+            .filter(|row| row.instance == server.id);
+        let row = rows.max_by_key(|row| row.id)?;
+        let was_here = self
+            .own_guest(&server.id)
+            .is_some_and(|it| it.state != GuestState::Stopped);
+        row.destination.as_ref().filter(|host| {
+            row.is_live()
+                && !row.has_succeeded()
+                && !was_here
+                && !self.is_host(Some(host))
+                && !self.has_listed(host, since)
+        })
+    }
+
+    fn has_listed(self, host: &str, since: UtcTime) -> bool {
+        self.polled_at.get(host).is_some_and(|at| *at > since)
+    }
+
+    /// Returns the highest evacuation ID. Other migrations are ignored, because one that came from another cell has
+    /// that cell's ID.
+    pub(super) fn last_evacuation(self) -> u64 {
+        self.evacuations().map(|row| row.id).max().unwrap_or(0)
+    }
+
+    pub(super) fn last_evacuation_of(self, id: &str) -> u64 {
+        self.evacuations_of(id).map(|row| row.id).max().unwrap_or(0)
+    }
+
+    /// The migrations that Nova may still be working on.
+    pub(super) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
+        let rows = move || {
+            self.migrations
+                .iter()
+                .filter(|row| row.instance == server.id)
+        };
+        rows().filter(move |row| {
+            let has_left = server.task_state.is_none() && row.source != server.host;
+            let is_stale = server.is_idle_in_error()
+                || row.is_unclaimed() && has_left
+                || rows().any(|later| later.id > row.id && later.has_succeeded());
+            row.is_open() && !is_stale
+        })
+    }
+
+    /// The instance's latest migration, if it is an evacuation that is still open or has left it in error.
+    pub(super) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
+        let rows = self.migrations.iter();
+        let rows = rows.filter(|row| row.instance == server.id);
+        rows.max_by_key(|row| row.id).filter(|row| {
+            let has_failed = row.status == "failed" && server.vm_state == "error";
+            row.is_evacuation() && (row.is_open() || has_failed)
+        })
+    }
+
+    /// Whether the instance has moved to another host. Nova updates the migration, the host and the task in any order,
+    /// so all three must agree.
+    pub(super) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
+        let is_confirmed = match newest {
+            Some(row) if row.has_succeeded() => row.destination == server.host,
+            Some(row) if !row.is_unclaimed() => false,
+            // The move is recorded in an older migration, or someone used other means.
+            _ => self.open_migrations(server).next().is_none(),
+        };
+        is_confirmed
+            && server.task_state.is_none()
+            && server.host.is_some()
+            && !self.is_here(server)
+    }
+
+    /// Whether every host that may have started the instance has listed its guests since this time, without it.
+    pub(super) fn has_no_copy(self, id: &'a str, since: UtcTime) -> bool {
+        let is_begun = |row: &&Migration| row.status == "failed" || row.is_open();
+        let begun = self.evacuations_of(id).filter(is_begun);
+        let mut targets = begun.filter_map(|row| row.destination.as_ref());
+        self.copies(id).next().is_none() && targets.all(|host| self.has_listed(host, since))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::failover::core::targets::Targets;
+
+    #[test]
+    fn an_instance_has_moved_only_when_migration_host_and_task_agree() {
+        for (status, host, task, expected) in [
+            ("done", "target", None, true),
+            ("completed", "target", None, true),
+            ("pre-migrating", "target", None, false),
+            ("done", "source", None, false),
+            ("done", "third", None, false),
+            ("done", "target", Some("rebuild_spawning"), false),
+            ("accepted", "target", None, true),
+            ("accepted", "source", None, false),
+        ] {
+            let server = Server {
+                host: Some(host.to_owned()),
+                task_state: task.map(str::to_owned),
+                ..Server::default()
+            };
+            let row = Migration {
+                id: 1,
+                instance: server.id.clone(),
+                kind: "evacuation".to_owned(),
+                status: status.to_owned(),
+                source: Some("source".to_owned()),
+                destination: Some("target".to_owned()),
+            };
+            let tenancy = Tenancy {
+                host: "source",
+                nova_host: "source",
+                servers: &[],
+                migrations: std::slice::from_ref(&row),
+                guests: &[],
+                polled_at: &BTreeMap::new(),
+                preflight: None,
+                targets: &Targets::default(),
+                hosting: None,
+                fences: None,
+            };
+            let actual = tenancy.has_moved(&server, Some(&row));
+            assert_eq!(actual, expected, "{status} {host} {task:?}");
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Tracks the conditions that would block a failover and journals persistent ones, so that operators are notified
+//! before a host fails.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use crate::failover::core::coverage::{Blocker, Reason};
+use crate::failover::core::{Cause, Event, EventKind};
+use crate::model::UtcTime;
+
+/// How long a blocker must persist before it is journalled. Longer than an API restart takes.
+const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
+
+const CLOUD_UNLISTED: &str = "cloud_unlisted";
+
+/// The blockers of one term as the leader.
+#[derive(Default)]
+pub(super) struct Blockers {
+    pub(super) current: Vec<Blocker>,
+    /// When each blocker first appeared, by code; None once the blocker is journalled.
+    known: BTreeMap<String, Option<Instant>>,
+}
+
+impl Blockers {
+    /// Returns the journal entries that are due.
+    pub(super) fn update(
+        &mut self,
+        current: Vec<Blocker>,
+        now: Instant,
+        at: UtcTime,
+    ) -> Vec<Event> {
+        let mut entries = Vec::new();
+        self.known.retain(|code, since| {
+            let persists = current.iter().any(|it| it.code == *code);
+            if !persists && since.is_none() {
+                entries.push((EventKind::Unblocked, format!("{code}: resolved")));
+            }
+            persists
+        });
+        for Blocker {
+            code,
+            message,
+            remedy,
+            ..
+        } in &current
+        {
+            let since = self.known.entry(code.clone()).or_insert(Some(now));
+            if since.take_if(|at| now >= *at + ANNOUNCE_AFTER).is_some() {
+                entries.push((EventKind::Blocked, format!("{code}: {message}; {remedy}")));
+            }
+        }
+        self.current = current;
+        let event = |(kind, message)| Event {
+            at,
+            host: String::new(),
+            incident: None,
+            kind,
+            message,
+            basis: None,
+        };
+        entries.into_iter().map(event).collect()
+    }
+}
+
+/// Every code that a blocker can have.
+pub(super) fn codes() -> Vec<&'static str> {
+    let own = [
+        Cause::OpenStackUnavailable.as_str(),
+        CLOUD_UNLISTED,
+        Reason::StopFile.as_str(),
+    ];
+    own.into_iter()
+        .chain(Blocker::reasons().map(Reason::as_str))
+        .collect()
+}
+
+pub(super) fn openstack_unavailable(error: &str) -> Blocker {
+    Blocker {
+        code: Cause::OpenStackUnavailable.to_string(),
+        is_of_cloud: true,
+        message: format!("no host is fenced while OpenStack cannot be used: {error}"),
+        remedy:
+            "check Keystone, Nova and the decider's credentials, and reload it if they have changed"
+                .to_owned(),
+    }
+}
+
+pub(super) fn cloud_unlisted(error: &str) -> Blocker {
+    Blocker {
+        code: CLOUD_UNLISTED.to_owned(),
+        is_of_cloud: true,
+        message: format!("the decider cannot list the cloud: {error}"),
+        remedy: "fix that, and run compute-ha coverage".to_owned(),
+    }
+}
+
+pub(super) fn stop_file() -> Blocker {
+    Blocker {
+        code: Reason::StopFile.to_string(),
+        is_of_cloud: false,
+        message: "the stop file suspends all actions".to_owned(),
+        remedy: "remove the file named by [decider] stop_file".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_persistent_blockers_are_journalled_and_only_once() {
+        let (mut blockers, start) = (Blockers::default(), crate::support::clock::now());
+        let mut journalled = Vec::new();
+        for second in 0..200 {
+            let is_blocked = (5..20).contains(&second) || (50..150).contains(&second);
+            let current =
+                Vec::from_iter(is_blocked.then(|| openstack_unavailable(&second.to_string())));
+            let now = start + Duration::from_secs(second);
+            let events = blockers.update(current, now, UtcTime::from_unix_micros(0));
+            journalled.extend(events.into_iter().map(|it| (second, it.kind)));
+        }
+        assert_eq!(
+            journalled,
+            [(80, EventKind::Blocked), (150, EventKind::Unblocked)]
+        );
+    }
+}

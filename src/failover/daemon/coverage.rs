@@ -1,0 +1,381 @@
+//! Computes and publishes the coverage report while this decider leads.
+//!
+//! Each report is made on a thread of its own, with its own connections, from a copy of the leader's state. A step
+//! pays only for that copy.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::Arc;
+use std::thread::{self, JoinHandle};
+use std::time::{Duration, Instant};
+
+use serde::de::IgnoredAny;
+use tokio::sync::oneshot;
+
+use super::setup::Setup;
+use crate::db::Database;
+use crate::failover::core::coverage::{
+    self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
+    Protection, Reason,
+};
+use crate::failover::core::{Facts, Incident, Mode, Order, Phase, Policy, State};
+use crate::failover::evidence::Topology;
+use crate::failover::journal::{Journal, JournalError};
+use crate::failover::nova::Nova;
+use crate::model::Secret;
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::support::metrics::{self, metrics};
+
+/// The pause between scheduled reports, as a multiple of the previous report's duration. It is clamped to between
+/// `PAUSE_MIN` and `PERIOD`.
+const PAUSE_SHARE: u32 = 20;
+const PAUSE_MIN: Duration = Duration::from_secs(60);
+const PERIOD: Duration = Duration::from_secs(300);
+
+/// Maximum number of rows and instances per transaction. A transaction locks the lease row and so could delay a step.
+const BATCH_ITEMS_MAX: usize = 2500;
+
+/// The pause after each transaction, which lets a decision step commit.
+const BATCH_PAUSE: Duration = Duration::from_millis(10);
+
+/// The timeout for reading a report's input.
+const DURATION_MAX: Duration = Duration::from_secs(1800);
+
+metrics! {
+    /// The coverage report's metrics.
+    METRICS:
+    HOSTS = Gauge::new("ceilometer_ha_decider_coverage_hosts", &["mode", "protection"],
+        "Compute hosts in the latest coverage report; in observe mode, by what auto would do; leader only")
+        .last_label_is(protections);
+    INSTANCES = Gauge::new("ceilometer_ha_decider_coverage_instances", &["mode", "protection"],
+        "Instances in the latest coverage report; in observe mode, by what auto would do; leader only")
+        .last_label_is(protections);
+    GAPS = Gauge::new("ceilometer_ha_decider_coverage_gaps", &["mode", "reason"],
+        "Instances that a reason leaves unprotected or in need of approval; only reasons that occur; leader only")
+        .last_label_is(|| Reason::ALL.map(Reason::as_str).into());
+    FAILING = Gauge::new("ceilometer_ha_decider_coverage_failing", &[],
+        "1 if the latest attempt at a coverage report failed, otherwise 0; leader with credentials only");
+}
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+
+/// A digest of each published row, by host. None for a row of an earlier leader.
+pub type Digests = BTreeMap<String, Option<u64>>;
+
+/// Schedules the coverage reports of one leadership term. Dropping it cancels the running report.
+#[derive(Default)]
+pub(super) struct Schedule {
+    /// When the next report is due; None before the term's first step.
+    due: Option<Instant>,
+    is_requested: bool,
+    /// The thread, and a channel that cancels it when dropped.
+    running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
+    digests: Option<Digests>,
+    /// The blockers that the latest successful report found. `error` is why the latest attempt failed.
+    pub(super) blockers: Vec<Blocker>,
+    pub(super) error: Option<String>,
+    /// The number of open incidents after the previous step, and whether Nova could be used.
+    before: (usize, bool),
+}
+
+/// The result of a report thread.
+#[derive(Default)]
+struct Finished {
+    digests: Option<Digests>,
+    /// None if the report failed.
+    figures: Option<Figures>,
+    error: Option<String>,
+    took: Duration,
+}
+
+/// The values of the metrics, by their labels, and the blockers.
+#[derive(Default)]
+struct Figures {
+    hosts: BTreeMap<(Mode, Protection), usize>,
+    instances: BTreeMap<(Mode, Protection), usize>,
+    gaps: BTreeMap<(Mode, Reason), usize>,
+    blockers: Vec<Blocker>,
+}
+
+/// Everything that one report needs.
+pub struct Job {
+    /// The leader's settings.
+    pub policy: Policy,
+    /// The settings that identify failure domains, roles and storage networks.
+    pub topology: Topology,
+    /// The leader's state after a step.
+    pub state: State,
+    /// The facts of that step.
+    pub facts: Facts,
+    /// The Nova client; None without credentials.
+    pub nova: Option<Arc<Nova>>,
+    /// The database that holds the evidence.
+    pub database: Database,
+    /// The journal handle that holds the lease.
+    pub journal: Journal,
+    /// The lease's token.
+    pub token: u64,
+}
+
+impl Schedule {
+    /// Collects a finished report, and starts one that is due. Call it after each committed step.
+    pub(super) fn poll(
+        &mut self,
+        connection: &Secret,
+        (journal, token): (&Journal, u64),
+        setup: &Setup,
+        (state, facts): (&State, &Facts),
+    ) {
+        if let Some((thread, _)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
+            let finished = thread.join().unwrap_or_default();
+            let pause = (finished.took * PAUSE_SHARE).clamp(PAUSE_MIN, PERIOD);
+            (self.digests, self.due) = (finished.digests, Some(clock::now() + pause));
+            update_metrics(finished.figures.as_ref(), facts.decider.has_nova);
+            self.error = finished.error;
+            if let Some(figures) = finished.figures {
+                self.blockers = figures.blockers;
+            }
+        }
+        // The report is out of date when an incident ends, or when Nova returns after the report has failed.
+        let now = (state.stored().incidents.len(), state.nova_error().is_none());
+        let (incidents, was_usable) = std::mem::replace(&mut self.before, now);
+        if now.0 < incidents || now.1 && !was_usable && self.error.is_some() {
+            self.due = Some(clock::now());
+        }
+        let mut orders = facts.commands.iter().map(|command| &command.order);
+        self.is_requested |= orders.any(|order| *order == Order::RefreshCoverage);
+        // The first device checks run during the startup period.
+        let due = *self.due.get_or_insert(clock::now() + setup.policy.startup);
+        let is_due = clock::now() >= due && !state.stored().incidents.values().any(needs_nova);
+        if self.running.is_some() || !(self.is_requested || is_due) {
+            return;
+        }
+        (self.is_requested, self.due) = (false, Some(clock::now() + PERIOD));
+        let mut start = || -> Result<_, Error> {
+            let job = Job {
+                policy: setup.policy.clone(),
+                topology: setup.topology.clone(),
+                state: state.clone(),
+                facts: facts.clone(),
+                nova: setup.files.nova.clone(),
+                database: Database::new(connection, false)?,
+                journal: journal.sibling(connection)?,
+                token,
+            };
+            spawn(job, self.digests.take())
+        };
+        match start() {
+            Ok(running) => self.running = Some(running),
+            Err(error) => {
+                tracing::warn!("failed to start a coverage report: {}", Chain(&*error));
+                update_metrics(None, facts.decider.has_nova);
+            }
+        }
+    }
+}
+
+impl Drop for Schedule {
+    fn drop(&mut self) {
+        clear();
+    }
+}
+
+impl Job {
+    /// Makes one report, and publishes the rows that differ from `digests` and then the summary or the error.
+    pub async fn run(self, digests: &mut Option<Digests>) -> Result<Coverage, Error> {
+        let attempted_at = self.facts.decider.read_at;
+        let result = match tokio::time::timeout(DURATION_MAX, self.input()).await {
+            Ok(input) => input.map(|input| coverage::assess(&input)),
+            Err(_) => Err("timed out reading Nova and the database".into()),
+        };
+        let (summary, error) = match &result {
+            Ok(coverage) => {
+                // After an error, the published rows are unknown.
+                *digests = Some(self.publish(&coverage.hosts, digests.take()).await?);
+                (Some(coverage.summary.clone()), None)
+            }
+            Err(error) => {
+                let earlier = self.journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+                let summary = earlier.and_then(|(_, it): (_, Latest)| it.summary);
+                (summary, Some(Chain(&**error).to_string()))
+            }
+        };
+        let latest = Latest {
+            attempted_at,
+            error,
+            summary,
+        };
+        let documents = [(LATEST_NAME.to_owned(), latest)];
+        let journal = &self.journal;
+        journal
+            .publish(self.token, LATEST_KIND, &documents, &[])
+            .await?;
+        journal.close().await;
+        self.database.close().await;
+        result
+    }
+
+    /// Reads the report's input. Guests are read after Nova, so that a new instance is not mistaken for one that no
+    /// agent reports.
+    async fn input(&self) -> Result<Input, Error> {
+        let nova = self.nova.as_ref();
+        let nova = nova.ok_or("no OpenStack credentials are configured")?;
+        let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
+        let names = Vec::from_iter(self.facts.hosts.keys().cloned());
+        let observers = self.database.storage_observers(&names, &self.topology);
+        let (storage_observers, guests) = (observers.await?, self.database.all_guests().await?);
+        let samples = coverage::samples(&cloud, &guests, &self.policy);
+        Ok(Input {
+            preflight: nova.detached().preflight(&samples).await,
+            storage_observers,
+            guests,
+            policy: self.policy.clone(),
+            state: self.state.clone(),
+            facts: self.facts.clone(),
+            cloud,
+        })
+    }
+
+    async fn publish(
+        &self,
+        rows: &[HostRow],
+        old: Option<Digests>,
+    ) -> Result<Digests, JournalError> {
+        let (journal, token) = (&self.journal, self.token);
+        let mut old = match old {
+            Some(old) => old,
+            None => {
+                let found = journal.published::<IgnoredAny>(HOST_KIND).await?;
+                found.into_iter().map(|(name, ..)| (name, None)).collect()
+            }
+        };
+        let (mut new, mut batch, mut items) = (Digests::new(), Vec::new(), 0);
+        for row in rows {
+            let digest = Some(digest(row));
+            new.insert(row.host.clone(), digest);
+            if old.remove(&row.host) != Some(digest) {
+                batch.push((row.host.clone(), row));
+                items += 1 + row.instances.len();
+            }
+            if items >= BATCH_ITEMS_MAX {
+                journal.publish(token, HOST_KIND, &batch, &[]).await?;
+                (batch, items) = (Vec::new(), 0);
+                tokio::time::sleep(BATCH_PAUSE).await;
+            }
+        }
+        let removed = Vec::from_iter(old.into_keys());
+        if !batch.is_empty() || !removed.is_empty() {
+            journal.publish(token, HOST_KIND, &batch, &removed).await?;
+        }
+        Ok(new)
+    }
+}
+
+impl Figures {
+    fn of(coverage: &Coverage) -> Self {
+        let mut figures = Figures {
+            blockers: coverage::blockers(&coverage.hosts),
+            ..Figures::default()
+        };
+        for row in &coverage.hosts {
+            let counts = row.counts();
+            for protection in Protection::ALL {
+                let labels = (row.mode, protection);
+                *figures.hosts.entry(labels).or_default() +=
+                    usize::from(row.protection == protection);
+                *figures.instances.entry(labels).or_default() += counts.get(protection);
+            }
+            for (reason, instances) in row.reasons() {
+                if reason.effect() != Protection::Protected {
+                    *figures.gaps.entry((row.mode, reason)).or_default() += instances;
+                }
+            }
+        }
+        figures
+    }
+}
+
+/// Whether a failover is in progress, which a listing of the whole cloud should not slow down.
+fn needs_nova(incident: &Incident) -> bool {
+    let phases = [Phase::Fencing, Phase::Fenced, Phase::Evacuating];
+    phases.contains(&incident.phase) && incident.needs.is_empty()
+}
+
+fn spawn(
+    job: Job,
+    mut digests: Option<Digests>,
+) -> Result<(JoinHandle<Finished>, oneshot::Sender<()>), Error> {
+    let (cancel, cancelled) = oneshot::channel();
+    let has_nova = job.nova.is_some();
+    let work = move || {
+        let began = clock::now();
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build().map_err(Error::from);
+        let result = runtime.and_then(|runtime| {
+            runtime.block_on(async {
+                tokio::select! {
+                    result = job.run(&mut digests) => result.map(Some),
+                    _ = cancelled => Ok(None),
+                }
+            })
+        });
+        let error = result
+            .as_ref()
+            .err()
+            .filter(|_| has_nova)
+            .map(|it| Chain(&**it).to_string());
+        if let Some(error) = &error {
+            tracing::warn!("the coverage report failed: {error}");
+        }
+        let figures = result.ok().flatten().as_ref().map(Figures::of);
+        Finished {
+            digests,
+            figures,
+            error,
+            took: clock::now() - began,
+        }
+    };
+    let builder = thread::Builder::new().name("coverage".to_owned());
+    Ok((builder.spawn(work)?, cancel))
+}
+
+/// Updates the coverage metrics. After a failure, they keep the values of the last successful report.
+fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
+    if !has_nova {
+        return clear();
+    }
+    metrics::change(|| {
+        FAILING.set(&[], figures.is_none());
+        let Some(figures) = figures else { return };
+        for (gauge, counts) in [(&HOSTS, &figures.hosts), (&INSTANCES, &figures.instances)] {
+            gauge.clear();
+            for ((mode, protection), count) in counts {
+                gauge.set(&[mode.as_str(), protection.as_str()], *count);
+            }
+        }
+        GAPS.clear();
+        for ((mode, reason), count) in &figures.gaps {
+            GAPS.set(&[mode.as_str(), reason.as_str()], *count);
+        }
+    });
+}
+
+/// Removes the metrics, which a standby does not have.
+fn clear() {
+    metrics::change(|| {
+        for gauge in [&HOSTS, &INSTANCES, &GAPS, &FAILING] {
+            gauge.clear();
+        }
+    });
+}
+
+fn protections() -> Vec<&'static str> {
+    Protection::ALL.map(Protection::as_str).into()
+}
+
+fn digest(row: &HostRow) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    row.hash(&mut hasher);
+    hasher.finish()
+}

@@ -1,0 +1,298 @@
+//! Runs the decider's loop: lease, commands, evidence, step, commit, actions.
+//!
+//! A standby reads the evidence too, so that a takeover does not restart the startup period.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::oneshot;
+use tokio::time::sleep_until;
+
+use super::continuity::{Continuity, Interruption, Read};
+use super::executor::Executor;
+use super::health::DeciderHealth;
+use super::leadership::Leadership;
+use super::outbox::Notifier;
+use super::setup::Setup;
+use super::{guard, telemetry};
+use crate::config::Settings;
+use crate::db::{Database, StoreError};
+use crate::failover::core::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
+use crate::failover::evidence::Evidence;
+use crate::failover::journal::{Journal, JournalError};
+use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+
+/// The time from the start of one pass to the next, unless a reply arrives sooner.
+const PASS_PERIOD: Duration = Duration::from_millis(500);
+
+/// The shortest pause between passes, in which replies accumulate.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+
+pub(super) struct Driver {
+    setups: Shared<Setup>,
+    health: Arc<DeciderHealth>,
+    connection: Secret,
+    database: Database,
+    survey_database: Arc<Database>,
+    evidence: Evidence,
+    continuity: Continuity,
+    /// Whether the latest read succeeded. A decider that cannot read does not take or renew the lease.
+    can_read: bool,
+    leadership: Leadership,
+    executor: Arc<Executor>,
+    notifier: Notifier,
+    facts: Facts,
+    /// The uptime at which each host was last powered off. This map persists across leadership terms and does not
+    /// depend on the database.
+    powered_off: BTreeMap<String, Duration>,
+}
+
+impl Driver {
+    /// Creates the driver. Fails only if the database URL is invalid.
+    pub(super) fn new(
+        settings: &Settings,
+        setups: Shared<Setup>,
+        health: Arc<DeciderHealth>,
+    ) -> Result<Self, StoreError> {
+        let (connection, setup) = (&settings.database.connection, setups.get());
+        let survey_database = Arc::new(Database::new(connection, false)?);
+        let never = UtcTime::from_unix_micros(0);
+        telemetry::show_modes(&setup.policy);
+        let (mode, missing) = (setup.policy.mode.as_str(), setup.missing().join(", "));
+        let missing = Some(missing.as_str()).filter(|it| !it.is_empty());
+        tracing::info!(mode, missing, "decider started");
+        Ok(Driver {
+            connection: connection.clone(),
+            database: Database::new(connection, false)?,
+            evidence: Evidence::new(setup.topology.clone()),
+            continuity: Continuity::default(),
+            can_read: false,
+            leadership: Leadership::new(Journal::new(connection)?),
+            executor: Arc::new(Executor::new(setup, vec![], Arc::clone(&survey_database))),
+            notifier: Notifier::new(settings)?,
+            facts: Facts {
+                decider: Decider {
+                    host: settings.host.clone(),
+                    lease: None,
+                    standbys: Vec::new(),
+                    read_at: never,
+                    continuous_since: never,
+                    is_stopped: false,
+                    has_nova: false,
+                    powered_off: BTreeSet::new(),
+                },
+                hosts: BTreeMap::new(),
+                devices: BTreeMap::new(),
+                replies: Vec::new(),
+                commands: Vec::new(),
+            },
+            powered_off: BTreeMap::new(),
+            setups,
+            health,
+            survey_database,
+        })
+    }
+
+    /// Runs until `stop`. A pass is never interrupted, so every journalled action is also attempted.
+    pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
+        let mut is_failing = false;
+        loop {
+            let began = clock::now();
+            let result = self.pass().await;
+            telemetry::PASSES.observe(&[], clock::now().saturating_duration_since(began));
+            is_failing = self.report(result, is_failing);
+            tokio::select! {
+                biased;
+                _ = &mut stop => break,
+                () = self.pause(began + PASS_PERIOD) => {}
+            }
+        }
+        if let Err(error) = self.leadership.shut_down().await {
+            tracing::warn!("failed to release the lease: {}", Chain(&error));
+        }
+    }
+
+    async fn pause(&mut self, until: Instant) {
+        tokio::time::sleep(PAUSE_MIN).await;
+        match &mut self.leadership.term {
+            Some(term) => drop(tokio::time::timeout_at(until.into(), term.await_reply()).await),
+            None => sleep_until(until.into()).await,
+        }
+    }
+
+    /// Logs and publishes a pass's result. Returns whether it failed.
+    fn report(&mut self, result: Result<(), JournalError>, was_failing: bool) -> bool {
+        let Err(error) = result else {
+            if was_failing {
+                tracing::info!("the decider can use the database again");
+            }
+            let mut blockers = self.leadership.blockers().iter();
+            self.health.pass_ended(
+                blockers
+                    .find(|it| it.is_of_cloud)
+                    .map(|it| it.message.clone()),
+            );
+            return false;
+        };
+        if matches!(error, JournalError::Deposed) {
+            self.leadership.end_term(&error.to_string());
+        }
+        let problem = format!("the decider's pass failed: {}", Chain(&error));
+        if let Some(suppressed) = now_and_then("decider pass", "", clock::now()) {
+            tracing::warn!(suppressed, "{problem}; retrying");
+        }
+        self.health.pass_ended(Some(problem));
+        true
+    }
+
+    async fn pass(&mut self) -> Result<(), JournalError> {
+        self.leadership.check_expiry();
+        let setup = self.configure();
+        self.check_stop_file(&setup).await;
+        // A lease or command error must not interrupt the reading of evidence, so it is returned only after the read.
+        let prepared = self.prepare(&setup).await;
+        self.notifier.follow(&self.leadership, &setup).await;
+        let now = self.read().await?;
+        prepared?;
+        self.leadership.check_expiry();
+        self.decide(&setup, now).await?;
+        self.leadership.prune(&setup).await;
+        Ok(())
+    }
+
+    /// Applies a reload, if there was one.
+    fn configure(&mut self) -> Arc<Setup> {
+        let setup = self.setups.get();
+        if !Arc::ptr_eq(&setup, &self.executor.setup) {
+            self.evidence.configure(&setup.topology);
+            self.rebuild_executor(Arc::clone(&setup));
+            // The lease records the timeouts, so it must be renewed before an effect uses longer ones.
+            self.leadership.renew_soon();
+            telemetry::show_modes(&setup.policy);
+        }
+        self.facts.decider.has_nova = setup.files.nova.is_some();
+        setup
+    }
+
+    fn rebuild_executor(&mut self, setup: Arc<Setup>) {
+        let agents = self.facts.hosts.keys().cloned().collect();
+        let executor = Executor::new(setup, agents, Arc::clone(&self.survey_database));
+        let devices = executor.fencer.as_ref().map(|fencer| fencer.devices());
+        self.facts.devices = devices.unwrap_or_default();
+        self.executor = Arc::new(executor);
+    }
+
+    async fn check_stop_file(&mut self, setup: &Setup) {
+        let reason = guard::stop_reason(setup.stop_file.clone()).await;
+        match (&reason, self.facts.decider.is_stopped) {
+            (Some(reason), false) => tracing::warn!("all actions are suspended: {reason}"),
+            (None, true) => tracing::info!("the stop file is gone; actions resume"),
+            _ => {}
+        }
+        self.facts.decider.is_stopped = reason.is_some();
+        telemetry::STOPPED.set(&[], reason.is_some());
+    }
+
+    /// Maintains the lease, and collects the leader's replies and commands.
+    async fn prepare(&mut self, setup: &Setup) -> Result<(), JournalError> {
+        self.facts.commands.clear();
+        let leadership = &mut self.leadership;
+        if self.can_read {
+            leadership.maintain(setup, &mut self.facts.decider).await?;
+        }
+        if let Some(term) = &mut leadership.term {
+            term.collect_replies();
+            self.facts.commands = leadership.journal.pending_commands().await?;
+        }
+        Ok(())
+    }
+
+    /// Updates the evidence. Returns the time at which a step may use it, or None if the step must wait for the next pass.
+    async fn read(&mut self) -> Result<Option<UtcTime>, StoreError> {
+        let could_read = std::mem::take(&mut self.can_read);
+        let (wanted, began, before) = (self.wanted(), clock::now(), clock::uptime());
+        let hosts = &mut self.facts.hosts;
+        let pass = self.evidence.read(&self.database, hosts, wanted).await?;
+        let (since, interruption) = self.continuity.record(Read {
+            database: (pass.began_at, pass.ended_at),
+            uptime: (before, clock::uptime()),
+        });
+        self.can_read = true;
+        self.facts.decider.read_at = pass.began_at;
+        self.facts.decider.continuous_since = since;
+        telemetry::evidence_read(began, pass.hosts_read);
+        if pass.is_list_changed {
+            self.rebuild_executor(Arc::clone(&self.executor.setup));
+        }
+        if let Some(interruption) = interruption {
+            tracing::warn!("restarting the startup period: {interruption}");
+            telemetry::INTERRUPTIONS.inc(&[]);
+        }
+        // After a jump, the times of the lease and of the hosts that were not read belong to the old clock.
+        let has_jumped = matches!(interruption, Some(Interruption::ClockJump(_)));
+        if has_jumped {
+            self.evidence.reset();
+            self.leadership.renew_soon();
+        }
+        Ok((could_read && !has_jumped).then_some(pass.ended_at))
+    }
+
+    /// Returns the hosts whose evidence must be reread for the next step.
+    fn wanted(&self) -> BTreeSet<String> {
+        let term = self.leadership.term.iter();
+        let mut wanted = BTreeSet::from_iter(term.flat_map(|it| &it.relied_on).cloned());
+        for command in &self.facts.commands {
+            if let Order::Explain { host } | Order::ConfirmIdentity { host } = &command.order {
+                let names: HostNames<'_> = self.facts.hosts.keys().map(String::as_str).collect();
+                if let Resolved::Host(agent) = names.resolve(host) {
+                    wanted.insert(agent.to_owned());
+                }
+            }
+        }
+        wanted
+    }
+
+    /// As the leader, runs one step, commits its report and only then starts its actions.
+    async fn decide(&mut self, setup: &Setup, now: Option<UtcTime>) -> Result<(), JournalError> {
+        let leadership = &mut self.leadership;
+        let Some((term, now)) = leadership.term.as_mut().zip(now) else {
+            return Ok(());
+        };
+        let uptime = clock::uptime();
+        (self.powered_off).retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+        self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
+        let step = term.step(&leadership.journal, &setup.policy, &mut self.facts, now);
+        let (requests, powered_off) = match step.await {
+            Ok(result) => result,
+            Err(error) => {
+                leadership.end_term("a journal commit failed");
+                return Err(error);
+            }
+        };
+        (self.powered_off).extend(powered_off.into_iter().map(|host| (host, uptime)));
+        let hands_over = requests.iter().any(|it| it.action == Action::HandOver);
+        for request in requests {
+            term.spawn(request, &self.executor, &mut leadership.effects);
+        }
+        term.publish_previews(&leadership.journal).await;
+        if let Some(state) = &term.state {
+            let lease = (&*leadership.journal, term.token);
+            (term.coverage).poll(&self.connection, lease, setup, (state, &self.facts));
+        }
+        // If the commit fails, the next term detects the blockers again, so no journal entry is lost.
+        if let Err(error) = term
+            .follow_blockers(&leadership.journal, &setup.policy, &self.facts)
+            .await
+        {
+            leadership.end_term("a journal commit failed");
+            return Err(error);
+        }
+        match hands_over {
+            true => leadership.hand_over().await,
+            false => Ok(()),
+        }
+    }
+}

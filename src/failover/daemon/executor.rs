@@ -1,0 +1,192 @@
+//! Runs the core's actions against Nova, the fence devices and the database. It makes no choices and never retries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::guard::Permit;
+use super::setup::Setup;
+use crate::db::{Database, StoreError};
+use crate::failover::core::{
+    Action, Failure, FailureKind, KDUMP_WAIT, Outcome, Request, Survey, match_services,
+};
+use crate::failover::fence::Fencer;
+use crate::failover::nova::Nova;
+use crate::model::{HostNames, Resolved, UtcTime};
+use crate::support::log::Chain;
+
+/// The clients for one configuration and one set of hosts.
+pub(super) struct Executor {
+    pub(super) setup: Arc<Setup>,
+    pub(super) fencer: Option<Fencer>,
+    agents: Vec<String>,
+    /// Separate from the evidence reader's connection, which a survey must not delay.
+    database: Arc<Database>,
+}
+
+impl Executor {
+    pub(super) fn new(setup: Arc<Setup>, agents: Vec<String>, database: Arc<Database>) -> Self {
+        let (names, timeout) = (
+            agents.iter().map(String::as_str),
+            setup.policy.fence_timeout,
+        );
+        let file = setup.files.devices.as_ref();
+        Executor {
+            fencer: file.map(|file| Fencer::new(file, names, timeout)),
+            setup,
+            agents,
+            database,
+        }
+    }
+
+    /// Runs one action. The clients enforce `api_timeout` and `fence_timeout`.
+    pub(super) async fn run(&self, request: &Request, permit: &Permit) -> Result<Outcome, Failure> {
+        if request.action.is_effect() {
+            permit.check(&self.setup.stop_file).await?;
+        }
+        let (host, done) = (request.host.as_str(), |()| Outcome::Done);
+        match &request.action {
+            Action::ListServices => {
+                let agents = self.agents.iter().map(String::as_str);
+                let services = self.nova()?.services().await?;
+                Ok(Outcome::Services(match_services(agents, services)))
+            }
+            Action::Survey {
+                nova_host,
+                instances,
+                traced,
+            } => {
+                let survey = self.survey(host, nova_host.as_deref(), instances, traced);
+                survey.await.map(Outcome::Survey)
+            }
+            Action::ListGuests => {
+                let list = self.query(self.database.guest_list(host));
+                list.await.map(Outcome::Guests)
+            }
+            Action::CheckDevices => self.fencer()?.check(host).await.map(Outcome::Devices),
+            Action::PowerStatus { level } => {
+                let status = self.fencer()?.power_status(host, level);
+                status.await.map(Outcome::Power)
+            }
+            Action::AwaitKdump => {
+                let notice = self.fencer()?.await_kdump(host, KDUMP_WAIT);
+                notice.await.map(Outcome::Kdump)
+            }
+            Action::PowerOff { level } => self.fencer()?.power_off(host, level).await.map(done),
+            Action::PowerOn { level } => self.fencer()?.power_on(host, level).await.map(done),
+            Action::InspectCeph { cluster } => {
+                let inspection = self.fencer()?.inspect_ceph(cluster);
+                inspection.await.map(Outcome::Ceph)
+            }
+            Action::ReadBlocklist { cluster } => {
+                self.fencer()?.blocked(cluster).await.map(Outcome::Blocked)
+            }
+            Action::Blocklist { cluster, addresses } => {
+                self.fencer()?.blocklist(cluster, addresses).await.map(done)
+            }
+            Action::Unblocklist { cluster, addresses } => {
+                let removal = self.fencer()?.unblocklist(cluster, addresses);
+                removal.await.map(done)
+            }
+            Action::Disable { service, reason } => {
+                self.nova()?.disable(service, reason).await.map(done)
+            }
+            Action::Enable { service } => self.nova()?.enable(service).await.map(done),
+            Action::ForceDown { service, is_down } => {
+                self.nova()?.force_down(service, *is_down).await.map(done)
+            }
+            Action::Evacuate { instance, target } => self
+                .nova()?
+                .evacuate(instance, target.as_deref())
+                .await
+                .map(done),
+            Action::Stop { instance } => self.nova()?.stop(instance).await.map(done),
+            Action::Start { instance } => self.nova()?.start(instance).await.map(done),
+            Action::Reboot { instance } => self.nova()?.reboot(instance).await.map(done),
+            Action::CheckRights { samples } => {
+                Ok(Outcome::Preflight(self.nova()?.preflight(samples).await))
+            }
+            Action::ListCrashes => self
+                .query(self.database.crashes())
+                .await
+                .map(Outcome::Crashes),
+            // The driver ends the term.
+            Action::HandOver => Ok(Outcome::Done),
+        }
+    }
+
+    async fn survey(
+        &self,
+        host: &str,
+        nova_host: Option<&str>,
+        instances: &[String],
+        traced: &[String],
+    ) -> Result<Survey, Failure> {
+        let nova = match nova_host {
+            Some(name) => Some(self.nova()?.inventory(name, instances, traced).await?),
+            None => None,
+        };
+        let servers = nova.iter().flat_map(|inventory| &inventory.servers);
+        let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
+        // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
+        let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
+        let rows = rows.filter(|row| traced.contains(&row.instance));
+        let polled_at = self
+            .polled_at(rows.flat_map(|row| &row.destination).collect())
+            .await?;
+        let guests = self.query(self.database.guests(host, &ids)).await?;
+        Ok(Survey {
+            nova,
+            guests,
+            polled_at,
+        })
+    }
+
+    /// When the agents of these Nova hosts last listed all their guests.
+    async fn polled_at(
+        &self,
+        hosts: BTreeSet<&String>,
+    ) -> Result<BTreeMap<String, UtcTime>, Failure> {
+        if hosts.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let agents = HostNames::from_iter(self.agents.iter().map(String::as_str));
+        let agent_of = |host: &String| match agents.resolve(host) {
+            Resolved::Host(agent) => Some(agent.to_owned()),
+            Resolved::Ambiguous(_) | Resolved::Unknown => None,
+        };
+        let names = Vec::from_iter(hosts.iter().filter_map(|host| agent_of(host)));
+        let polls = self.query(self.database.complete_polls(&names)).await?;
+        let entry = |host: &String| Some((host.clone(), *polls.get(&agent_of(host)?)?));
+        Ok(hosts.into_iter().filter_map(entry).collect())
+    }
+
+    async fn query<T>(
+        &self,
+        query: impl Future<Output = Result<T, StoreError>>,
+    ) -> Result<T, Failure> {
+        let message = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
+            Ok(Ok(rows)) => return Ok(rows),
+            Ok(Err(error)) => Chain(&error).to_string(),
+            Err(_) => "timed out reading the instances' current state".to_owned(),
+        };
+        let kind = FailureKind::Unknown;
+        Err(Failure { kind, message })
+    }
+
+    fn nova(&self) -> Result<&Nova, Failure> {
+        let nova = self.setup.files.nova.as_deref();
+        nova.ok_or_else(|| not_configured("OpenStack credentials"))
+    }
+
+    fn fencer(&self) -> Result<&Fencer, Failure> {
+        let fencer = self.fencer.as_ref();
+        fencer.ok_or_else(|| not_configured("fence devices"))
+    }
+}
+
+fn not_configured(what: &str) -> Failure {
+    Failure {
+        kind: FailureKind::NotSent,
+        message: format!("no {what} are configured"),
+    }
+}

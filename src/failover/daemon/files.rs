@@ -1,0 +1,143 @@
+//! Loads the decider's OpenStack credentials, fence devices and notification channels.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use sha2::{Digest, Sha256};
+
+use crate::app::DaemonError;
+use crate::app::loader::files::read_bounded;
+use crate::config::spec::OptionSpec;
+use crate::config::{
+    DeciderSettings, Draft, FILE_BYTES_MAX, NotifySettings, Problem, Problems, Severity,
+};
+use crate::failover::fence::DevicesFile;
+use crate::failover::notify::Channel;
+use crate::failover::nova::Nova;
+use crate::support::log::Chain;
+
+/// Maximum number of warnings about individual devices. `doctor` lists them all.
+const WARNINGS_MAX: usize = 20;
+
+/// The contents of `clouds_file` and `fence_devices_file`; None if one is not configured.
+#[derive(Clone, Default)]
+pub(crate) struct DeciderFiles {
+    pub(crate) nova: Option<Arc<Nova>>,
+    pub(crate) devices: Option<DevicesFile>,
+    pub(crate) channels: Vec<Channel>,
+    /// Digests of the files, to report what a reload changed.
+    digests: [Option<[u8; 32]>; 4],
+}
+
+impl DeciderFiles {
+    /// Reads the files and reports all their problems together. It contacts no server.
+    pub(crate) fn load(
+        draft: &Draft,
+        host: &str,
+        warnings: &mut Vec<Problem>,
+    ) -> Result<Self, DaemonError> {
+        if !draft.has_decider() {
+            return Ok(DeciderFiles::default());
+        }
+        let settings = DeciderSettings::from_draft(draft);
+        let (clouds_option, devices_option) = (
+            &DeciderSettings::clouds_file,
+            &DeciderSettings::fence_devices_file,
+        );
+        let mut find = |option: &OptionSpec, path: &Option<PathBuf>| {
+            let path = path.clone()?;
+            (draft.is_set(option) || exists(option, &path, warnings)).then_some(path)
+        };
+        let clouds = find(clouds_option, &settings.clouds_file);
+        let devices = find(devices_option, &settings.fence_devices_file);
+        let mut errors = Vec::new();
+        let mut fail = |option: &OptionSpec, message: String| {
+            errors.push(Problem::new(Severity::Error, message).about(option.title()));
+        };
+        if let (None, Some(path), true) = (&clouds, &settings.clouds_file, settings.may_act()) {
+            let path = path.display();
+            let message = format!("approve and auto modes require OpenStack credentials in {path}");
+            fail(clouds_option, message);
+        }
+        let (cloud, timeout) = (settings.cloud.as_deref(), settings.api_timeout);
+        let nova = clouds.as_deref().and_then(|path| {
+            let nova = Nova::from_clouds_yaml(path, cloud, timeout).map(Arc::new);
+            nova.map_err(|it| fail(clouds_option, Chain(&it).to_string()))
+                .ok()
+        });
+        let file = devices.as_deref().and_then(|path| {
+            let file = DevicesFile::load(path);
+            file.map_err(|it| fail(devices_option, Chain(&it).to_string()))
+                .ok()
+        });
+        let notifications = NotifySettings::from_draft(draft);
+        let channels = Channel::load_all(&notifications, host);
+        let channels = channels.map_err(|it| errors.extend(it)).unwrap_or_default();
+        let (password, url) = (
+            notifications.smtp_password_file,
+            notifications.webhook_url_file,
+        );
+        if !errors.is_empty() {
+            return Err(DaemonError::Config(Problems::new(errors)));
+        }
+        let mut warn = |option: &OptionSpec, message: String| {
+            warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
+        };
+        for message in nova.iter().flat_map(|it| it.warnings()) {
+            warn(clouds_option, message.clone());
+        }
+        if let Some(file) = &file {
+            let defects = file
+                .defects(settings.fence_timeout)
+                .into_iter()
+                .take(WARNINGS_MAX);
+            let messages = defects
+                .map(|it| it.to_string())
+                .chain(file.unknown_agents());
+            messages.for_each(|it| warn(devices_option, it));
+        }
+        if file.is_none() && settings.may_act() {
+            let message =
+                "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
+            warn(devices_option, message.to_owned());
+        }
+        Ok(DeciderFiles {
+            nova,
+            devices: file,
+            channels,
+            digests: [clouds, devices, password, url].map(|path| digest(&path?)),
+        })
+    }
+
+    /// Returns the names of the files whose contents differ from `old`.
+    pub(crate) fn changes_since(&self, old: &DeciderFiles) -> Vec<String> {
+        let names = [
+            "OpenStack credentials",
+            "fence devices",
+            "SMTP password",
+            "webhook URL",
+        ]
+        .into_iter();
+        let files = names.zip(self.digests.iter().zip(&old.digests));
+        let changed = files.filter(|(_, (new, old))| new != old);
+        changed.map(|(name, _)| name.to_owned()).collect()
+    }
+}
+
+/// Whether a default file exists. One in a directory that this user cannot search is skipped with a warning.
+fn exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool {
+    let Err(error) = path.symlink_metadata() else {
+        return true;
+    };
+    if error.kind() != ErrorKind::NotFound {
+        let message = format!("ignoring {}: {error}", path.display());
+        warnings.push(Problem::new(Severity::Warning, message).about(option.title()));
+    }
+    false
+}
+
+fn digest(path: &Path) -> Option<[u8; 32]> {
+    let bytes = read_bounded(path, FILE_BYTES_MAX).ok()?;
+    Some(Sha256::digest(bytes).into())
+}

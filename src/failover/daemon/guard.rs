@@ -1,0 +1,101 @@
+//! Checks, immediately before each effect, that the lease is valid and that the stop file is absent.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+
+use crate::failover::core::{Failure, FailureKind};
+use crate::support::clock;
+
+/// How long a check of the stop file may take before the file counts as present.
+const STOP_FILE_LIMIT: Duration = Duration::from_secs(2);
+
+/// Maximum number of threads that a hung file system can block. Further checks wait and time out.
+const CHECKS_MAX: usize = 4;
+
+static CHECKS: Semaphore = Semaphore::const_new(CHECKS_MAX);
+
+/// The uptime at which one term's lease ends. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Permit(Arc<Mutex<Duration>>);
+
+impl Permit {
+    pub(super) fn extend_to(&self, uptime: Duration) {
+        *self.0.lock() = uptime;
+    }
+
+    pub(super) fn revoke(&self) {
+        self.extend_to(Duration::ZERO);
+    }
+
+    pub(super) fn is_valid(&self) -> bool {
+        clock::uptime() < *self.0.lock()
+    }
+
+    /// Fails unless an effect may start now. The lease is checked last, because the file check can be slow.
+    pub(super) async fn check(&self, stop_file: &Path) -> Result<(), Failure> {
+        let message = match stop_reason(stop_file.to_owned()).await {
+            Some(reason) => reason,
+            None if self.is_valid() => return Ok(()),
+            None => "the lease has expired".to_owned(),
+        };
+        let kind = FailureKind::NotSent;
+        Err(Failure { kind, message })
+    }
+}
+
+/// Returns why the stop file counts as present, or None if it is certainly absent.
+pub(super) async fn stop_reason(path: PathBuf) -> Option<String> {
+    let shown = path.display().to_string();
+    let check = async {
+        let slot = CHECKS.acquire().await;
+        let stat = move || {
+            let _slot = slot;
+            path.symlink_metadata()
+        };
+        tokio::task::spawn_blocking(stat).await?
+    };
+    let timed_out = |_| Err(ErrorKind::TimedOut.into());
+    let found = tokio::time::timeout(STOP_FILE_LIMIT, check).await;
+    match found.unwrap_or_else(timed_out) {
+        Ok(_) => Some(format!("the stop file {shown} exists")),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => Some(format!("failed to check the stop file {shown}: {error}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn refusal(permit: &Permit, path: &Path) -> String {
+        let failure = permit.check(path).await.unwrap_err();
+        assert_eq!(failure.kind, FailureKind::NotSent);
+        failure.message
+    }
+
+    #[tokio::test]
+    async fn an_effect_needs_a_valid_lease_and_a_certainly_absent_stop_file() {
+        let directory = tempfile::tempdir().unwrap();
+        let (permit, path) = (Permit::default(), directory.path().join("stop"));
+        assert_eq!(refusal(&permit, &path).await, "the lease has expired");
+        permit.extend_to(clock::uptime() + Duration::from_secs(3600));
+        assert_eq!(permit.check(&path).await, Ok(()));
+
+        std::os::unix::fs::symlink("nowhere", &path).unwrap();
+        assert!(refusal(&permit, &path).await.ends_with("stop exists"));
+        std::fs::remove_file(&path).unwrap();
+        std::fs::write(&path, "").unwrap();
+        let below_a_file = path.join("stop");
+        let message = refusal(&permit, &below_a_file).await;
+        assert!(message.starts_with("failed to check the stop file"));
+
+        std::fs::remove_file(&path).unwrap();
+        permit.clone().revoke();
+        assert_eq!(refusal(&permit, &path).await, "the lease has expired");
+    }
+}

@@ -1,0 +1,67 @@
+//! Provides the decider's answers to `/healthz`, `/readyz` and `/metrics`.
+
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use crate::app::health::Health;
+use crate::app::process_metrics;
+use crate::support::clock;
+use crate::support::metrics::{self, Metrics};
+
+/// How long a pass may take before the loop counts as stuck. With an unavailable database, a pass fails much sooner.
+const PASS_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long a pass may take before the decider is not ready: by then its lease has expired.
+const READY_LIMIT: Duration = Duration::from_secs(10);
+
+pub(super) struct DeciderHealth {
+    metrics: &'static [Metrics],
+    /// When the latest pass ended, and why the decider could not act.
+    latest: Mutex<(Instant, Option<String>)>,
+}
+
+impl DeciderHealth {
+    pub(super) fn new(metrics: &'static [Metrics]) -> Self {
+        let problem = "the decider has not read the evidence yet".to_owned();
+        DeciderHealth {
+            metrics,
+            latest: Mutex::new((clock::now(), Some(problem))),
+        }
+    }
+
+    pub(super) fn pass_ended(&self, problem: Option<String>) {
+        *self.latest.lock() = (clock::now(), problem);
+    }
+
+    fn idle_time(&self) -> Duration {
+        clock::now().saturating_duration_since(self.latest.lock().0)
+    }
+}
+
+impl Health for DeciderHealth {
+    fn stuck(&self) -> Vec<String> {
+        let idle = self.idle_time();
+        Vec::from_iter((idle > PASS_LIMIT).then(|| no_pass(idle)))
+    }
+
+    fn not_ready(&self) -> Vec<String> {
+        let idle = self.idle_time();
+        let slow = (idle > READY_LIMIT && idle <= PASS_LIMIT).then(|| no_pass(idle));
+        let failure = self.latest.lock().1.clone();
+        failure.into_iter().chain(slow).collect()
+    }
+
+    fn metrics(&self, is_ready: bool) -> String {
+        metrics::render(self.metrics, clock::now(), || {
+            process_metrics::measure(is_ready);
+        })
+    }
+}
+
+fn no_pass(idle: Duration) -> String {
+    format!(
+        "the decider has not finished a pass for {} s",
+        idle.as_secs()
+    )
+}

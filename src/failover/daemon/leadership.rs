@@ -1,0 +1,216 @@
+//! Acquires, renews and releases the lease, and does the leader's housekeeping.
+//!
+//! ```text
+//! standby ── acquire, load ──► leader ── lease lost, commit failed, hand-over ──► standby
+//! ```
+//!
+//! A term that ends for any reason gives up its token. The next term, even of this process, thus waits for the
+//! effects that are still in flight before it returns a host to service.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::task::JoinSet;
+
+use super::guard::Permit;
+use super::setup::Setup;
+use super::telemetry;
+use super::term::Term;
+use crate::failover::core::Decider;
+use crate::failover::core::coverage::Blocker;
+use crate::failover::journal::{DeciderStatus, Journal, JournalError, Tenure};
+use crate::support::clock;
+use crate::support::log::Chain;
+
+/// How often the lease is renewed and the decider announces itself: two attempts can fail before the lease expires.
+const RENEW_PERIOD: Duration = Duration::from_secs(3);
+
+/// How often a standby tries to take the lease.
+const ACQUIRE_PERIOD: Duration = Duration::from_secs(1);
+
+/// How long a decider waits after a hand-over before it competes for the lease again.
+const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
+
+/// How long a leader that steps down waits for its effects. The rest of a shutdown's 5 s is for releasing the lease.
+const EFFECTS_LIMIT: Duration = Duration::from_secs(3);
+
+/// How often expired journal entries are deleted.
+const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
+
+pub(super) struct Leadership {
+    pub(super) journal: Arc<Journal>,
+    pub(super) term: Option<Term>,
+    /// The effects in flight, including those of ended terms.
+    pub(super) effects: JoinSet<()>,
+    /// The token of an ended term that has not been released yet.
+    unreleased: Option<u64>,
+    /// The status that was last announced, and when the next announcement is due.
+    announced: Option<(DeciderStatus, Instant)>,
+    /// When to renew the lease or to try to acquire it.
+    lease_due: Instant,
+    prune_due: Instant,
+}
+
+impl Leadership {
+    pub(super) fn new(journal: Journal) -> Self {
+        Leadership {
+            journal: Arc::new(journal),
+            term: None,
+            effects: JoinSet::new(),
+            unreleased: None,
+            announced: None,
+            lease_due: clock::now(),
+            prune_due: clock::now(),
+        }
+    }
+
+    /// Renews or acquires the lease and announces this decider, if due. Updates the lease and the standbys in
+    /// `decider`.
+    pub(super) async fn maintain(
+        &mut self,
+        setup: &Setup,
+        decider: &mut Decider,
+    ) -> Result<(), JournalError> {
+        self.release().await?;
+        self.announce(setup, decider).await?;
+        if clock::now() < self.lease_due {
+            return Ok(());
+        }
+        let longest_effect = setup.policy.longest_effect();
+        let tenure = match &self.term {
+            Some(term) => Some(self.journal.renew(term.token, longest_effect).await?),
+            None => self.journal.acquire(&decider.host, longest_effect).await?,
+        };
+        let Some(Tenure { lease, valid_until }) = tenure else {
+            self.lease_due = clock::now() + ACQUIRE_PERIOD;
+            return Ok(());
+        };
+        let term = match self.term.take() {
+            Some(term) => term,
+            None => self.begin_term(lease.token).await?,
+        };
+        self.term.insert(term).permit.extend_to(valid_until);
+        self.lease_due = clock::now() + RENEW_PERIOD;
+        decider.lease = Some(lease);
+        decider.standbys = self.journal.standbys().await?;
+        Ok(())
+    }
+
+    /// Returns the conditions that would block a failover; empty on a standby.
+    pub(super) fn blockers(&self) -> &[Blocker] {
+        self.term.as_ref().map_or(&[], |it| &it.blockers.current)
+    }
+
+    /// Schedules an immediate lease renewal, which also corrects `settled_at` after a clock jump.
+    pub(super) fn renew_soon(&mut self) {
+        if self.term.is_some() {
+            self.lease_due = clock::now();
+        }
+    }
+
+    /// Ends the term if its lease could not be renewed in time.
+    pub(super) fn check_expiry(&mut self) {
+        while self.effects.try_join_next().is_some() {}
+        if self.term.as_ref().is_some_and(|it| !it.permit.is_valid()) {
+            self.end_term("the lease expired before it could be renewed");
+        }
+    }
+
+    /// Discards the core's state and its outstanding replies.
+    pub(super) fn end_term(&mut self, reason: &str) {
+        if let Some(term) = self.term.take() {
+            tracing::info!(token = term.token, "no longer the leader: {reason}");
+            telemetry::show_standby();
+            self.unreleased = Some(term.token);
+            self.lease_due = clock::now() + ACQUIRE_PERIOD;
+        }
+    }
+
+    /// Releases the lease and pauses acquisition, so that a standby can take over.
+    pub(super) async fn hand_over(&mut self) -> Result<(), JournalError> {
+        self.drain().await;
+        self.end_term("handing the lease over to a standby");
+        self.lease_due = clock::now() + HAND_OVER_PAUSE;
+        self.release().await
+    }
+
+    /// Releases the lease and deregisters this decider.
+    pub(super) async fn shut_down(&mut self) -> Result<(), JournalError> {
+        self.drain().await;
+        self.end_term("shutting down");
+        let released = self.release().await;
+        self.effects.shutdown().await;
+        released?;
+        if self.announced.is_some() {
+            self.journal.retire().await?;
+        }
+        self.journal.close().await;
+        Ok(())
+    }
+
+    /// Deletes one batch of expired entries, if that is due.
+    pub(super) async fn prune(&mut self, setup: &Setup) {
+        let due = self
+            .term
+            .as_ref()
+            .filter(|_| clock::now() >= self.prune_due);
+        let Some(term) = due else { return };
+        // Answered commands and stopped deciders are pruned even if journal entries never expire.
+        let age = setup.journal_time_to_live.unwrap_or(Duration::MAX);
+        match self.journal.prune(term.token, age).await {
+            Ok(0) => {}
+            Ok(rows) => return tracing::debug!(rows, "deleted expired journal entries"),
+            Err(error) => tracing::warn!("failed to prune the journal: {}", Chain(&error)),
+        }
+        self.prune_due = clock::now() + PRUNE_PERIOD;
+    }
+
+    async fn begin_term(&mut self, token: u64) -> Result<Term, JournalError> {
+        self.unreleased = Some(token);
+        let stored = self.journal.load(token).await?;
+        self.unreleased = None;
+        let open_incidents = stored.incidents.len();
+        tracing::info!(token, open_incidents, "acquired the lease; now the leader");
+        telemetry::LEADER.set(&[], true);
+        Ok(Term::new(token, Permit::default(), stored))
+    }
+
+    async fn announce(&mut self, setup: &Setup, decider: &Decider) -> Result<(), JournalError> {
+        let status = DeciderStatus {
+            mode: setup.policy.mode,
+            cluster_modes: setup.policy.cluster_modes.clone(),
+            is_stopped: decider.is_stopped,
+            missing: setup.missing(),
+            hosts_in_shared_outage: self.term.as_ref().map_or(0, |it| it.hosts_in_shared_outage),
+            blockers: self.blockers().to_vec(),
+        };
+        let is_current = |(old, due): &(_, Instant)| *old == status && clock::now() < *due;
+        if !self.announced.as_ref().is_some_and(is_current) {
+            self.journal.announce(&decider.host, &status).await?;
+            self.announced = Some((status, clock::now() + RENEW_PERIOD));
+        }
+        Ok(())
+    }
+
+    async fn release(&mut self) -> Result<(), JournalError> {
+        if let Some(token) = self.unreleased {
+            match self.journal.release(token, self.effects.is_empty()).await {
+                Ok(()) | Err(JournalError::Deposed) => self.unreleased = None,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits briefly for the effects in flight.
+    async fn drain(&mut self) {
+        let all = async { while self.effects.join_next().await.is_some() {} };
+        if tokio::time::timeout(EFFECTS_LIMIT, all).await.is_err() {
+            let requests = self.effects.len();
+            tracing::warn!(
+                requests,
+                "requests are still in flight; the next leader will wait them out"
+            );
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! Publishes the leader's previews of pending fences, from which the dashboard shows countdowns and gates.
+//!
+//! The journal records only changes, so it cannot show the remaining time of a grace period. All previews share one
+//! document, which is deleted when there are no previews.
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::failover::core::Preview;
+use crate::failover::journal::{Journal, JournalError};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+
+const KIND: &str = "previews";
+const NAME: &str = "all";
+
+/// The shortest time between two writes.
+const PERIOD_MIN: Duration = Duration::from_secs(1);
+
+/// The time between two writes while no grace period runs and only the gates' numbers change. An incident can await
+/// approval for days.
+const PERIOD_MAX: Duration = Duration::from_secs(5);
+
+/// Maximum number of instances in the document, shared equally by the previews. Further instances are only counted.
+const INSTANCES_MAX: usize = 2000;
+
+/// A preview as it is published.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct LivePreview {
+    /// The preview, with excluded instances first so that they are the last to be omitted.
+    pub(crate) preview: Preview,
+    /// The number of instances omitted from the preview.
+    pub(crate) omitted: usize,
+}
+
+/// Publishes the previews of one term as the leader.
+#[derive(Debug, Default)]
+pub struct PreviewPublisher {
+    attempted_at: Option<Instant>,
+    /// The `outline` hash of the stored previews; None until a write succeeds, since a former leader may have left
+    /// previews.
+    published: Option<u64>,
+}
+
+impl PreviewPublisher {
+    /// Writes a step's previews if that is due. A failure is only logged: it must not interrupt a failover.
+    pub async fn publish(&mut self, journal: &Journal, token: u64, previews: Vec<Preview>) {
+        let (now, outline) = (clock::now(), outline(&previews));
+        if !self.is_due(&previews, outline, now) {
+            return;
+        }
+        let written = match previews.is_empty() {
+            true => (Vec::new(), vec![NAME.to_owned()]),
+            false => (vec![(NAME.to_owned(), bounded(previews))], Vec::new()),
+        };
+        let result = journal.publish(token, KIND, &written.0, &written.1).await;
+        (self.attempted_at, self.published) = (Some(now), result.is_ok().then_some(outline));
+        if let Err(error) = result
+            && let Some(suppressed) = now_and_then("decider previews", "", now)
+        {
+            let error = Chain(&error);
+            tracing::warn!(suppressed, "failed to publish pending fences: {error}");
+        }
+    }
+
+    fn is_due(&self, previews: &[Preview], outline: u64, now: Instant) -> bool {
+        let is_counting = |it: &Preview| it.assessment.grace.is_some() && !it.assessment.is_due();
+        let period = match self.published == Some(outline) {
+            true if previews.is_empty() => return false,
+            true if !previews.iter().any(is_counting) => PERIOD_MAX,
+            _ => PERIOD_MIN,
+        };
+        self.attempted_at.is_none_or(|at| now >= at + period)
+    }
+}
+
+/// The published previews. They are out of date if the leader has stopped.
+pub(crate) async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalError> {
+    let document = journal.published_one(KIND, NAME).await?;
+    Ok(document.map(|(_, previews)| previews).unwrap_or_default())
+}
+
+/// A hash of previews that ignores the numbers that change every second.
+pub(crate) fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for preview in previews {
+        let assessment = &preview.assessment;
+        let grace = assessment.grace.as_ref().map(|grace| &grace.detail);
+        let gates = Vec::from_iter(assessment.gates.iter().map(|gate| gate.opened_by));
+        (preview.incident, assessment.mode, assessment.verdict).hash(&mut hasher);
+        (grace, assessment.is_due(), gates).hash(&mut hasher);
+        for instance in &preview.instances {
+            (&instance.id, &instance.exclusion).hash(&mut hasher);
+        }
+    }
+    hasher.finish()
+}
+
+fn bounded(previews: Vec<Preview>) -> Vec<LivePreview> {
+    let share = INSTANCES_MAX / previews.len().max(1);
+    let bound = |mut preview: Preview| {
+        let omitted = preview.instances.len().saturating_sub(share);
+        preview.instances.sort_by_key(|it| it.exclusion.is_none());
+        preview.instances.truncate(share);
+        LivePreview { preview, omitted }
+    };
+    previews.into_iter().map(bound).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::core::{Assessment, Grace, Mode, PREVIEWS_MAX, Prospect, Verdict};
+    use crate::model::UtcTime;
+
+    /// A preview whose last instance is excluded.
+    fn preview(remaining_seconds: u64, instances: usize) -> Preview {
+        let instance = |number: usize| Prospect {
+            id: number.to_string(),
+            name: String::new(),
+            exclusion: (number == instances).then(|| "local disk".to_owned()),
+        };
+        let grace = Grace {
+            seconds: 30,
+            remaining_seconds,
+            detail: String::new(),
+        };
+        Preview {
+            incident: 1,
+            host: "node-1".to_owned(),
+            at: UtcTime::from_unix_micros(0),
+            assessment: Assessment {
+                mode: Mode::Auto,
+                row: 2,
+                verdict: Verdict::FailedStorage,
+                evidence: String::new(),
+                grace: Some(grace),
+                gates: Vec::new(),
+                missing: Vec::new(),
+            },
+            instances: (1..=instances).map(instance).collect(),
+        }
+    }
+
+    #[test]
+    fn writes_are_rate_limited_and_stop_without_previews() {
+        let start = clock::now();
+        let first_due_millis = |old: &[Preview], new: &[Preview]| {
+            let publisher = PreviewPublisher {
+                attempted_at: Some(start),
+                published: Some(outline(old)),
+            };
+            let at = |millis| start + Duration::from_millis(millis);
+            (0..10_000).find(|millis| publisher.is_due(new, outline(new), at(*millis)))
+        };
+        let (counting, held) = ([preview(9, 1)], [preview(0, 1)]);
+        assert_eq!(first_due_millis(&counting, &[preview(8, 1)]), Some(1000));
+        assert_eq!(first_due_millis(&counting, &held), Some(1000));
+        assert_eq!(first_due_millis(&held, &held), Some(5000));
+        assert_eq!(first_due_millis(&held, &[]), Some(1000));
+        assert_eq!(first_due_millis(&[], &[]), None);
+        let clears_leftovers = PreviewPublisher::default().is_due(&[], outline([]), start);
+        assert!(clears_leftovers);
+    }
+
+    #[test]
+    fn a_mass_outage_lists_excluded_instances_first_and_counts_the_rest() {
+        let published = bounded(vec![preview(0, 100); PREVIEWS_MAX]);
+        let listed = published.iter().map(|it| it.preview.instances.len());
+        assert_eq!(listed.sum::<usize>(), INSTANCES_MAX);
+        assert_eq!(published[0].preview.instances[0].id, "100");
+        assert_eq!(published[0].omitted, 60);
+    }
+}

@@ -1,0 +1,161 @@
+//! Runs the decider: reads evidence, calls the pure core, journals its decisions and executes them.
+//!
+//! ```text
+//! lease ─► commands ─► evidence ─► decider::step ─► journal commit ─► executor
+//!                                        ▲                               │
+//!                                        └─────────── replies ───────────┘
+//! ```
+//!
+//! | module | job |
+//! |---|---|
+//! | `driver` | the loop above |
+//! | `leadership` | acquiring, renewing and releasing the lease |
+//! | `term` | the state that lasts as long as one lease |
+//! | `continuity` | detection of read gaps and clock jumps |
+//! | `coverage` | makes and publishes the coverage report in the background |
+//! | `blockers` | tracks conditions that would block a failover |
+//! | `executor` | runs actions; makes no choices |
+//! | `guard` | the checks before each effect: lease and stop file |
+//! | `outbox` | sends journal entries by mail and webhook |
+//! | `live` | publishes pending fences for the dashboard |
+//! | `setup` | the settings that a reload replaces |
+//! | `health`, `telemetry` | health endpoints, metrics and log lines |
+
+mod blockers;
+mod continuity;
+pub mod coverage;
+mod driver;
+mod executor;
+pub(crate) mod files;
+mod guard;
+mod health;
+mod leadership;
+pub(crate) mod live;
+mod outbox;
+mod policy;
+mod setup;
+mod telemetry;
+mod term;
+
+use std::sync::Arc;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+
+use self::driver::Driver;
+pub(crate) use self::files::DeciderFiles;
+use self::health::DeciderHealth;
+pub use self::live::PreviewPublisher;
+pub use self::outbox::test_notification;
+use self::setup::Setup;
+pub(crate) use self::setup::print_plan;
+use crate::app::health::Health;
+use crate::app::reload::{Part, Reader, Reloads};
+use crate::app::signals::{Hangups, ShutdownSignals};
+use crate::app::systemd::Service;
+use crate::app::{
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
+    process_metrics, reload, signals,
+};
+use crate::config::DeciderSettings;
+pub use crate::failover::evidence::{Evidence, Pass, Topology};
+use crate::model::{Secret, Shared};
+use crate::support::metrics::{self, Metrics};
+
+/// The metrics that the decider serves at `/metrics`.
+pub const METRICS: &[Metrics] = &[
+    logging::METRICS,
+    reload::METRICS,
+    process_metrics::METRICS,
+    telemetry::METRICS,
+    coverage::METRICS,
+    outbox::METRICS,
+];
+
+/// Runs the decider until SIGTERM or SIGINT.
+pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
+    let runtime = signals::runtime()?;
+    let hangups = Hangups::listen(&runtime)?;
+    let reader = Reader::for_decider(args);
+    let configuration = reader.read()?;
+    let settings = Arc::clone(&configuration.settings);
+    if args.check_config {
+        print_plan(&configuration)?;
+        check_config::print_connection(&settings.database)?;
+        check_config::print_log(&settings.log)?;
+        return check_config::print_options(&configuration.options);
+    }
+    let address = DeciderSettings::from_draft(&configuration.texts).http_listen;
+    let end = ShutdownSignals::listen(&runtime)?;
+    let log = Arc::new(process::begin(&settings, None, &[])?);
+    runtime.block_on(async {
+        let decider = Decider::start(&configuration)?;
+        let service = Arc::new(Service::ready(vec![decider.health()]));
+        let parts = vec![decider.part()];
+        let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
+        tokio::spawn(http::serve(address, reloads.watch(decider.health())));
+        tokio::spawn(reloads.at(hangups));
+        end.wait().await;
+        service.stopping();
+        decider.stop().await;
+        Ok(())
+    })?;
+    runtime.shutdown_background();
+    Ok(())
+}
+
+/// A running decider.
+pub(crate) struct Decider {
+    setup: Shared<Setup>,
+    health: Arc<DeciderHealth>,
+    stop: oneshot::Sender<()>,
+    driver: JoinHandle<()>,
+}
+
+impl Decider {
+    /// Starts the loop on the current runtime. It does not wait for the database.
+    pub(crate) fn start(configuration: &Configuration) -> Result<Self, DaemonError> {
+        metrics::begin(METRICS, &[]);
+        telemetry::begin();
+        outbox::begin();
+        let setup = Shared::new(Setup::new(configuration));
+        let health = Arc::new(DeciderHealth::new(METRICS));
+        let driver = Driver::new(&configuration.settings, setup.clone(), Arc::clone(&health))
+            .map_err(|error| DaemonError::failed("starting the decider", error))?;
+        let (stop, stopped) = oneshot::channel();
+        Ok(Decider {
+            setup,
+            health,
+            stop,
+            driver: tokio::spawn(driver.run(stopped)),
+        })
+    }
+
+    pub(crate) fn health(&self) -> Arc<dyn Health> {
+        self.health.clone()
+    }
+
+    pub(crate) fn part(&self) -> Arc<dyn Part> {
+        Arc::new(self.setup.clone())
+    }
+
+    /// Waits briefly for in-flight effects, and releases the lease.
+    pub(crate) async fn stop(mut self) {
+        // Sending fails only if the loop has already ended.
+        let _ = self.stop.send(());
+        let ended = tokio::time::timeout(DRAIN_LIMIT, &mut self.driver);
+        if ended.await.is_err() {
+            tracing::warn!("decider shutdown timed out; its lease will expire");
+            // Aborting the driver drops its tasks, which kills their fence agent processes.
+            self.driver.abort();
+            let _ = self.driver.await;
+        }
+    }
+}
+
+impl Part for Shared<Setup> {
+    fn reload(&self, configuration: &Configuration, _: &Secret) -> Result<(), DaemonError> {
+        self.set(Setup::new(configuration));
+        Ok(())
+    }
+}

@@ -1,0 +1,73 @@
+//! Selects the journal entries to send, and tracks each channel's position in the journal.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::failover::core::{EventKind, Mode, Phase};
+use crate::failover::journal::Entry;
+use crate::failover::notify::Kind;
+
+/// One channel's position in the journal. The database holds it as JSON, so a new field needs a default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Cursor {
+    /// The ID of the last processed entry.
+    pub(super) after: u64,
+    /// The last entry of the notification being sent. Retries stop at the same entry, so the notification's ID and
+    /// events stay the same.
+    pub(super) sending_through: Option<u64>,
+    /// The incidents that opened in `observe` mode and are still within their grace period.
+    pub(super) unannounced: BTreeSet<u64>,
+}
+
+impl Cursor {
+    /// Advances past an entry, and returns the kind of event to send, if any. `mode` matters only for an entry that
+    /// opens an incident.
+    ///
+    /// In `observe` mode nothing happens to a host that returns within the grace period, so its incident is not
+    /// reported at all. Any other is reported as opened by the first entry that shows the grace period to be over.
+    pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
+        self.after = entry.id;
+        let Some(incident) = entry.incident else {
+            return match kind_of(entry)? {
+                EventKind::Blocked => Some(Kind::Blocked),
+                EventKind::Unblocked => Some(Kind::Unblocked),
+                _ => None,
+            };
+        };
+        match kind_of(entry)? {
+            EventKind::Opened if mode == Mode::Observe => {
+                self.unannounced.insert(incident);
+                None
+            }
+            EventKind::Opened => Some(Kind::Opened),
+            EventKind::Closed => (!self.unannounced.remove(&incident)).then_some(Kind::Closed),
+            EventKind::NeedsOperator => {
+                self.unannounced.remove(&incident);
+                Some(Kind::NeedsOperator)
+            }
+            EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
+                Some(Kind::Evacuated)
+            }
+            // `Action` and `Phase` entries occur here after a change of mode or after `confirm-off`.
+            EventKind::WouldFence | EventKind::Held | EventKind::Action | EventKind::Phase => {
+                self.unannounced.remove(&incident).then_some(Kind::Opened)
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Parses the entry's kind. Returns None for a kind that only a newer version knows.
+pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
+    let mut kinds = EventKind::ALL.into_iter();
+    kinds.find(|kind| kind.as_str() == entry.kind)
+}
+
+/// Returns the phase or `NeedCode` prefix of an entry's message.
+pub(super) fn code_of(entry: &Entry) -> &str {
+    entry.message.split(':').next().unwrap_or_default()
+}

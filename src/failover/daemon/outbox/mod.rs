@@ -1,0 +1,110 @@
+//! Notifies operators of incidents, with the journal as the queue.
+//!
+//! The leader runs one task per channel. It reads the entries after the channel's cursor, sends them as one
+//! notification and publishes the new cursor. Delivery is thus at least once, across restarts and leaders.
+//!
+//! | module | job |
+//! |---|---|
+//! | `cursor` | which entries are sent, and a channel's position |
+//! | `event` | the content of an entry's notification |
+//! | `queue` | reads of the journal, and writes of cursors |
+//! | `worker` | one channel's loop: batching, retries and metrics |
+//! | `test_command` | `compute-ha test-notification` |
+
+mod cursor;
+mod event;
+mod queue;
+mod test_command;
+mod worker;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+
+use self::queue::Queue;
+pub use self::test_command::test_notification;
+use self::worker::Worker;
+pub(super) use self::worker::{METRICS, begin};
+use super::leadership::Leadership;
+use super::setup::Setup;
+use crate::config::Settings;
+use crate::db::StoreError;
+use crate::failover::journal::{Journal, JournalError};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+
+/// The pause between attempts to load the cursors.
+const LOAD_PAUSE: Duration = Duration::from_secs(1);
+
+/// Keeps the channels' tasks running while this decider is the leader.
+pub(super) struct Notifier {
+    host: String,
+    /// A separate journal handle, so that a step never waits for a channel's reads.
+    reader: Arc<Journal>,
+    /// The lease token and the settings with which the tasks were started.
+    started: Option<(u64, Arc<Setup>)>,
+    /// The channel tasks. Dropping the set cancels them.
+    tasks: JoinSet<()>,
+}
+
+impl Notifier {
+    pub(super) fn new(settings: &Settings) -> Result<Self, StoreError> {
+        Ok(Notifier {
+            host: settings.host.clone(),
+            reader: Arc::new(Journal::new(&settings.database.connection)?),
+            started: None,
+            tasks: JoinSet::new(),
+        })
+    }
+
+    /// Restarts the tasks for a new term or after a reload, and stops them when a term ends.
+    ///
+    /// Call this before each step, so that a new channel misses none of that step's entries.
+    pub(super) async fn follow(&mut self, leadership: &Leadership, setup: &Arc<Setup>) {
+        let token = leadership.term.as_ref().map(|term| term.token);
+        let is_current = |(old, with): &(u64, _)| Some(*old) == token && Arc::ptr_eq(with, setup);
+        if self.started.as_ref().is_some_and(is_current) {
+            return;
+        }
+        (self.started, self.tasks) = (None, JoinSet::new());
+        let Some(token) = token else { return };
+        let newest = match leadership.journal.last_entry_id().await {
+            Ok(newest) => newest,
+            Err(error) => return log_start_failure(&error),
+        };
+        let queue = Queue {
+            reader: Arc::clone(&self.reader),
+            writer: Arc::clone(&leadership.journal),
+            token,
+            setup: Arc::clone(setup),
+        };
+        self.tasks.spawn(run(queue, self.host.clone(), newest));
+        self.started = Some((token, Arc::clone(setup)));
+    }
+}
+
+async fn run(queue: Queue, host: String, newest: u64) {
+    let cursors = loop {
+        match queue.open(newest).await {
+            Ok(cursors) => break cursors,
+            Err(error) => log_start_failure(&error),
+        }
+        tokio::time::sleep(LOAD_PAUSE).await;
+    };
+    let mut workers = JoinSet::new();
+    for (channel, cursor) in cursors {
+        workers.spawn(Worker::new(queue.clone(), channel, cursor, host.clone()).run());
+    }
+    workers.join_all().await;
+}
+
+fn log_start_failure(error: &JournalError) {
+    if let Some(suppressed) = now_and_then("notification start", "", clock::now()) {
+        let error = Chain(error);
+        tracing::warn!(
+            suppressed,
+            "failed to start notifications: {error}; retrying"
+        );
+    }
+}

@@ -1,0 +1,115 @@
+//! Reads a channel's pending events from the journal, and stores its cursor.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::cursor::{Cursor, kind_of};
+use super::event::{describe, mode_of};
+use crate::failover::core::{EventKind, Incident};
+use crate::failover::daemon::setup::Setup;
+use crate::failover::journal::{Entry, Journal, JournalError};
+use crate::failover::notify::{Channel, Event};
+use crate::support::log::Chain;
+
+/// The kind of the published documents that hold the cursors, which are named after their channels.
+const CURSORS: &str = "notification_cursor";
+
+/// Maximum number of events in one notification, about 150 kB. The rest go into the next notification.
+const EVENTS_MAX: usize = 500;
+
+/// The number of journal entries read per query.
+const PAGE_ENTRIES: u32 = 1000;
+
+/// The journal, as the channels of one term and one configuration see it.
+#[derive(Clone)]
+pub(super) struct Queue {
+    pub(super) reader: Arc<Journal>,
+    /// The handle that holds the lease.
+    pub(super) writer: Arc<Journal>,
+    pub(super) token: u64,
+    pub(super) setup: Arc<Setup>,
+}
+
+impl Queue {
+    /// Loads the cursors. A new channel starts after the entry `newest`, and a removed one loses its cursor.
+    pub(super) async fn open(&self, newest: u64) -> Result<Vec<(Channel, Cursor)>, JournalError> {
+        let stored = self.reader.published(CURSORS).await?.into_iter();
+        let mut stored: BTreeMap<String, serde_json::Value> =
+            stored.map(|(name, _, json)| (name, json)).collect();
+        let (mut cursors, mut added) = (Vec::new(), Vec::new());
+        for channel in &self.setup.files.channels {
+            let json = stored.remove(&channel.name());
+            let cursor = json.and_then(|json| serde_json::from_value::<Cursor>(json).ok());
+            // A cursor is ahead of the journal only if the journal was emptied manually.
+            let cursor = cursor.filter(|it| it.sending_through.unwrap_or(it.after) <= newest);
+            let cursor = cursor.unwrap_or_else(|| {
+                let cursor = Cursor {
+                    after: newest,
+                    ..Cursor::default()
+                };
+                added.push((channel.name(), cursor.clone()));
+                cursor
+            });
+            cursors.push((channel.clone(), cursor));
+        }
+        let removed = Vec::from_iter(stored.into_keys());
+        if !added.is_empty() || !removed.is_empty() {
+            let published = self.writer.publish(self.token, CURSORS, &added, &removed);
+            published.await?;
+        }
+        Ok(cursors)
+    }
+
+    pub(super) async fn save(&self, name: String, cursor: &Cursor) -> Result<(), JournalError> {
+        let changed = [(name, cursor)];
+        self.writer
+            .publish(self.token, CURSORS, &changed, &[])
+            .await
+    }
+
+    /// The events of the next notification, and the cursor that follows them.
+    pub(super) async fn read(&self, cursor: &Cursor) -> Result<(Vec<Event>, Cursor), JournalError> {
+        let (mut events, mut next) = (Vec::new(), cursor.clone());
+        let through = next.sending_through.take().unwrap_or(u64::MAX);
+        loop {
+            let page = self.reader.entries_after(next.after, PAGE_ENTRIES).await?;
+            let is_last = page.len() < PAGE_ENTRIES as usize;
+            for entry in page {
+                if entry.id > through || events.len() == EVENTS_MAX {
+                    return Ok((events, next));
+                }
+                events.extend(self.take(&mut next, entry).await?);
+            }
+            if is_last {
+                return Ok((events, next));
+            }
+        }
+    }
+
+    async fn take(&self, cursor: &mut Cursor, entry: Entry) -> Result<Option<Event>, JournalError> {
+        let policy = &self.setup.policy;
+        let mut incident = None;
+        if kind_of(&entry) == Some(EventKind::Opened) {
+            incident = self.incident(&entry).await?;
+        }
+        let Some(kind) = cursor.advance(&entry, mode_of(incident.as_ref(), policy)) else {
+            return Ok(None);
+        };
+        if incident.is_none() {
+            incident = self.incident(&entry).await?;
+        }
+        Ok(Some(describe(entry, kind, incident.as_ref(), policy)))
+    }
+
+    /// Loads the entry's incident. An unreadable record counts as missing, so that it cannot block the channel.
+    async fn incident(&self, entry: &Entry) -> Result<Option<Incident>, JournalError> {
+        let id = entry.incident.unwrap_or_default();
+        match self.reader.incident(id).await {
+            Err(error @ JournalError::Unreadable { .. }) => {
+                tracing::debug!("notifying without details: {}", Chain(&error));
+                Ok(None)
+            }
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Sends a test notification on each channel, without a decider or a database.
+
+use crate::app::reload::Reader;
+use crate::app::{ConfigArgs, DaemonError, output, signals};
+use crate::config::{Problem, Problems, Severity};
+use crate::failover::notify::Notification;
+use crate::support::clock;
+
+/// Runs `compute-ha test-notification`. It fails if any channel does.
+pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
+    let configuration = Reader::for_decider(args).read()?;
+    let channels = &configuration.decider.channels;
+    if channels.is_empty() {
+        let message = "no notifications are configured; set [decider] mail_to or webhook_url_file";
+        let problem = Problem::new(Severity::Error, message);
+        return Err(DaemonError::Config(Problems::new(vec![problem])));
+    }
+    if args.check_config {
+        return crate::failover::daemon::print_plan(&configuration);
+    }
+    let notification = Notification::test(&configuration.settings.host, clock::utc());
+    let runtime = signals::runtime()?;
+    let mut failed = Vec::new();
+    for channel in channels {
+        let name = channel.name();
+        match runtime.block_on(channel.send(&notification)) {
+            Ok(()) => output::print_line!("{name}: delivered")?,
+            Err(error) => {
+                output::print_line!("{name}: {error}")?;
+                failed.push(name);
+            }
+        }
+    }
+    runtime.shutdown_background();
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(DaemonError::failed(
+            "the test notification",
+            format!("not delivered to {}", failed.join(", ")),
+        )),
+    }
+}

@@ -1,0 +1,165 @@
+//! Runs one channel: sends what is pending, retries with backoff, and drops what cannot be delivered.
+
+use std::time::Duration;
+
+use super::cursor::Cursor;
+use super::queue::Queue;
+use crate::failover::journal::JournalError;
+use crate::failover::notify::{Channel, Medium, Notification, SendError};
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::{Metric as _, metrics};
+
+/// How often an idle channel reads the journal.
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+
+/// The pause after the first failure. Each further failure doubles the pause.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+
+/// The maximum backoff, which bounds the delivery delay after a server recovers.
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
+
+const DELIVERED: &str = "delivered";
+const RETRIED: &str = "retried";
+const DROPPED: &str = "dropped";
+
+metrics! {
+    /// The metrics of notifications.
+    METRICS:
+    ATTEMPTS = Counter::new("ceilometer_ha_decider_notifications_total", &["channel", "result"],
+        "Attempts to send a notification, by channel (mail or webhook) and result")
+        .last_label_is(|| vec![DELIVERED, RETRIED, DROPPED]);
+    FAILING = Gauge::new("ceilometer_ha_decider_notifications_failing", &["channel"],
+        "Recipients or webhooks whose latest attempt failed and will be retried")
+        .last_label_is(|| Medium::ALL.map(Medium::as_str).into());
+}
+
+/// Initializes the metric series to 0.
+pub(in crate::failover::daemon) fn begin() {
+    for medium in Medium::ALL.map(Medium::as_str) {
+        ATTEMPTS.begin(&[("channel", medium)]);
+        FAILING.set(&[medium], false);
+    }
+}
+
+/// Why a delivery attempt must be retried.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Journal(#[from] JournalError),
+    #[error(transparent)]
+    Send(SendError),
+}
+
+pub(super) struct Worker {
+    queue: Queue,
+    channel: Channel,
+    host: String,
+    cursor: Cursor,
+    /// The cursor in the database, which lags while the database is unavailable.
+    saved: Cursor,
+    /// The current backoff; None unless the latest attempt failed.
+    backoff: Option<Duration>,
+}
+
+impl Worker {
+    pub(super) fn new(queue: Queue, channel: Channel, cursor: Cursor, host: String) -> Self {
+        Worker {
+            queue,
+            channel,
+            host,
+            saved: cursor.clone(),
+            cursor,
+            backoff: None,
+        }
+    }
+
+    /// Runs until it is cancelled.
+    pub(super) async fn run(mut self) {
+        let name = self.channel.name();
+        tracing::info!("sending notifications to {name}");
+        loop {
+            let pause = match self.round().await {
+                Ok(pause) => {
+                    self.set_backoff(None);
+                    pause
+                }
+                Err(error) => {
+                    if let Some(suppressed) = now_and_then("notification", &name, clock::now()) {
+                        let error = Chain(&error);
+                        tracing::warn!(suppressed, "failed to notify {name}: {error}; retrying");
+                    }
+                    let doubled = self.backoff.map(|pause| BACKOFF_MAX.min(pause * 2));
+                    let pause = doubled.unwrap_or(BACKOFF_MIN);
+                    self.set_backoff(Some(pause));
+                    pause
+                }
+            };
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Sends at most one notification. Returns the pause before the next round.
+    async fn round(&mut self) -> Result<Duration, Failure> {
+        let (events, next) = self.queue.read(&self.cursor).await?;
+        let mut pause = POLL_PERIOD;
+        if let Some(notification) = Notification::new(&self.host, events) {
+            self.cursor.sending_through = Some(next.after);
+            self.save().await?;
+            self.send(&notification).await?;
+            pause = self.queue.setup.notifications.notification_interval;
+        }
+        self.cursor = next;
+        self.save().await?;
+        Ok(pause)
+    }
+
+    /// Succeeds if the notification is delivered or dropped.
+    async fn send(&self, notification: &Notification) -> Result<(), Failure> {
+        let (name, medium) = (self.channel.name(), self.channel.medium().as_str());
+        let (id, events) = (&notification.id, notification.events.len());
+        match self.channel.send(notification).await {
+            Ok(()) => {
+                ATTEMPTS.inc(&[medium, DELIVERED]);
+                tracing::info!(id, events, "notified {name}");
+            }
+            Err(error) if error.is_permanent || self.has_expired(notification).await => {
+                ATTEMPTS.inc(&[medium, DROPPED]);
+                tracing::error!(id, events, "dropped a notification to {name}: {error}");
+            }
+            Err(error) => {
+                ATTEMPTS.inc(&[medium, RETRIED]);
+                return Err(Failure::Send(error));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the notification's newest event is older than the retry period, by the database's clock.
+    async fn has_expired(&self, notification: &Notification) -> bool {
+        let period = self.queue.setup.notifications.notification_retry_period;
+        let now = self.queue.reader.now().await.ok();
+        now.zip(notification.events.last())
+            .is_some_and(|(now, event)| now.seconds_since(event.at) > period.as_secs_f64())
+    }
+
+    async fn save(&mut self) -> Result<(), JournalError> {
+        if self.cursor != self.saved {
+            self.queue.save(self.channel.name(), &self.cursor).await?;
+            self.saved.clone_from(&self.cursor);
+        }
+        Ok(())
+    }
+
+    fn set_backoff(&mut self, backoff: Option<Duration>) {
+        let change = f64::from(backoff.is_some()) - f64::from(self.backoff.is_some());
+        FAILING.one(&[self.channel.medium().as_str()]).add(change);
+        self.backoff = backoff;
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.set_backoff(None);
+    }
+}

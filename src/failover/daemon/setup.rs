@@ -1,0 +1,70 @@
+//! Holds the settings that a reload replaces, and prints them for `--check-config`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::app::{Configuration, DaemonError, output};
+use crate::config::{DeciderSettings, NotifySettings};
+use crate::failover::core::Policy;
+use crate::failover::daemon::DeciderFiles;
+use crate::failover::evidence::Topology;
+
+/// One version of the decider's configuration.
+pub(super) struct Setup {
+    pub(super) policy: Policy,
+    pub(super) topology: Topology,
+    pub(super) files: DeciderFiles,
+    pub(super) notifications: NotifySettings,
+    pub(super) stop_file: PathBuf,
+    /// The retention period of journal entries; None keeps them forever.
+    pub(super) journal_time_to_live: Option<Duration>,
+}
+
+impl Setup {
+    pub(super) fn new(configuration: &Configuration) -> Self {
+        let settings = DeciderSettings::from_draft(&configuration.texts);
+        Setup {
+            policy: settings.policy(),
+            topology: Topology::from(&settings),
+            files: configuration.decider.clone(),
+            notifications: NotifySettings::from_draft(&configuration.texts),
+            stop_file: settings.stop_file,
+            journal_time_to_live: settings.journal_time_to_live,
+        }
+    }
+
+    /// The sources of facts that are not configured.
+    pub(super) fn missing(&self) -> Vec<String> {
+        let sources = [
+            ("OpenStack credentials", self.files.nova.is_none()),
+            ("fence devices", self.files.devices.is_none()),
+        ];
+        let missing = sources.into_iter().filter(|(_, is_missing)| *is_missing);
+        missing.map(|(name, _)| name.to_owned()).collect()
+    }
+}
+
+/// Prints what the decider would do with this configuration.
+pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
+    let settings = DeciderSettings::from_draft(&configuration.texts);
+    let files = &configuration.decider;
+    output::print_line!("decider in {} mode", settings.mode)?;
+    for entry in &settings.cluster_modes {
+        output::print_line!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
+    }
+    match settings.clouds_file.filter(|_| files.nova.is_some()) {
+        Some(path) => output::print_line!("  OpenStack credentials from {}", path.display())?,
+        None => output::print_line!("  no OpenStack credentials")?,
+    }
+    match files.devices.as_ref().zip(settings.fence_devices_file) {
+        Some((file, path)) => {
+            let (path, hosts) = (path.display(), file.host_names().count());
+            output::print_line!("  fence devices from {path}; hosts: {hosts}")?;
+        }
+        None => output::print_line!("  no fence devices")?,
+    }
+    for channel in &files.channels {
+        output::print_line!("  notifications to {}", channel.name())?;
+    }
+    output::print_line!("  stop file {}", settings.stop_file.display())
+}

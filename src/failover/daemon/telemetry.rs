@@ -1,0 +1,180 @@
+//! Declares the decider's metrics, and logs its journal entries.
+
+use std::time::Instant;
+
+use super::blockers;
+use crate::failover::core::coverage::Blocker;
+use crate::failover::core::{
+    ActionKind, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase,
+    Policy, Report, Request, Stored, Verdict,
+};
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::support::metrics::{self, Metric as _, metrics};
+
+const NEEDS_OPERATOR: &str = "needs_operator";
+const SUCCEEDED: &str = "succeeded";
+
+metrics! {
+    /// The decider's own metrics.
+    METRICS:
+    pub(super) LEADER = Gauge::new("ceilometer_ha_decider_leader", &[],
+        "1 if this decider holds the lease, 0 if it is a standby");
+    MODE = Gauge::new("ceilometer_ha_decider_mode", &["cluster", "mode"],
+        "Always 1; the labels hold each entry of cluster_modes, and the default mode with an empty cluster")
+        .last_label_is(|| Mode::ALL.map(Mode::as_str).into());
+    pub(super) STOPPED = Gauge::new("ceilometer_ha_decider_stopped", &[],
+        "1 if the stop file exists or cannot be checked, otherwise 0");
+    HOSTS = Gauge::new("ceilometer_ha_decider_hosts", &["verdict"],
+        "Compute hosts by verdict; leader only")
+        .last_label_is(|| Verdict::ALL.map(Verdict::as_str).into());
+    INCIDENTS = Gauge::new("ceilometer_ha_decider_incidents", &["state"],
+        "Open incidents by state; leader only")
+        .last_label_is(incident_states);
+    NEEDS = Gauge::new("ceilometer_ha_decider_needs", &["code"],
+        "Open incidents that need an operator, by reason; leader only")
+        .last_label_is(|| NeedCode::ALL.map(NeedCode::as_str).into());
+    HOST_INCIDENT = Gauge::new("ceilometer_ha_decider_host_incident", &["host", "mode"],
+        "The ID of each host's open incident; leader only")
+        .last_label_is(|| Mode::ALL.map(Mode::as_str).into());
+    BLOCKED = Gauge::new("ceilometer_ha_decider_blocked", &["code"],
+        "1 for each cause that would stop a failover now; leader only")
+        .last_label_is(blockers::codes);
+    DEVICE_PROBLEMS = Gauge::new("ceilometer_ha_decider_device_problems", &[],
+        "Fence levels that failed their latest check; leader only");
+    RESULTS = Counter::new("ceilometer_ha_decider_actions_total", &["action", "result"],
+        "Finished requests to Nova and fence devices, by action and result")
+        .last_label_is(|| [SUCCEEDED].into_iter().chain(FailureKind::ALL.map(FailureKind::as_str)).collect());
+    EVENTS = Counter::new("ceilometer_ha_decider_events_total", &["kind"],
+        "Journal entries written, by kind")
+        .last_label_is(|| EventKind::ALL.map(EventKind::as_str).into());
+    LAG = Age::new("ceilometer_ha_decider_evidence_lag_seconds", &[],
+        "Seconds since the latest successful read of the evidence began");
+    HOSTS_READ = Counter::new("ceilometer_ha_decider_host_reads_total", &[],
+        "Reads of one host's evidence from the database");
+    pub(super) INTERRUPTIONS = Counter::new("ceilometer_ha_decider_evidence_interruptions_total", &[],
+        "Read gaps and jumps of the database's clock, each of which restarts startup_period");
+    pub(super) PASSES = Histogram::new("ceilometer_ha_decider_pass_duration_seconds", &[],
+        "Duration of one pass: lease, evidence, decision and journal commit")
+        .buckets(&[0.005, 0.025, 0.1, 0.5, 1.0, 3.0, 10.0]);
+}
+
+/// Initializes the two-label metric series, and sets the metrics to a standby's values.
+pub(super) fn begin() {
+    for action in ActionKind::ALL {
+        RESULTS.begin(&[("action", action.as_str())]);
+    }
+    show_standby();
+}
+
+pub(super) fn show_modes(policy: &Policy) {
+    metrics::change(|| {
+        MODE.clear();
+        MODE.set(&["", policy.mode.as_str()], true);
+        for (cluster, mode) in &policy.cluster_modes {
+            MODE.set(&[cluster, mode.as_str()], true);
+        }
+    });
+}
+
+pub(super) fn evidence_read(began: Instant, hosts: usize) {
+    LAG.restart(&[], began);
+    HOSTS_READ.add(&[], hosts);
+}
+
+/// Updates the leader-only metrics.
+pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
+    let computes = facts.hosts.values().filter(|host| host.is_compute).count();
+    let unlisted = computes.saturating_sub(report.verdicts.len());
+    let incidents = || stored.incidents.values();
+    metrics::change(|| {
+        for verdict in Verdict::ALL {
+            let listed = report.verdicts.iter().filter(|it| it.1 == verdict).count();
+            let more = if verdict == Verdict::Healthy {
+                unlisted
+            } else {
+                0
+            };
+            HOSTS.set(&[verdict.as_str()], listed + more);
+        }
+        for state in incident_states() {
+            INCIDENTS.set(
+                &[state],
+                incidents().filter(|it| it.state() == state).count(),
+            );
+        }
+        HOST_INCIDENT.clear();
+        for incident in incidents() {
+            HOST_INCIDENT.set(
+                &[&incident.host, policy.mode_of(&incident.cluster).as_str()],
+                incident.id,
+            );
+        }
+        for code in NeedCode::ALL {
+            let needy = incidents().filter(|it| it.needs.iter().any(|need| need.code == code));
+            NEEDS.set(&[code.as_str()], needy.count());
+        }
+        let problems = stored.hosts.values().map(|it| it.device_problems.len());
+        DEVICE_PROBLEMS.set(&[], problems.sum::<usize>());
+    });
+}
+
+pub(super) fn show_blockers(blockers: &[Blocker]) {
+    metrics::change(|| {
+        BLOCKED.clear();
+        for blocker in blockers {
+            BLOCKED.set(&[&blocker.code], true);
+        }
+    });
+}
+
+pub(super) fn show_standby() {
+    metrics::change(|| {
+        LEADER.set(&[], false);
+        for gauge in [
+            &HOSTS,
+            &INCIDENTS,
+            &HOST_INCIDENT,
+            &BLOCKED,
+            &NEEDS,
+            &DEVICE_PROBLEMS,
+        ] {
+            gauge.clear();
+        }
+    });
+}
+
+/// Counts a result. A failed read is logged here, since the journal has only the failures of effects.
+pub(super) fn action_ended(request: &Request, result: &Result<Outcome, Failure>) {
+    let (action, host) = (request.action.name(), request.host.as_str());
+    let Err(failure) = result else {
+        return RESULTS.inc(&[action, SUCCEEDED]);
+    };
+    RESULTS.inc(&[action, failure.kind.as_str()]);
+    if !request.action.is_effect()
+        && let Some(suppressed) = now_and_then("decider read", action, clock::now())
+    {
+        let host = Some(host).filter(|host| !host.is_empty());
+        tracing::warn!(host, suppressed, "{action} failed: {failure}");
+    }
+}
+
+/// Logs a committed journal entry as one line.
+pub(super) fn log_event(event: &Event) {
+    let (kind, incident, message) = (event.kind.as_str(), event.incident, &event.message);
+    let host = Some(event.host.as_str()).filter(|host| !host.is_empty());
+    EVENTS.inc(&[kind]);
+    match event.kind {
+        EventKind::Opened
+        | EventKind::WouldFence
+        | EventKind::Blocked
+        | EventKind::ActionFailed
+        | EventKind::NeedsOperator => tracing::warn!(host, incident, kind, "{message}"),
+        _ => tracing::info!(host, incident, kind, "{message}"),
+    }
+}
+
+fn incident_states() -> Vec<&'static str> {
+    let phases = Phase::ALL.map(Phase::as_str).into_iter();
+    phases.chain([NEEDS_OPERATOR]).collect()
+}

@@ -1,0 +1,187 @@
+//! Holds the core's state and its outstanding requests for as long as one lease lasts.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tokio::task::JoinSet;
+
+use super::blockers::{self, Blockers};
+use super::coverage::Schedule;
+use super::executor::Executor;
+use super::guard::Permit;
+use super::live::PreviewPublisher;
+use super::telemetry;
+use crate::failover::core::{
+    self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
+};
+use crate::failover::journal::{Journal, JournalError};
+use crate::model::UtcTime;
+use crate::support::clock;
+
+/// One period as the leader. Dropping it cancels its reads, revokes its permit and discards all further replies.
+pub(super) struct Term {
+    pub(super) token: u64,
+    pub(super) permit: Permit,
+    /// The hosts whose evidence must be reread for the next step.
+    pub(super) relied_on: BTreeSet<String>,
+    pub(super) hosts_in_shared_outage: usize,
+    /// The core's state; None after a step that could not be committed.
+    pub(super) state: Option<State>,
+    pub(super) coverage: Schedule,
+    pub(super) blockers: Blockers,
+    reads: JoinSet<()>,
+    /// Each request sends one reply, so the core's limits bound the channel.
+    sender: UnboundedSender<Reply>,
+    receiver: UnboundedReceiver<Reply>,
+    replies: Vec<Reply>,
+    /// The latest step's previews.
+    previews: Vec<Preview>,
+    publisher: PreviewPublisher,
+}
+
+impl Term {
+    pub(super) fn new(token: u64, permit: Permit, stored: Stored) -> Self {
+        let (sender, receiver) = unbounded_channel();
+        Term {
+            token,
+            permit,
+            state: Some(State::restore(stored)),
+            relied_on: BTreeSet::new(),
+            hosts_in_shared_outage: 0,
+            coverage: Schedule::default(),
+            blockers: Blockers::default(),
+            reads: JoinSet::new(),
+            sender,
+            receiver,
+            replies: Vec::new(),
+            previews: Vec::new(),
+            publisher: PreviewPublisher::default(),
+        }
+    }
+
+    /// Waits for a reply, and keeps it for the next step. Cancel-safe.
+    pub(super) async fn await_reply(&mut self) {
+        self.replies.extend(self.receiver.recv().await);
+    }
+
+    /// Collects the replies for the next step. This runs before the evidence is read, so the evidence is newer than any
+    /// reply.
+    pub(super) fn collect_replies(&mut self) {
+        while let Ok(reply) = self.receiver.try_recv() {
+            self.replies.push(reply);
+        }
+        while self.reads.try_join_next().is_some() {}
+    }
+
+    /// Runs one step and commits its report. Returns the actions, which may now run, and [`Report::powered_off`].
+    /// After an error, the term must end.
+    pub(super) async fn step(
+        &mut self,
+        journal: &Journal,
+        policy: &Policy,
+        facts: &mut Facts,
+        now: UtcTime,
+    ) -> Result<(Vec<Request>, BTreeSet<String>), JournalError> {
+        facts.replies = std::mem::take(&mut self.replies);
+        loop {
+            let old = self.state.take().ok_or(JournalError::Deposed)?;
+            let backup = (!facts.commands.is_empty()).then(|| old.clone());
+            let Decision {
+                state,
+                actions,
+                report,
+            } = core::step(policy, old, facts, now);
+            match self.commit(journal, &report).await {
+                Ok(()) => {
+                    report.events.iter().for_each(telemetry::log_event);
+                    telemetry::show_leader(policy, facts, &report, state.stored());
+                    let verdicts = report.verdicts.iter();
+                    let shared = verdicts.filter(|(_, it)| *it == Verdict::SharedStorageOutage);
+                    self.hosts_in_shared_outage = shared.count();
+                    (self.state, self.relied_on) = (Some(state), report.relied_on);
+                    self.previews = report.previews;
+                    return Ok((actions, report.powered_off));
+                }
+                Err(JournalError::CommandWithdrawn(id))
+                    if facts.commands.iter().any(|command| command.id == id) =>
+                {
+                    facts.commands.retain(|command| command.id != id);
+                    self.state = backup;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Starts an action. An effect joins `effects`, because it must not be cancelled when the term ends.
+    pub(super) fn spawn(
+        &mut self,
+        request: Request,
+        executor: &Arc<Executor>,
+        effects: &mut JoinSet<()>,
+    ) {
+        let tasks = match request.action.is_effect() {
+            true => effects,
+            false => &mut self.reads,
+        };
+        let (executor, permit) = (Arc::clone(executor), self.permit.clone());
+        let sender = self.sender.clone();
+        tasks.spawn(async move {
+            let result = executor.run(&request, &permit).await;
+            telemetry::action_ended(&request, &result);
+            let id = request.id;
+            // The receiver is gone if the term has ended.
+            let _ = sender.send(Reply { id, result });
+        });
+    }
+
+    /// Publishes the latest step's previews. This follows the start of its actions, so that it cannot delay them.
+    pub(super) async fn publish_previews(&mut self, journal: &Journal) {
+        let previews = std::mem::take(&mut self.previews);
+        self.publisher.publish(journal, self.token, previews).await;
+    }
+
+    /// Collects the conditions that would block a failover, and journals the changes.
+    pub(super) async fn follow_blockers(
+        &mut self,
+        journal: &Journal,
+        policy: &Policy,
+        facts: &Facts,
+    ) -> Result<(), JournalError> {
+        let mut current = Vec::new();
+        if policy.may_act() {
+            let error = self.state.as_ref().and_then(State::nova_error);
+            let unavailable = error.map(blockers::openstack_unavailable);
+            current.extend(
+                unavailable
+                    .or_else(|| self.coverage.error.as_deref().map(blockers::cloud_unlisted)),
+            );
+            current.extend(facts.decider.is_stopped.then(blockers::stop_file));
+            current.extend(self.coverage.blockers.iter().cloned());
+        }
+        telemetry::show_blockers(&current);
+        let report = Report {
+            events: self
+                .blockers
+                .update(current, clock::now(), facts.decider.read_at),
+            ..Report::default()
+        };
+        self.commit(journal, &report).await?;
+        report.events.iter().for_each(telemetry::log_event);
+        Ok(())
+    }
+
+    async fn commit(&self, journal: &Journal, report: &Report) -> Result<(), JournalError> {
+        if report.events.is_empty() && report.writes.is_empty() && report.answers.is_empty() {
+            return Ok(());
+        }
+        journal.commit(self.token, report).await
+    }
+}
+
+impl Drop for Term {
+    fn drop(&mut self) {
+        self.permit.revoke();
+    }
+}

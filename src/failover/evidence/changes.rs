@@ -1,0 +1,124 @@
+//! Finds the hosts whose evidence may have changed since the last pass.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use sqlx::AssertSqlSafe;
+
+use crate::db::error::StoreError;
+use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::db::session::{DbSession, values};
+use crate::model::UtcTime;
+
+/// For how many seconds a range of IDs is searched again. On MySQL and Galera, a row can become visible after one with
+/// a higher ID. The rolling refresh catches rows that appear even later.
+const REORDER_SECONDS: f64 = 5.0;
+
+/// The maximum number of changes that a pass reads. Beyond it, reading every host is no slower.
+const CHANGES_MAX: i64 = 20_000;
+
+/// The host that each change concerns.
+const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
+     THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END \
+     FROM ha_change AS changed LEFT JOIN ha_host_alias AS alias ON alias.alias = changed.resource_id \
+     WHERE changed.id > ? AND changed.meter IN ('compute.heartbeat', 'compute.host', 'compute.shutdown', \
+     'storage_connectivity', 'storage_gateway.status', 'host.connectivity', 'pollster.failed') LIMIT ?";
+
+/// A position in `ha_change`.
+#[derive(Debug)]
+pub(super) struct Cursor {
+    /// Rows up to this ID are no longer searched.
+    floor: i64,
+    /// The highest ID at each recent pass, oldest first.
+    recent: VecDeque<(UtcTime, i64)>,
+    /// The IDs above `floor` that were already returned.
+    seen: BTreeSet<i64>,
+}
+
+impl Cursor {
+    fn at(floor: i64) -> Self {
+        Cursor {
+            floor,
+            recent: VecDeque::new(),
+            seen: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the hosts of the rows not seen before, and advances the cursor.
+    fn advance(&mut self, rows: Vec<(i64, String)>, newest: i64, now: UtcTime) -> BTreeSet<String> {
+        let unseen = rows.into_iter().filter(|(id, _)| self.seen.insert(*id));
+        let hosts = unseen.map(|(_, host)| host).collect();
+        self.recent.push_back((now, newest));
+        while let Some(&(at, id)) = self.recent.front()
+            && now.seconds_since(at).abs() > REORDER_SECONDS
+        {
+            self.floor = id;
+            self.recent.pop_front();
+        }
+        self.seen = self.seen.split_off(&self.floor.saturating_add(1));
+        hosts
+    }
+}
+
+/// Returns the next cursor and the changed hosts. The latter is None if every host must be read.
+pub(super) async fn read(
+    session: &mut DbSession,
+    cursor: Option<Cursor>,
+    now: UtcTime,
+) -> Result<(Cursor, Option<BTreeSet<String>>), StoreError> {
+    let operation = "failed to read state changes";
+    let text = "SELECT coalesce(max(id), 0) FROM ha_change";
+    let newest: i64 = session.fetch_one(operation, text, vec![]).await?;
+    // IDs go back when the database is restored.
+    let Some(mut cursor) = cursor.filter(|cursor| cursor.floor <= newest) else {
+        return Ok((Cursor::at(newest), None));
+    };
+    let values = values![cursor.floor, CHANGES_MAX];
+    let rows: Vec<(i64, String)> = session.fetch_all(operation, CHANGES, values).await?;
+    if i64::try_from(rows.len()) == Ok(CHANGES_MAX) {
+        return Ok((Cursor::at(newest), None));
+    }
+    let hosts = cursor.advance(rows, newest, now);
+    Ok((cursor, Some(hosts)))
+}
+
+/// The hosts that are overdue, dated in the future, in an identity conflict or in maintenance. These conditions
+/// begin without a row in `ha_change`.
+pub(super) async fn overdue_or_excused(
+    session: &mut DbSession,
+    now: UtcTime,
+) -> Result<Vec<String>, StoreError> {
+    // The first filter uses the shortest timeout, and spares the joins for nearly all hosts.
+    let text = AssertSqlSafe(format!(
+        "SELECT agent.observer FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
+         WHERE (agent.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
+         AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
+         UNION ALL SELECT observer FROM ha_maintenance WHERE expires_at > ?",
+        shared = is_shared()
+    ));
+    let values = values![now.unix_micros(), now.unix_micros()];
+    let operation = "failed to list hosts with overdue readings";
+    session.fetch_all(operation, text, values).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn advance(cursor: &mut Cursor, second: i64, visible: &[i64]) -> Vec<String> {
+        let rows = visible.iter().filter(|id| **id > cursor.floor);
+        let rows = rows.map(|id| (*id, format!("host-{id}"))).collect();
+        let now = UtcTime::from_unix_micros(second * 1_000_000);
+        let newest = visible.iter().copied().max().unwrap_or(0);
+        Vec::from_iter(cursor.advance(rows, newest, now))
+    }
+
+    #[test]
+    fn a_row_that_commits_after_a_higher_id_is_returned_once() {
+        let mut cursor = Cursor::at(0);
+        assert_eq!(advance(&mut cursor, 0, &[1, 3]), ["host-1", "host-3"]);
+        assert_eq!(advance(&mut cursor, 2, &[1, 2, 3]), ["host-2"]);
+        assert_eq!(advance(&mut cursor, 4, &[1, 2, 3]), [""; 0]);
+        assert_eq!(advance(&mut cursor, 6, &[1, 2, 3, 4]), ["host-4"]);
+        assert_eq!((cursor.floor, Vec::from_iter(cursor.seen)), (3, vec![4]));
+    }
+}

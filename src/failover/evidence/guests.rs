@@ -1,0 +1,163 @@
+//! Reads the agents' reports of libvirt domains.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use super::rows::or_default;
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::queries::name_lists::fetch_for_names;
+use crate::db::session::{DbSession, FromRow, SqlRow, values};
+use crate::failover::core::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK};
+use crate::model::{UtcTime, as_count, instance_state_name};
+
+pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
+     WHERE meter = 'instance.state' AND place <> 'gone'";
+
+const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS poll \
+     JOIN ha_instance_round AS instance_round ON instance_round.observer = poll.observer \
+     AND instance_round.epoch = poll.epoch AND instance_round.seq = poll.seq \
+     WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND instance_round.missing = 0 \
+     AND poll.observer IN (*)";
+
+/// Selects the guests that stopped after the agent's previous run was last seen, minus a tolerance. The first heartbeat
+/// of the current run records that time.
+const INTERRUPTED: &str = "SELECT DISTINCT resource_id FROM ha_change WHERE observer = ? \
+     AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume NOT IN (5, 6) \
+     AND since + ? >= (SELECT min(coalesce(heartbeat.before_until, heartbeat.since)) FROM ha_change AS heartbeat \
+     JOIN ha_observer AS agent ON agent.observer = heartbeat.observer AND agent.epoch = heartbeat.epoch \
+     WHERE heartbeat.observer = ? AND heartbeat.meter = 'compute.heartbeat')";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Metadata {
+    reason: String,
+    event: String,
+    #[serde(deserialize_with = "or_default")]
+    disks: Option<Vec<String>>,
+    #[serde(deserialize_with = "or_default")]
+    rbd_monitors: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    autostart: bool,
+    #[serde(deserialize_with = "or_default")]
+    nova_storage: Option<Vec<String>>,
+    #[serde(deserialize_with = "or_default")]
+    volumes: usize,
+    #[serde(deserialize_with = "or_default")]
+    encrypted: bool,
+    #[serde(deserialize_with = "or_default")]
+    tpm: bool,
+    #[serde(deserialize_with = "or_default")]
+    io_errors: bool,
+}
+
+impl Database {
+    /// The guests that a host's agent last reported, and other agents' reports of these instances.
+    #[doc(hidden)]
+    pub async fn guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, StoreError> {
+        with_reader!(self, |session| read(session, host, instances))
+    }
+
+    /// What a host's agent last reported about its guests.
+    #[doc(hidden)]
+    pub async fn guest_list(&self, host: &str) -> Result<GuestList, StoreError> {
+        with_reader!(self, |session| read_list(session, host))
+    }
+
+    /// When the latest list of these hosts' guests arrived, for those whose list is complete and current.
+    #[doc(hidden)]
+    pub async fn complete_polls(
+        &self,
+        hosts: &[String],
+    ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
+        with_reader!(self, |session| read_polls(session, hosts))
+    }
+}
+
+async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
+    // Read the poll first, so that the guests are at least as recent as the poll.
+    let polls = read_polls(session, &[host.to_owned()]).await?;
+    let guests = read(session, host, &[]).await?;
+    let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
+    let operation = "failed to read which guests have stopped";
+    let stopped: Vec<String> = session
+        .fetch_all(operation, INTERRUPTED, values![host, slack, host])
+        .await?;
+    Ok(GuestList {
+        guests,
+        is_complete: !polls.is_empty(),
+        interrupted: stopped.iter().map(|id| id.to_ascii_lowercase()).collect(),
+    })
+}
+
+async fn read_polls(
+    session: &mut DbSession,
+    hosts: &[String],
+) -> Result<BTreeMap<String, UtcTime>, StoreError> {
+    let now = UtcTime::from_unix_micros(session.now().await?);
+    let operation = "failed to read the latest instance polls";
+    let ages: Vec<(String, f64)> =
+        fetch_for_names(session, operation, COMPLETE_POLLS, hosts).await?;
+    Ok(ages
+        .into_iter()
+        .map(|(host, age)| (host, now.before(age)))
+        .collect())
+}
+
+async fn read(
+    session: &mut DbSession,
+    host: &str,
+    instances: &[String],
+) -> Result<Vec<Guest>, StoreError> {
+    let operation = "failed to read the instances' current state";
+    session.begin_read(operation).await?;
+    let text = format!("{GUESTS} AND observer IN (*)");
+    let mut guests: Vec<Guest> =
+        fetch_for_names(session, operation, &text, &[host.to_owned()]).await?;
+    let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
+    let text = format!("{GUESTS} AND resource IN (*)");
+    let reports: Vec<Guest> = fetch_for_names(session, operation, &text, &instances).await?;
+    session.commit(operation).await?;
+    guests.extend(reports);
+    guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
+    guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
+    Ok(guests)
+}
+
+impl FromRow for Guest {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        let (instance, host, value): (String, String, f64) =
+            (row.read()?, row.read()?, row.read()?);
+        let since = UtcTime::from_unix_micros(row.read()?);
+        let is_current = row.read::<Option<String>>()?.is_none();
+        let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
+        Ok(Guest {
+            instance: instance.to_ascii_lowercase(),
+            host,
+            state: state(value, &metadata),
+            is_current,
+            since,
+            disks: metadata.disks,
+            rbd_monitors: metadata.rbd_monitors,
+            starts_on_boot: metadata.autostart,
+            nova_storage: metadata.nova_storage,
+            devices: GuestDevices {
+                volumes: metadata.volumes,
+                has_encrypted_volume: metadata.encrypted,
+                has_tpm: metadata.tpm,
+            },
+        })
+    }
+}
+
+fn state(value: f64, metadata: &Metadata) -> GuestState {
+    let has_io_error =
+        metadata.io_errors || metadata.reason == "ioerror" || metadata.event == "io_error";
+    match as_count(value).and_then(|state| instance_state_name(state.into())) {
+        Some("shutoff" | "crashed") => GuestState::Stopped,
+        _ if has_io_error => GuestState::IoError,
+        Some("running" | "blocked") => GuestState::Running,
+        _ => GuestState::Paused,
+    }
+}

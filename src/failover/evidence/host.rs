@@ -1,0 +1,281 @@
+//! Turns a host's rows into the decider's evidence.
+//!
+//! Pure: no I/O and no clock.
+
+use std::net::IpAddr;
+
+use super::rows::{HostRows, Metadata, Reading};
+use crate::config::{DeciderSettings, Subnet};
+use crate::db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
+use crate::failover::core::{
+    Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage,
+};
+use crate::model::storage_probe;
+use crate::model::{Meter, UtcTime, meters};
+
+/// The values of `compute.shutdown`.
+const STOP: f64 = 1.0;
+const REBOOT: f64 = 2.0;
+const POWEROFF: f64 = 3.0;
+
+/// The host tag that names a host's Nova cell.
+const CELL_TAG: &str = "cell";
+
+/// Tag values that deny a role.
+const DENIALS: [&str; 4] = ["false", "no", "off", "0"];
+
+/// The settings that give host tags and addresses their meaning.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Topology {
+    domain_tags: Vec<String>,
+    role_tags: Vec<String>,
+    storage_networks: Vec<Subnet>,
+}
+
+impl From<&DeciderSettings> for Topology {
+    fn from(settings: &DeciderSettings) -> Self {
+        Topology {
+            domain_tags: settings.domain_tags.clone(),
+            role_tags: settings.role_tags.clone(),
+            storage_networks: settings.storage_networks.clone(),
+        }
+    }
+}
+
+pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
+    let heartbeat_reading = rows.own(&meters::HEARTBEAT);
+    let tag = |key: &String| heartbeat_reading?.metadata.user_metadata.get(key);
+    let domain = |key| Some(format!("{key}={}", tag(key)?));
+    let is_denial = |value: &str| DENIALS.iter().any(|it| value.eq_ignore_ascii_case(it));
+    let has_role = |key: &&String| tag(key).is_some_and(|value| !is_denial(value));
+    let is_observer =
+        heartbeat_reading.is_some_and(|it| it.metadata.role.as_deref() == Some("observer"));
+    let poll = rows.own(&meters::INSTANCE_ROUND).map(|it| &it.metadata);
+    Host {
+        read_at: rows.read_at,
+        cluster: heartbeat_reading
+            .and_then(|it| it.cluster.clone())
+            .unwrap_or_default(),
+        is_compute: !is_observer || rows.current(&meters::STORAGE_CONNECTIVITY).is_some(),
+        domains: topology.domain_tags.iter().filter_map(domain).collect(),
+        roles: topology
+            .role_tags
+            .iter()
+            .filter(has_role)
+            .cloned()
+            .collect(),
+        heartbeat: rows.heartbeat(),
+        excuse: rows.excuse(),
+        is_agent_stopped: rows.announced(STOP).is_some(),
+        boot_id: rows.boot_id().cloned(),
+        system_uuid: rows.machine().and_then(|it| it.system_uuid.clone()),
+        addresses: rows.machine().map_or(Vec::new(), |it| it.addresses.clone()),
+        storage: rows.storage(),
+        lost_storage: rows.lost_storage(),
+        gateways: rows.gateways().filter_map(gateway).collect(),
+        probes: rows.probes(topology),
+        hosting: Hosting {
+            cell: tag(&CELL_TAG.to_owned()).cloned(),
+            nova_storage: poll.map_or(Vec::new(), |it| it.nova_storage.clone()),
+            ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
+        },
+    }
+}
+
+impl HostRows {
+    fn own(&self, meter: &Meter) -> Option<&Reading> {
+        self.own.iter().find(|reading| reading.meter == meter.name)
+    }
+
+    /// The meter's reading from the agent's current run, regardless of its age.
+    fn current(&self, meter: &Meter) -> Option<&Reading> {
+        self.own(meter).filter(|it| it.epoch == self.agent.epoch)
+    }
+
+    fn announced(&self, kind: f64) -> Option<&Reading> {
+        self.current(&meters::SHUTDOWN)
+            .filter(|it| it.value == kind)
+    }
+
+    fn heartbeat(&self) -> Heartbeat {
+        let unusable = |reason: &str| Heartbeat::Unusable {
+            reason: reason.to_owned(),
+        };
+        let Some(heartbeat_reading) = self.own(&meters::HEARTBEAT) else {
+            return unusable("no_heartbeat");
+        };
+        match heartbeat_reading.reason.as_deref() {
+            _ if !heartbeat_reading.is_fit_for_fencing => unusable("legacy_agent"),
+            None => Heartbeat::Alive,
+            Some("silent") => match self.silent_since() {
+                Some(since) => Heartbeat::Silent { since },
+                None => unusable("legacy_collector"),
+            },
+            Some(reason) => unusable(reason),
+        }
+    }
+
+    /// The start of the host's unexcused silence, as confirmed by a collector. Release 0.2 stores no such confirmation.
+    fn silent_since(&self) -> Option<UtcTime> {
+        let agent = &self.agent;
+        agent.silent_until.filter(|until| *until >= self.read_at)?;
+        let since = agent.silent_since.filter(|at| *at >= agent.received_at)?;
+        let excuses = [agent.maintenance_until, self.reboot_until()].into_iter();
+        let ended = excuses.flatten().filter(|end| *end <= self.read_at);
+        ended.chain([since]).max()
+    }
+
+    fn reboot_until(&self) -> Option<UtcTime> {
+        let announced_at = self.agent.received_at.unix_micros();
+        let until = UtcTime::from_unix_micros(announced_at.saturating_add(REBOOT_MICROS_MAX));
+        self.announced(REBOOT).map(|_| until)
+    }
+
+    fn excuse(&self) -> Option<Excuse> {
+        let lasts = |until: Option<UtcTime>| until.is_some_and(|until| until > self.read_at);
+        let was_empty = |ending: &Reading| ending.metadata.running_instances == Some(0);
+        if lasts(self.agent.maintenance_until) {
+            Some(Excuse::Maintenance)
+        } else if lasts(self.reboot_until()) {
+            Some(Excuse::Reboot)
+        } else {
+            let is_off = self.announced(POWEROFF).is_some_and(was_empty);
+            is_off.then_some(Excuse::Poweroff)
+        }
+    }
+
+    fn boot_id(&self) -> Option<&String> {
+        let of = |meter: &Meter| self.current(meter)?.metadata.boot_id.as_ref();
+        of(&meters::HEARTBEAT).or_else(|| of(&meters::HOST))
+    }
+
+    /// An earlier run's `compute.host` counts only within the same boot, since the machine may have been replaced.
+    fn machine(&self) -> Option<&Metadata> {
+        let info = self.own(&meters::HOST)?;
+        let boot_id = info.metadata.boot_id.as_ref();
+        let is_same_boot = boot_id.is_some() && boot_id == self.boot_id();
+        let is_current = info.epoch == self.agent.epoch || is_same_boot;
+        is_current.then_some(&info.metadata)
+    }
+
+    fn storage(&self) -> Storage {
+        let reading = self.own(&meters::STORAGE_CONNECTIVITY);
+        match reading.filter(|reading| reading.reason.is_none()) {
+            Some(up) if up.value == 1.0 => Storage::Reachable { since: up.since },
+            Some(lost) if lost.value == 0.0 => Storage::Lost {
+                since: lost.since,
+                rounds: u32::try_from(lost.rounds.max(0)).unwrap_or(u32::MAX),
+                is_doubtful: !lost.is_fit_for_fencing,
+            },
+            _ => Storage::Unknown,
+        }
+    }
+
+    fn lost_storage(&self) -> Vec<String> {
+        let reading = self.own(&meters::STORAGE_CONNECTIVITY);
+        let lost = reading.filter(|reading| reading.reason.is_none() && reading.value == 0.0);
+        lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
+    }
+
+    /// The status readings of the host's gateways, without the stale rows of gateways that are no longer configured.
+    fn gateways(&self) -> impl Iterator<Item = &Reading> {
+        self.own.iter().filter(|reading| {
+            reading.meter == meters::GATEWAY_STATUS.name
+                && reading.epoch == self.agent.epoch
+                && reading.reason.as_deref() != Some("stale")
+        })
+    }
+
+    fn probes(&self, topology: &Topology) -> Vec<Probe> {
+        let ignores_pings = self.ignores_pings();
+        let mut probes = Vec::from_iter(self.probes.iter().map(|probe| Probe {
+            observer: probe.observer.clone(),
+            answers_on_storage: matches!(self.storage(), Storage::Lost { .. })
+                && self.finds_on_storage(&probe.observer, true, topology),
+            result: match answers(probe) {
+                Some(true) => ProbeResult::Answers,
+                Some(false) if !ignores_pings => ProbeResult::Down {
+                    since: probe.since,
+                    on_storage: self.is_down_on_storage(&probe.observer, topology),
+                },
+                _ => ProbeResult::Unknown,
+            },
+        }));
+        // An observer that probes several spellings of the name counts once, and a reply wins.
+        let rank = |probe: &Probe| match probe.result {
+            ProbeResult::Answers => 0,
+            ProbeResult::Down { .. } => 1,
+            ProbeResult::Unknown => 2,
+        };
+        probes.sort_by(|a, b| (&a.observer, rank(a)).cmp(&(&b.observer, rank(b))));
+        probes.dedup_by(|a, b| a.observer == b.observer);
+        probes
+    }
+
+    /// Whether the host kept reporting while it failed all external probes.
+    fn ignores_pings(&self) -> bool {
+        let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
+        let valid = || self.probes.iter().filter(|probe| answers(probe).is_some());
+        let fails_all = valid().all(|probe| answers(probe) == Some(false));
+        let failing_since = valid().map(|probe| probe.since).max().filter(|_| fails_all);
+        self.agent.ping_failed_at.is_some_and(outlived) || failing_since.is_some_and(outlived)
+    }
+
+    pub(super) fn is_down_on_storage(&self, observer: &str, topology: &Topology) -> bool {
+        self.finds_on_storage(observer, false, topology)
+    }
+
+    /// Whether an observer's probe of an address on the storage network has this result.
+    fn finds_on_storage(&self, observer: &str, is_answered: bool, topology: &Topology) -> bool {
+        let fits = |it: &&Reading| it.observer == observer && answers(it) == Some(is_answered);
+        let probes = self.networks.iter().filter(fits);
+        let mut addresses = probes.filter_map(|probe| ip(probe.metadata.address.as_ref()));
+        addresses.any(|address| {
+            let configured = topology.storage_networks.iter().copied();
+            let mut subnets = self.gateway_subnets().chain(configured);
+            subnets.any(|subnet| subnet.contains(address))
+        })
+    }
+
+    /// The host's subnets that contain one of its gateways or storage services.
+    fn gateway_subnets(&self) -> impl Iterator<Item = Subnet> {
+        let info = self.own(&meters::HOST).into_iter();
+        let addresses = info.flat_map(|info| &info.metadata.addresses);
+        let subnets = addresses.filter_map(|text| Subnet::from_cidr(text));
+        subnets.filter(|subnet| {
+            self.gateways().any(|status| {
+                let metadata = &status.metadata;
+                let named = metadata.gateway.as_deref().and_then(storage_probe::address);
+                let address = named.or(ip(metadata.address.as_ref()));
+                address.is_some_and(|address| subnet.contains(address))
+            })
+        })
+    }
+}
+
+fn gateway(status: &Reading) -> Option<Gateway> {
+    let is_up = status.reason.is_none() && status.value == 0.0;
+    let address = status.metadata.gateway.clone()?;
+    let is_ping = storage_probe::is_ping(&address);
+    Some(Gateway {
+        address,
+        up_since: is_up.then_some(status.since),
+        is_lost: status.reason.is_none() && !is_up,
+        source: status.metadata.stored_on.clone().filter(|_| !is_ping),
+    })
+}
+
+/// Whether a probe was answered; None if its result cannot be used.
+fn answers(probe: &Reading) -> Option<bool> {
+    let is_valid = match probe.reason.as_deref() {
+        None => true,
+        Some("probe_failed") => probe.age_seconds < FAILED_PROBE_SECONDS as f64,
+        Some(_) => false,
+    };
+    let is_down = probe.value == 0.0 && probe.is_fit_for_fencing;
+    (is_valid && (probe.value == 1.0 || is_down)).then_some(!is_down)
+}
+
+fn ip(text: Option<&String>) -> Option<IpAddr> {
+    text?.parse().ok()
+}

@@ -1,0 +1,225 @@
+//! Reads the decider's evidence about hosts and guests.
+//!
+//! | module | job |
+//! |---|---|
+//! | `changes` | finds the hosts whose evidence may have changed |
+//! | `rows` | reads what is stored about some hosts |
+//! | `host` | turns those rows into a [`Host`] |
+//! | `guests` | reads the agents' reports of instances |
+//! | `coverage` | reads what only the coverage report needs |
+//! | `crashes` | finds crashed guests |
+//!
+//! `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it groups the probes
+//! of the whole fleet whatever the filter; `host` applies its rules for excuses and probes to single hosts.
+
+mod changes;
+mod coverage;
+mod crashes;
+mod guests;
+mod host;
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::changes::Cursor;
+pub use self::host::Topology;
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::queries::name_lists::NAMES_MAX;
+use crate::db::session::DbSession;
+use crate::failover::core::{Heartbeat, Host, Storage};
+use crate::model::{HostNames, UtcTime};
+
+/// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
+/// tags or an expired reading.
+const REFRESH_SECONDS: f64 = 50.0;
+
+/// Keeps a map of hosts up to date by reading only those that matter or may have changed.
+#[derive(Debug)]
+pub struct Evidence {
+    topology: Topology,
+    /// None if the next pass must read every host.
+    cursor: Option<Cursor>,
+    /// The hosts that the rolling refresh has yet to read.
+    unrefreshed: Vec<String>,
+    refreshed_at: UtcTime,
+    /// Pairs of agents whose names may denote one host.
+    similar_names: Vec<(String, String)>,
+}
+
+/// Statistics of one read pass, with times by the database's clock.
+#[derive(Debug, Clone, Copy)]
+pub struct Pass {
+    /// When the pass began.
+    pub began_at: UtcTime,
+    /// When the pass ended.
+    pub ended_at: UtcTime,
+    /// The number of hosts that the pass read.
+    pub hosts_read: usize,
+    /// Whether hosts may have been added or removed.
+    pub is_list_changed: bool,
+}
+
+impl Evidence {
+    /// Creates a reader whose first pass reads every host.
+    pub fn new(topology: Topology) -> Self {
+        Evidence {
+            topology,
+            cursor: None,
+            unrefreshed: Vec::new(),
+            refreshed_at: UtcTime::from_unix_micros(0),
+            similar_names: Vec::new(),
+        }
+    }
+
+    /// Applies reloaded settings.
+    pub fn configure(&mut self, topology: &Topology) {
+        if self.topology != *topology {
+            *self = Evidence::new(topology.clone());
+        }
+    }
+
+    /// Makes the next pass read every host.
+    pub fn reset(&mut self) {
+        self.cursor = None;
+    }
+
+    /// Updates `hosts`, reading at least those in `wanted`. After an error or a cancellation, the next pass reads
+    /// every host.
+    pub async fn read(
+        &mut self,
+        database: &Database,
+        hosts: &mut BTreeMap<String, Host>,
+        wanted: BTreeSet<String>,
+    ) -> Result<Pass, StoreError> {
+        with_reader!(database, |session| self.pass(session, hosts, wanted))
+    }
+
+    async fn pass(
+        &mut self,
+        session: &mut DbSession,
+        hosts: &mut BTreeMap<String, Host>,
+        mut wanted: BTreeSet<String>,
+    ) -> Result<Pass, StoreError> {
+        let cursor = self.cursor.take();
+        let began_at = UtcTime::from_unix_micros(session.now().await?);
+        let (cursor, changed) = changes::read(session, cursor, began_at).await?;
+        let is_full = changed.is_none();
+        if let Some(changed) = changed {
+            wanted.extend(changed);
+            wanted.extend(changes::overdue_or_excused(session, began_at).await?);
+            let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
+            wanted.extend(unhealthy.map(|(name, _)| name.clone()));
+            wanted.extend(self.due(session, hosts, began_at).await?);
+        } else {
+            wanted = every_name(session, hosts).await?;
+            self.refreshed_at = began_at;
+        }
+        let names = Vec::from_iter(wanted);
+        // A full read may follow a pass that failed after it had changed the list.
+        let is_list_changed = self.update(session, hosts, &names).await? || is_full;
+        if is_list_changed {
+            self.similar_names = similar_names(hosts);
+        }
+        self.mark_conflicts(hosts);
+        let ended_at = UtcTime::from_unix_micros(session.now().await?);
+        self.cursor = Some(cursor);
+        Ok(Pass {
+            began_at,
+            ended_at,
+            hosts_read: names.len(),
+            is_list_changed,
+        })
+    }
+
+    /// Returns the hosts that are due for the rolling refresh, in proportion to the elapsed time.
+    async fn due(
+        &mut self,
+        session: &mut DbSession,
+        hosts: &BTreeMap<String, Host>,
+        now: UtcTime,
+    ) -> Result<Vec<String>, StoreError> {
+        let elapsed = now.seconds_since(self.refreshed_at).abs();
+        let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
+        if share < 1.0 {
+            return Ok(Vec::new());
+        }
+        self.refreshed_at = now;
+        if self.unrefreshed.is_empty() {
+            self.unrefreshed = Vec::from_iter(every_name(session, hosts).await?);
+        }
+        let mut due = Vec::new();
+        while (due.len() as f64) < share.round()
+            && let Some(name) = self.unrefreshed.pop()
+        {
+            due.push(name);
+        }
+        Ok(due)
+    }
+
+    /// Reads these hosts, and removes those that have no agent. Returns whether any was added or removed.
+    async fn update(
+        &self,
+        session: &mut DbSession,
+        hosts: &mut BTreeMap<String, Host>,
+        names: &[String],
+    ) -> Result<bool, StoreError> {
+        let mut is_list_changed = false;
+        for chunk in names.chunks(NAMES_MAX) {
+            let mut found = rows::read(session, chunk).await?;
+            for name in chunk {
+                is_list_changed |= match found.remove(name) {
+                    Some(rows) => {
+                        let host = host::build(&rows, &self.topology);
+                        hosts.insert(name.clone(), host).is_none()
+                    }
+                    None => hosts.remove(name).is_some(),
+                };
+            }
+        }
+        Ok(is_list_changed)
+    }
+
+    /// Two agents with similar names may be one machine, unless their system UUIDs differ.
+    fn mark_conflicts(&self, hosts: &mut BTreeMap<String, Host>) {
+        for (name, other) in &self.similar_names {
+            let uuid = |name: &str| hosts.get(name)?.system_uuid.as_ref();
+            let are_distinct = uuid(name).zip(uuid(other)).is_some_and(|(a, b)| a != b);
+            if let Some(host) = hosts.get_mut(name).filter(|_| !are_distinct) {
+                let reason = "identity_conflict".to_owned();
+                host.heartbeat = Heartbeat::Unusable { reason };
+            }
+        }
+    }
+}
+
+/// Whether a host can be left unread until something changes.
+fn is_unremarkable(host: &Host) -> bool {
+    let has_storage = !host.is_compute || matches!(host.storage, Storage::Reachable { .. });
+    host.heartbeat == Heartbeat::Alive
+        && has_storage
+        && host.excuse.is_none()
+        && !host.is_agent_stopped
+}
+
+/// The agents in the database, and the known hosts, which may have been removed from it.
+async fn every_name(
+    session: &mut DbSession,
+    hosts: &BTreeMap<String, Host>,
+) -> Result<BTreeSet<String>, StoreError> {
+    let text = "SELECT observer FROM ha_observer";
+    let agents: Vec<String> = session
+        .fetch_all("failed to list hosts", text, vec![])
+        .await?;
+    Ok(agents.into_iter().chain(hosts.keys().cloned()).collect())
+}
+
+fn similar_names(hosts: &BTreeMap<String, Host>) -> Vec<(String, String)> {
+    let names: HostNames<'_> = hosts.keys().map(String::as_str).collect();
+    let pairs = hosts.keys().flat_map(|name| {
+        let others = names.similar(name).into_iter();
+        let others = others.filter(move |other| other != name);
+        others.map(|other| (name.clone(), other.to_owned()))
+    });
+    pairs.collect()
+}

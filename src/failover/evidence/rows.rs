@@ -1,0 +1,279 @@
+//! Reads the stored rows of selected hosts: agent records, the hosts' own readings, and external probes of them.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::db::error::StoreError;
+use crate::db::queries::name_lists::fetch_for_names;
+use crate::db::session::{DbSession, FromRow, SqlRow};
+use crate::model::{UtcTime, meters};
+
+/// Names with `@` belong to `compute-ha send-sample`.
+const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liveness.silent_since, \
+     liveness.silent_until, liveness.ping_failed_at, maintenance.expires_at FROM ha_observer AS agent \
+     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer \
+     LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer \
+     WHERE agent.observer IN (*) AND instr(agent.observer, '@') = 0";
+
+const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer IN (*)";
+
+/// The columns of a [`Reading`], without the metadata.
+const COLUMNS: &str =
+    "observer, host, meter, value, since, rounds, age, reason, epoch, fit_for_fencing, cluster";
+
+/// The rest of the statement for each kind of reading. Probes are selected from the index of meters before the view
+/// evaluates them.
+const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
+     ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'instance.round', 'storage_connectivity', \
+     'storage_gateway.status')";
+const PROBES: &str = "'{}' FROM ha_present WHERE meter = 'host.connectivity' AND resource IN (*)";
+const NETWORKS: &str =
+    "metadata FROM ha_present WHERE meter = 'host_network.connectivity' AND host IN (*)";
+
+/// One snapshot of a host's rows.
+#[derive(Debug)]
+pub(super) struct HostRows {
+    pub(super) read_at: UtcTime,
+    pub(super) agent: Agent,
+    /// The readings of the host's own agent.
+    pub(super) own: Vec<Reading>,
+    /// The `host.connectivity` readings that other hosts report about this host.
+    pub(super) probes: Vec<Reading>,
+    /// The `host_network.connectivity` readings about this host. Read only if a probe finds it down or it has lost its
+    /// storage.
+    pub(super) networks: Vec<Reading>,
+}
+
+/// A host's rows in `ha_observer`, `ha_liveness` and `ha_maintenance`.
+#[derive(Debug)]
+pub(super) struct Agent {
+    name: String,
+    pub(super) epoch: i64,
+    pub(super) received_at: UtcTime,
+    pub(super) silent_since: Option<UtcTime>,
+    pub(super) silent_until: Option<UtcTime>,
+    pub(super) ping_failed_at: Option<UtcTime>,
+    pub(super) maintenance_until: Option<UtcTime>,
+}
+
+/// A row of `ha_present`.
+#[derive(Debug)]
+pub(super) struct Reading {
+    pub(super) observer: String,
+    host: String,
+    pub(super) meter: String,
+    pub(super) value: f64,
+    pub(super) since: UtcTime,
+    pub(super) rounds: i64,
+    pub(super) age_seconds: f64,
+    /// Why the reading is unknown; None if it is valid.
+    pub(super) reason: Option<String>,
+    pub(super) epoch: i64,
+    pub(super) is_fit_for_fencing: bool,
+    pub(super) cluster: Option<String>,
+    pub(super) metadata: Metadata,
+}
+
+/// The metadata keys that are used. A host tag can have any of these names in a reading that lacks the key itself,
+/// so a value of another type is ignored.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Metadata {
+    #[serde(deserialize_with = "or_default")]
+    pub(super) boot_id: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) system_uuid: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) role: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) addresses: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) gateway: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) address: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) stored_on: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) lost_storage: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) running_instances: Option<u64>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) nova_storage: Vec<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) ceph_fsid: Option<String>,
+    /// The host tags.
+    #[serde(deserialize_with = "or_default")]
+    pub(super) user_metadata: BTreeMap<String, String>,
+}
+
+/// Reads at most `NAMES_MAX` hosts in one snapshot. A name without an agent is left out.
+pub(super) async fn read(
+    session: &mut DbSession,
+    names: &[String],
+) -> Result<BTreeMap<String, HostRows>, StoreError> {
+    read_with(session, names, |probe| probe.value == 0.0).await
+}
+
+/// Like [`read`], but reads the network probes of every host that has a probe matching `needs_networks`.
+pub(super) async fn read_with(
+    session: &mut DbSession,
+    names: &[String],
+    needs_networks: fn(&Reading) -> bool,
+) -> Result<BTreeMap<String, HostRows>, StoreError> {
+    let operation = "failed to read the hosts' current state";
+    session.begin_read(operation).await?;
+    let read_at = UtcTime::from_unix_micros(session.now().await?);
+    let agents: Vec<Agent> = fetch_for_names(session, operation, AGENTS, names).await?;
+    let mut hosts = BTreeMap::from_iter(agents.into_iter().map(|agent| {
+        let rows = HostRows {
+            read_at,
+            agent,
+            own: Vec::new(),
+            probes: Vec::new(),
+            networks: Vec::new(),
+        };
+        (rows.agent.name.clone(), rows)
+    }));
+    for reading in readings(session, OWN, names).await? {
+        if let Some(rows) = hosts.get_mut(&reading.observer) {
+            rows.own.push(reading);
+        }
+    }
+    add_probes(session, names, &mut hosts, needs_networks).await?;
+    session.commit(operation).await?;
+    Ok(hosts)
+}
+
+async fn add_probes(
+    session: &mut DbSession,
+    names: &[String],
+    hosts: &mut BTreeMap<String, HostRows>,
+    needs_networks: fn(&Reading) -> bool,
+) -> Result<(), StoreError> {
+    let operation = "failed to read host name aliases";
+    let aliases: Vec<(String, String)> =
+        fetch_for_names(session, operation, ALIASES, names).await?;
+    let mut agent_of = BTreeMap::from_iter(aliases);
+    agent_of.extend(names.iter().map(|name| (name.clone(), name.clone())));
+    let subject = |probe: &Reading| {
+        agent_of
+            .get(&probe.host)
+            .filter(|it| **it != probe.observer)
+    };
+    let spellings = Vec::from_iter(agent_of.keys().cloned());
+    let mut down = Vec::new();
+    for probe in readings(session, PROBES, &spellings).await? {
+        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
+            let is_lost =
+                |it: &Reading| it.meter == meters::STORAGE_CONNECTIVITY.name && it.value == 0.0;
+            let is_needed = needs_networks(&probe) || rows.own.iter().any(is_lost);
+            down.extend(is_needed.then(|| probe.host.clone()));
+            rows.probes.push(probe);
+        }
+    }
+    down.sort_unstable();
+    down.dedup();
+    for probe in readings(session, NETWORKS, &down).await? {
+        if let Some(rows) = subject(&probe).and_then(|name| hosts.get_mut(name)) {
+            rows.networks.push(probe);
+        }
+    }
+    Ok(())
+}
+
+async fn readings(
+    session: &mut DbSession,
+    rest: &str,
+    names: &[String],
+) -> Result<Vec<Reading>, StoreError> {
+    let text = format!("SELECT {COLUMNS}, {rest}");
+    fetch_for_names(session, "failed to read current readings", &text, names).await
+}
+
+/// Deserializes a value, or the default if it has another type.
+pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: serde::Deserializer<'de>,
+    T: DeserializeOwned + Default,
+{
+    let value = serde_json::Value::deserialize(deserializer)?;
+    Ok(serde_json::from_value(value).unwrap_or_default())
+}
+
+fn read_time(row: &mut SqlRow<'_>) -> Result<Option<UtcTime>, StoreError> {
+    Ok(row.read::<Option<i64>>()?.map(UtcTime::from_unix_micros))
+}
+
+impl FromRow for Agent {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Agent {
+            name: row.read()?,
+            epoch: row.read()?,
+            received_at: UtcTime::from_unix_micros(row.read()?),
+            silent_since: read_time(row)?,
+            silent_until: read_time(row)?,
+            ping_failed_at: read_time(row)?,
+            maintenance_until: read_time(row)?,
+        })
+    }
+}
+
+impl FromRow for Reading {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Reading {
+            observer: row.read()?,
+            host: row.read()?,
+            meter: row.read()?,
+            value: row.read()?,
+            since: UtcTime::from_unix_micros(row.read()?),
+            rounds: row.read()?,
+            age_seconds: row.read()?,
+            reason: row.read()?,
+            epoch: row.read()?,
+            is_fit_for_fencing: row.read::<i64>()? != 0,
+            cluster: row.read()?,
+            // One host's unreadable metadata must not stop the pass.
+            metadata: serde_json::from_str(&row.read::<String>()?).unwrap_or_default(),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use sqlx::AssertSqlSafe;
+    use sqlx::{Connection, Row, raw_sql};
+
+    use super::*;
+    use crate::db::schema::view::views;
+    use crate::db::session::Engine;
+
+    #[tokio::test]
+    async fn queries_scan_no_table_and_group_nothing() {
+        let connection = sqlx::SqliteConnection::connect("sqlite::memory:");
+        let mut connection = connection.await.unwrap();
+        let liveness = include_str!("../../db/sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
+        let tables = include_str!("../../db/sql/ha_sqlite.sql");
+        let schema = AssertSqlSafe(format!("{tables}{liveness}{}", views(Engine::Sqlite)));
+        raw_sql(schema).execute(&mut connection).await.unwrap();
+        let select = |rest| format!("SELECT {COLUMNS}, {rest}");
+        for (text, first) in [
+            (AGENTS.to_owned(), "(observer=?)"),
+            (select(OWN), "observer=?"),
+            (select(PROBES), "ix_ha_state_meter (meter=?)"),
+            (select(NETWORKS), "ix_ha_state_meter (meter=?)"),
+        ] {
+            let text = format!("EXPLAIN QUERY PLAN {}", text.replace("(*)", "('a', 'b')"));
+            let rows = sqlx::query(AssertSqlSafe(text)).fetch_all(&mut connection);
+            let rows = rows.await.unwrap();
+            let mut plan = Vec::from_iter(rows.iter().map(|row| row.get::<String, _>(3)));
+            plan.retain(|line| !line.contains("clock") && !line.contains("CONSTANT"));
+            let is_cheap = |line: &String| line.starts_with("SEARCH") || line.contains("SUBQUERY");
+            assert!(
+                plan[0].contains(first) && plan.iter().all(is_cheap),
+                "{plan:#?}"
+            );
+        }
+    }
+}

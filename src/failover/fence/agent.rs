@@ -1,0 +1,228 @@
+//! Implements the fence agents' protocol: `name=value` lines on stdin, and the result in the exit code.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::catalog::{Effect, effect_of};
+use super::device::{Device, program_name};
+use super::options::canonical_name;
+use super::process::{self, Deadline, Invocation, Output, RunError};
+use crate::failover::core::{Failure, FailureKind, Power};
+
+/// Where `ipmitool -E` reads the password.
+pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";
+
+/// `fence_ipmilan` would pass the password to ipmitool as an argument, which every user can read. It gets none, and
+/// this prefix appends `-E` to ipmitool's arguments. `sudo_path` is the only hook that needs no script on disk.
+const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
+
+/// How long an agent may take to print its metadata.
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// One run of a fence agent. Some agents switch only the first of several outlets and still succeed, so each outlet
+/// gets its own run.
+#[derive(Clone, Copy)]
+struct Call<'a> {
+    device: &'a Device,
+    plug: Option<&'a str>,
+    action: &'a str,
+}
+
+/// Reads the state of each outlet, with its description. The reads are sequential, because many PDUs allow only one
+/// session at a time.
+pub(super) async fn status(
+    device: &Device,
+    deadline: Deadline,
+) -> Result<Vec<(String, Power)>, Failure> {
+    let mut outlets = Vec::new();
+    for call in calls(device, "status") {
+        let output = run(call, deadline).await?;
+        let lines = output.stdout.lines().map(str::trim);
+        let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
+        // Exit code 2 alone proves nothing: agents also use it for bad arguments.
+        let power = match (output.code, &states[..]) {
+            (Some(0), ["Status: ON"]) => Power::On,
+            (Some(2), ["Status: OFF"]) => Power::Off,
+            _ => return Err(unexpected(call, &output)),
+        };
+        outlets.push((device.describe_plug(call.plug), power));
+    }
+    Ok(outlets)
+}
+
+/// Switches each outlet, even if an earlier one fails. The agent also succeeds if it is already in that state.
+pub(super) async fn switch(
+    device: &Device,
+    power: Power,
+    deadline: Deadline,
+) -> Vec<Result<(), Failure>> {
+    let mut results = Vec::new();
+    for call in calls(device, power.as_str()) {
+        results.push(match run(call, deadline).await {
+            Ok(output) if output.code != Some(0) => Err(unexpected(call, &output)),
+            result => result.map(drop),
+        });
+    }
+    results
+}
+
+fn calls<'a>(device: &'a Device, action: &'a str) -> Vec<Call<'a>> {
+    let call = |plug| Call {
+        device,
+        plug,
+        action,
+    };
+    device.plugs().into_iter().map(call).collect()
+}
+
+/// The program that an IPMI device is reached with.
+pub(super) fn ipmitool(device: &Device) -> &str {
+    device.option("ipmitool_path").unwrap_or("ipmitool")
+}
+
+/// Checks that an agent is installed and declares the options of its devices.
+pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> Vec<String> {
+    let invocation = Invocation {
+        program: agent,
+        input: "action=metadata\n".to_owned(),
+        ..Invocation::default()
+    };
+    let declared = match process::run(&invocation, Deadline::after(METADATA_TIMEOUT)).await {
+        Ok(output)
+            if effect_of(program_name(agent)) == Effect::Unknown && is_fabric(&output.stdout) =>
+        {
+            return vec![format!(
+                "{agent}: cuts a connection and not the power, by its own metadata; remove its level"
+            )];
+        }
+        Ok(output) if output.code == Some(0) => parameters(&output.stdout),
+        Ok(output) => return vec![format!("{agent}: metadata: {}", exit(&output))],
+        Err(error) => return vec![format!("{agent}: {error}")],
+    };
+    let names: BTreeSet<_> = devices
+        .iter()
+        .flat_map(|device| device.options.keys())
+        .collect();
+    let unknown = names
+        .into_iter()
+        .filter(|name| !declared.is_empty() && !declared.contains(*name));
+    let tools: BTreeSet<_> = devices
+        .iter()
+        .filter(|device| device.is_ipmi())
+        .map(|device| ipmitool(device))
+        .collect();
+    let missing = tools
+        .into_iter()
+        .filter(|tool| process::locate(tool).is_none());
+    unknown
+        .map(|name| format!("{agent}: has no option {name}"))
+        .chain(missing.map(|tool| format!("{tool}: not installed")))
+        .collect()
+}
+
+/// Whether the metadata describes a fabric fence agent, which leaves the host running. Such agents ask the cluster to
+/// send them `on` whenever the host starts.
+fn is_fabric(metadata: &str) -> bool {
+    let mut actions = metadata
+        .split('<')
+        .filter(|tag| tag.starts_with("action name=\"on\""));
+    actions.any(|tag| tag.contains("automatic=\"1\"") || tag.contains("on_target=\"1\""))
+}
+
+fn parameters(metadata: &str) -> BTreeSet<String> {
+    let tags = metadata.split("<parameter name=\"").skip(1);
+    tags.filter_map(|tag| canonical_name(tag.split('"').next()?))
+        .collect()
+}
+
+async fn run(call: Call<'_>, deadline: Deadline) -> Result<Output, Failure> {
+    let Call {
+        device,
+        plug,
+        action,
+    } = call;
+    let output = process::run(&invocation(call), deadline).await;
+    output.map_err(|error| Failure {
+        kind: match error {
+            RunError::NotInstalled | RunError::NotStarted(_) => FailureKind::NotSent,
+            RunError::TimedOut(_) | RunError::Failed(_) => FailureKind::Unknown,
+        },
+        message: format!("{}: {action}: {error}", device.describe_plug(plug)),
+    })
+}
+
+fn invocation(
+    Call {
+        device,
+        plug,
+        action,
+    }: Call<'_>,
+) -> Invocation<'_> {
+    // The action comes first, so that truncated input cannot select the default, which is reboot.
+    let mut input = format!("action={action}\n");
+    let mut environment = Vec::new();
+    for (name, value) in &device.options {
+        let value = plug.filter(|_| name == "plug").unwrap_or(value.expose());
+        match (name.as_str(), value) {
+            ("delay", _) if device.plugs().first() != Some(&plug) => {}
+            ("password", password) if device.is_ipmi() => {
+                environment.push((IPMI_PASSWORD_VARIABLE, password));
+                input += IPMI_PREFIX;
+            }
+            // The agents test only whether the option is present, so `false` would disable verification.
+            ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
+            ("ip", ip) if device.is_redfish() && ip.contains(':') => {
+                input += &format!("ip=[{ip}]\n");
+            }
+            // The agents strip white space, and then one pair of quotes.
+            (_, value) if value.starts_with('"') || value.trim() != value => {
+                input += &format!("{name}=\"{value}\"\n");
+            }
+            (_, value) => input += &format!("{name}={value}\n"),
+        }
+    }
+    Invocation {
+        program: &device.agent,
+        arguments: Vec::new(),
+        environment,
+        input,
+        output_bytes_max: None,
+    }
+}
+
+fn unexpected(
+    Call {
+        device,
+        plug,
+        action,
+    }: Call<'_>,
+    output: &Output,
+) -> Failure {
+    let reason = last_message(&output.stderr).or_else(|| last_message(&output.stdout));
+    let reason = device.redact(reason.unwrap_or("no output"));
+    Failure {
+        kind: FailureKind::Unknown,
+        message: format!(
+            "{}: {action}: {}: {reason}",
+            device.describe_plug(plug),
+            exit(output)
+        ),
+    }
+}
+
+fn exit(output: &Output) -> String {
+    let code = output.code.map(|code| format!("exit code {code}"));
+    code.unwrap_or_else(|| "killed by a signal".to_owned())
+}
+
+/// The last informative line, without the timestamp that would make each failure look new.
+fn last_message(output: &str) -> Option<&str> {
+    let mut lines = output.lines().rev().map(str::trim);
+    let line =
+        lines.find(|line| !line.is_empty() && !line.ends_with("Please use '-h' for usage"))?;
+    let is_timestamp = |text: &str| text.bytes().all(|byte| b"0123456789-:, ".contains(&byte));
+    match line.split_once(" ERROR: ") {
+        Some((prefix, message)) if is_timestamp(prefix) => Some(message),
+        _ => Some(line),
+    }
+}

@@ -1,0 +1,195 @@
+//! Reads and changes a Ceph cluster's blocklist with the `ceph` program.
+//!
+//! An entry with port 0 and nonce 0 covers every client at its IP address. OSDs learn of it lazily, but a client
+//! that starts afterwards sends the newer map epoch with each request, and an OSD waits for that map before it serves
+//! one. So no OSD accepts a write from the old client after a request from the new one.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::{Duration, Instant};
+
+use futures_util::future::try_join_all;
+use tokio::sync::Mutex;
+
+use super::ceph_maps as maps;
+use super::process::{self, Deadline, Invocation, RunError};
+use crate::failover::core::{CephCluster, Failure, FailureKind};
+use crate::model::Secret;
+use crate::support::clock;
+use crate::support::text::printable;
+
+pub(super) const PROGRAM: &str = "ceph";
+
+/// The lifetime of a blocklist entry: 31 years. Ceph has no entries without an expiry, and stores the time in 32
+/// unsigned bits.
+const EXPIRY_SECONDS: &str = "1000000000";
+
+/// An entry that no client has, in an address range that is reserved for documentation. Removing it changes nothing,
+/// but needs the same capability as a fence.
+const ABSENT_ENTRY: &str = "192.0.2.0:0/1";
+
+/// Maximum output size of a command. An OSD map has about 1.5 KiB per OSD.
+const OUTPUT_BYTES_MAX: u64 = 32 << 20;
+
+/// Maximum length of a quoted `ceph` error message, in characters.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+/// How long the hourly checks of a cluster's hosts share one result.
+const CHECK_REUSE: Duration = Duration::from_secs(60);
+
+/// An entry of `ceph_clusters` in the devices file.
+#[derive(Debug)]
+pub(super) struct Cluster {
+    pub(super) name: String,
+    mon_host: String,
+    /// The Ceph user, such as `client.compute-ha`.
+    user: String,
+    key: Secret,
+    last_check: Mutex<Option<(Instant, Result<CephCluster, Failure>)>>,
+}
+
+impl Cluster {
+    pub(super) fn new(name: String, mon_host: String, (user, key): (String, Secret)) -> Self {
+        Cluster {
+            name,
+            mon_host,
+            user,
+            key,
+            last_check: Mutex::new(None),
+        }
+    }
+
+    /// Reads the addresses of the daemons, and the blocklist.
+    pub(super) async fn inspect(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
+        let (monitors, (osds, blocklist), managers, metadata_servers) = tokio::try_join!(
+            self.query(&["mon", "dump"], maps::monitors, deadline),
+            self.query(&["osd", "dump"], maps::osd_map, deadline),
+            self.query(&["mgr", "metadata"], maps::daemons, deadline),
+            self.query(&["mds", "metadata"], maps::daemons, deadline),
+        )?;
+        let daemons = monitors.iter().map(SocketAddr::ip).chain(osds);
+        Ok(CephCluster {
+            daemons: daemons.chain(managers).chain(metadata_servers).collect(),
+            monitors,
+            blocked: maps::lasting(&blocklist, clock::utc()),
+        })
+    }
+
+    /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist.
+    pub(super) async fn check(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
+        let mut last = self.last_check.lock().await;
+        if let Some((at, result)) = &*last
+            && clock::now() < *at + CHECK_REUSE
+        {
+            return result.clone();
+        }
+        let rights = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
+        let result = tokio::try_join!(self.inspect(deadline), rights).map(|(cluster, _)| cluster);
+        *last = Some((clock::now(), result.clone()));
+        result
+    }
+
+    /// The addresses that are blocklisted entirely and for the long term.
+    pub(super) async fn blocked(&self, deadline: Deadline) -> Result<BTreeSet<IpAddr>, Failure> {
+        // The output of `osd blocklist ls` differs between releases, and is invalid JSON in some.
+        let (_, blocklist) = self
+            .query(&["osd", "dump"], maps::osd_map, deadline)
+            .await?;
+        Ok(maps::lasting(&blocklist, clock::utc()))
+    }
+
+    /// Blocklists the addresses. Safe to repeat.
+    pub(super) async fn block(
+        &self,
+        addresses: &BTreeSet<IpAddr>,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        let add = ("add", Some(EXPIRY_SECONDS));
+        self.change(add, addresses, deadline).await?;
+        // Ceph keeps the expiry of an existing entry, so a short one has to be replaced.
+        let short = addresses - &self.blocked(deadline).await?;
+        self.unblock(&short, deadline).await?;
+        self.change(add, &short, deadline).await
+    }
+
+    /// Removes the addresses from the blocklist. Safe to repeat.
+    pub(super) async fn unblock(
+        &self,
+        addresses: &BTreeSet<IpAddr>,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        self.change(("rm", None), addresses, deadline).await
+    }
+
+    async fn change(
+        &self,
+        (verb, expiry): (&str, Option<&str>),
+        addresses: &BTreeSet<IpAddr>,
+        deadline: Deadline,
+    ) -> Result<(), Failure> {
+        let change = async |address: &IpAddr| {
+            let entry = format!("{}/0", SocketAddr::new(*address, 0));
+            let mut command = vec!["osd", "blocklist", verb, &entry];
+            command.extend(expiry);
+            self.run(&command, deadline).await
+        };
+        let result = try_join_all(addresses.iter().map(change)).await;
+        if let Ok(mut last) = self.last_check.try_lock() {
+            *last = None;
+        }
+        result.map(drop)
+    }
+
+    async fn query<T>(
+        &self,
+        command: &[&str],
+        parse: fn(&str) -> Option<T>,
+        deadline: Deadline,
+    ) -> Result<T, Failure> {
+        let output = self.run(command, deadline).await?;
+        parse(&output)
+            .ok_or_else(|| self.failure(command, FailureKind::Unknown, "unexpected output"))
+    }
+
+    async fn run(&self, command: &[&str], deadline: Deadline) -> Result<String, Failure> {
+        // No file in /etc/ceph is read, and the key stays out of the arguments, which every user can read.
+        let secret = format!("--key={}", self.key.expose());
+        let options = [
+            "--conf=/dev/null",
+            "--keyring=/dev/null",
+            "--format=json",
+            "--name",
+            &self.user,
+            "-m",
+            &self.mon_host,
+        ];
+        let invocation = Invocation {
+            program: PROGRAM,
+            arguments: [&options, command].concat(),
+            environment: vec![("CEPH_ARGS", &secret)],
+            output_bytes_max: Some(OUTPUT_BYTES_MAX),
+            ..Invocation::default()
+        };
+        let (kind, reason) = match process::run(&invocation, deadline).await {
+            Ok(output) if output.code == Some(0) => return Ok(output.stdout),
+            Ok(output) => {
+                let mut lines = output.stderr.lines().rev().map(str::trim);
+                let line = lines.find(|line| !line.is_empty()).unwrap_or("no output");
+                (FailureKind::Unknown, line.to_owned())
+            }
+            Err(error @ RunError::NotInstalled) => (FailureKind::NotSent, error.to_string()),
+            Err(error) => (FailureKind::Unknown, error.to_string()),
+        };
+        Err(self.failure(command, kind, &reason))
+    }
+
+    fn failure(&self, command: &[&str], kind: FailureKind, reason: &str) -> Failure {
+        let reason = reason.replace(self.key.expose(), "***");
+        let reason = printable(&String::from_iter(reason.chars().take(MESSAGE_CHARS_MAX)));
+        let command = Vec::from_iter(command.iter().copied().take(3)).join(" ");
+        Failure {
+            kind,
+            message: format!("ceph {}: {command}: {reason}", self.name),
+        }
+    }
+}

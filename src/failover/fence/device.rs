@@ -1,0 +1,255 @@
+//! Defines fence devices and levels, and derives their IDs.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use super::catalog::{Effect, effect_of};
+use super::options::{boolean, is_address, is_secret};
+use crate::failover::core::StorageLevel;
+use crate::model::Secret;
+
+/// `fence_ipmilan` under all its names, and whether each defaults to `lanplus`.
+const IPMI_AGENTS: [(&str, bool); 7] = [
+    ("fence_ipmilan", false),
+    ("fence_idrac", false),
+    ("fence_imm", false),
+    ("fence_ilo3", true),
+    ("fence_ilo4", true),
+    ("fence_ilo5", true),
+    ("fence_ipmilanplus", true),
+];
+
+/// Maximum length of the description in a level ID, in characters. The hash also covers the truncated part.
+const DESCRIPTION_CHARS_MAX: usize = 120;
+
+/// Maximum length of a quoted fence agent message, in characters.
+const MESSAGE_CHARS_MAX: usize = 200;
+
+/// A host's entry in the devices file.
+#[derive(Debug)]
+pub(super) struct HostEntry {
+    pub(super) name: String,
+    pub(super) line: usize,
+    pub(super) levels: Vec<Level>,
+    pub(super) storage: Option<StorageEntry>,
+    /// The addresses or DNS names from which the host sends kdump notices.
+    pub(super) kdump: Vec<String>,
+}
+
+/// A host's `ceph` level.
+#[derive(Debug)]
+pub(super) struct StorageEntry {
+    pub(super) line: usize,
+    pub(super) level: StorageLevel,
+}
+
+/// Devices that together cut a host's power.
+#[derive(Debug)]
+pub(super) struct Level {
+    pub(super) id: String,
+    pub(super) devices: Vec<Device>,
+}
+
+/// A fence agent with its options.
+#[derive(Debug)]
+pub(super) struct Device {
+    pub(super) line: usize,
+    /// A program name or an absolute path.
+    pub(super) agent: String,
+    /// The agent's options, by canonical name.
+    pub(super) options: BTreeMap<String, Secret>,
+}
+
+impl HostEntry {
+    /// The levels that may be used.
+    pub(super) fn power_levels(&self) -> impl Iterator<Item = &Level> {
+        self.levels.iter().filter(|level| level.defect().is_none())
+    }
+}
+
+impl Level {
+    pub(super) fn new(devices: Vec<Device>) -> Self {
+        let mut addresses: Vec<_> = devices.iter().map(Device::fingerprint).collect();
+        let mut names: Vec<_> = devices.iter().map(Device::describe).collect();
+        addresses.sort();
+        names.sort();
+        let digest = Sha256::digest(addresses.join("\n\n"));
+        let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
+        let names = names.join(" + ");
+        let description: String = names.chars().take(DESCRIPTION_CHARS_MAX).collect();
+        let id = format!("{description} #{hash}");
+        Level { id, devices }
+    }
+
+    /// Returns why the level's "off" does not cut the power, if that is so.
+    pub(super) fn defect(&self) -> Option<String> {
+        self.devices.iter().find_map(Device::defect)
+    }
+}
+
+impl Device {
+    /// The agent without its directory.
+    pub(super) fn agent_name(&self) -> &str {
+        program_name(&self.agent)
+    }
+
+    pub(super) fn option(&self, name: &str) -> Option<&str> {
+        self.options.get(name).map(Secret::expose)
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Option<bool> {
+        self.option(name).and_then(boolean)
+    }
+
+    pub(super) fn defect(&self) -> Option<String> {
+        let agent = self.agent_name();
+        let Effect::LeavesRunning(reason) = effect_of(agent) else {
+            return None;
+        };
+        Some(format!(
+            "{agent} does not cut the power, so its level is never used: {reason}"
+        ))
+    }
+
+    /// Returns a problem if `delay` is so long that the agent would be killed before it sends `off`.
+    pub(super) fn late_start(&self, timeout: Duration) -> Option<String> {
+        let delay: f64 = self.option("delay")?.trim().parse().ok()?;
+        let timeout = timeout.as_secs_f64();
+        (delay >= timeout).then(|| {
+            format!("delay is {delay} s, so the agent would reach fence_timeout ({timeout} s) before it sends off; remove delay")
+        })
+    }
+
+    /// Returns each outlet that the device switches. None stands for a device without outlets.
+    pub(super) fn plugs(&self) -> Vec<Option<&str>> {
+        let plugs = self.option("plug");
+        plugs.map_or(vec![None], |plugs| plugs.split(',').map(Some).collect())
+    }
+
+    pub(super) fn is_ipmi(&self) -> bool {
+        IPMI_AGENTS
+            .iter()
+            .any(|(name, _)| *name == self.agent_name())
+    }
+
+    pub(super) fn is_redfish(&self) -> bool {
+        self.agent_name() == "fence_redfish"
+    }
+
+    pub(super) fn uses_lanplus(&self) -> bool {
+        let default = IPMI_AGENTS.contains(&(self.agent_name(), true));
+        self.flag("lanplus").unwrap_or(default)
+    }
+
+    /// The options that select the device, in a normal form.
+    pub(super) fn address(&self) -> BTreeMap<&str, String> {
+        let options = self.options.iter().filter(|(name, _)| is_address(name));
+        let normal = options.map(|(name, value)| (name.as_str(), normal(name, value.expose())));
+        normal.collect()
+    }
+
+    /// Describes the device for messages, such as `fence_apc 10.0.1.1 plug 3`.
+    pub(super) fn describe(&self) -> String {
+        self.describe_plug(None)
+    }
+
+    /// Describes one of the device's outlets for messages.
+    pub(super) fn describe_plug(&self, plug: Option<&str>) -> String {
+        let mut address = self.address();
+        address.extend(plug.map(|plug| ("plug", normal("plug", plug))));
+        let mut text = self.agent_name().to_owned();
+        for (name, prefix) in [("ip", " "), ("ipport", " port "), ("plug", " plug ")] {
+            text.extend(address.get(name).map(|value| format!("{prefix}{value}")));
+        }
+        text
+    }
+
+    fn fingerprint(&self) -> String {
+        let address = self.address().into_iter();
+        let lines: String = address
+            .map(|(name, value)| format!("\n{name}={value}"))
+            .collect();
+        format!("{}{lines}", self.agent_name())
+    }
+
+    /// What is wrong with this combination of agent and options.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let agent = self.agent_name();
+        let mut problems = Vec::new();
+        if let Effect::Refused(reason) = effect_of(agent) {
+            problems.push(format!("{agent} is not allowed: {reason}"));
+        }
+        if self.is_ipmi() || self.is_redfish() {
+            if self.option("ip").is_none() {
+                problems.push(format!("{agent} needs ip"));
+            }
+            let unused = ["plug", "use_sudo", "sudo_path"].into_iter();
+            let unused = unused.filter(|name| self.options.contains_key(*name));
+            problems.extend(unused.map(|name| format!("{name} is not allowed with {agent}")));
+        }
+        if self.is_ipmi() {
+            // The agent pastes these into ipmitool's command line without quoting them.
+            let pasted = [
+                "cipher",
+                "hexadecimal_kg",
+                "ipmitool_path",
+                "ipmitool_timeout",
+                "target",
+            ];
+            let is_word = |value: &str| {
+                !value.is_empty()
+                    && !value.contains(|c: char| c.is_whitespace() || "'\"\\".contains(c))
+            };
+            let split = pasted
+                .into_iter()
+                .filter(|name| !self.option(name).is_none_or(is_word));
+            problems.extend(split.map(|name| format!("{name} must be one word without quotes")));
+        }
+        problems
+    }
+
+    /// Redacts secrets from a line of an agent's output, and truncates it for the log and the journal.
+    pub(super) fn redact(&self, line: &str) -> String {
+        let secrets = self.options.iter().filter(|(name, _)| is_secret(name));
+        let mut hidden = Vec::new();
+        for secret in secrets.map(|(_, secret)| secret.expose()) {
+            hidden.push(secret.trim());
+            // Shell, URL and Python quoting change the punctuation but keep the rest.
+            let words = secret.split(|c: char| !c.is_ascii_alphanumeric());
+            hidden.extend(words.filter(|word| word.len() >= 3));
+        }
+        hidden.retain(|text| !text.is_empty());
+        hidden.sort_by_key(|text| std::cmp::Reverse(text.len()));
+        let redacted = hidden
+            .iter()
+            .fold(line.to_owned(), |line, text| line.replace(text, "\0"));
+        let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
+        crate::support::text::printable(&shown.replace('\0', "***"))
+    }
+}
+
+/// A program without its directory.
+pub(super) fn program_name(program: &str) -> &str {
+    program.rsplit('/').next().unwrap_or_default()
+}
+
+fn normal(name: &str, value: &str) -> String {
+    let number = |text: &str| {
+        text.parse::<u32>()
+            .map_or_else(|_| text.to_owned(), |n| n.to_string())
+    };
+    match name {
+        "ip" => match value.parse::<IpAddr>() {
+            Ok(address) => address.to_canonical().to_string(),
+            Err(_) => value.trim_end_matches('.').to_ascii_lowercase(),
+        },
+        "ipport" | "plug" => value.split(',').map(number).collect::<Vec<_>>().join(","),
+        "systems_uri" => value.trim_end_matches('/').to_owned(),
+        _ => value.to_owned(),
+    }
+}

@@ -1,0 +1,285 @@
+//! Runs the decider's requests on the fence devices of a host.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::ceph::Cluster;
+use super::device::{Device, HostEntry, Level};
+use super::file::DevicesFile;
+use super::process::Deadline;
+use super::{agent, kdump, system_uuid};
+use crate::failover::core::{
+    CephCluster, Devices, Failure, FailureKind, LevelCheck, Power, StorageLevel,
+};
+use crate::model::{HostNames, Resolved};
+
+/// The fence devices of the known hosts. Cheap to clone.
+///
+/// Every call ends within the timeout. Dropping its future kills the programs that it started.
+#[derive(Debug, Clone)]
+pub struct Fencer {
+    file: DevicesFile,
+    /// The index of each host's entry, by the name that the host's agent reports.
+    entries: Arc<BTreeMap<String, usize>>,
+    timeout: Duration,
+}
+
+impl Fencer {
+    /// Matches the file's entries to `hosts`, the names that agents report. Build a new one when those change.
+    pub fn new<'a>(
+        file: &DevicesFile,
+        hosts: impl IntoIterator<Item = &'a str>,
+        timeout: Duration,
+    ) -> Self {
+        let names: HostNames<'_> = hosts.into_iter().collect();
+        let inexact = names.resolve_all(file.host_names());
+        let entries = file.host_names().enumerate().filter_map(|(index, name)| {
+            match inexact
+                .get(name)
+                .cloned()
+                .unwrap_or_else(|| names.resolve(name))
+            {
+                Resolved::Host(host) => Some((host.to_owned(), index)),
+                Resolved::Ambiguous(_) | Resolved::Unknown => None,
+            }
+        });
+        Fencer {
+            file: file.clone(),
+            entries: Arc::new(entries.collect()),
+            timeout,
+        }
+    }
+
+    /// The levels of each host that has an entry.
+    pub fn devices(&self) -> BTreeMap<String, Devices> {
+        let devices = self.entries.keys().filter_map(|host| {
+            let entry = self.entry(host).ok()?;
+            let devices = Devices {
+                levels: entry.power_levels().map(|level| level.id.clone()).collect(),
+                has_kdump: !entry.kdump.is_empty(),
+                storage: entry.storage.as_ref().map(|entry| entry.level.clone()),
+            };
+            Some((host.clone(), devices))
+        });
+        devices.collect()
+    }
+
+    /// The names in the file that match no host, or several. Their devices are never used.
+    pub fn unmatched(&self) -> Vec<&str> {
+        let mut names: BTreeMap<_, _> = self.file.host_names().enumerate().collect();
+        for index in self.entries.values() {
+            names.remove(index);
+        }
+        names.into_values().collect()
+    }
+
+    /// Reads a level's state, which is off only if all its devices and outlets report off.
+    pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
+        let outlets = status(
+            self.power_level(host, level)?,
+            Deadline::after(self.timeout),
+        )
+        .await?;
+        let is_off = outlets.iter().all(|(_, state)| *state == Power::Off);
+        Ok(if is_off { Power::Off } else { Power::On })
+    }
+
+    /// Switches off all devices of a level at once. One that fails does not stop the others.
+    pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
+        self.switch(self.power_level(host, level)?, Power::Off)
+            .await
+    }
+
+    /// Switches on all devices of a level at once.
+    pub async fn power_on(&self, host: &str, level: &str) -> Result<(), Failure> {
+        self.switch(self.level(host, level)?, Power::On).await
+    }
+
+    /// Reads the state and system UUID of all levels at once. A level that fails or hangs does not affect the others.
+    pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        let entry = self.entry(host)?;
+        let power = entry
+            .power_levels()
+            .map(|level| check(level, deadline, self.timeout));
+        let storage = entry
+            .storage
+            .iter()
+            .map(|it| self.check_storage(&it.level, deadline));
+        let (power, storage) = tokio::join!(join_all(power), join_all(storage));
+        Ok([power, storage].concat())
+    }
+
+    /// Reads the daemons and the blocklist of a Ceph cluster.
+    pub async fn inspect_ceph(&self, cluster: &str) -> Result<CephCluster, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.inspect(deadline).await
+    }
+
+    /// The addresses at which every client is blocklisted for more than a year.
+    pub async fn blocked(&self, cluster: &str) -> Result<BTreeSet<IpAddr>, Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.blocked(deadline).await
+    }
+
+    /// Blocklists every client at these addresses.
+    pub async fn blocklist(
+        &self,
+        cluster: &str,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.block(addresses, deadline).await
+    }
+
+    /// Removes what [`Fencer::blocklist`] added.
+    pub async fn unblocklist(
+        &self,
+        cluster: &str,
+        addresses: &BTreeSet<IpAddr>,
+    ) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        self.cluster(cluster)?.unblock(addresses, deadline).await
+    }
+
+    /// Whether the host sends a kdump notice within `wait`, which replaces the timeout.
+    pub async fn await_kdump(&self, host: &str, wait: Duration) -> Result<bool, Failure> {
+        let senders = &self.entry(host)?.kdump;
+        if senders.is_empty() {
+            return Err(not_sent(format!("kdump is not configured for {host}")));
+        }
+        kdump::wait(self.file.kdump_listen, senders, wait)
+            .await
+            .map_err(not_sent)
+    }
+
+    async fn switch(&self, level: &Level, power: Power) -> Result<(), Failure> {
+        let deadline = Deadline::after(self.timeout);
+        let devices = level.devices.iter();
+        let results = join_all(devices.map(|device| agent::switch(device, power, deadline))).await;
+        combine(results.into_iter().flatten().collect()).map(drop)
+    }
+
+    async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
+        let result = async { self.cluster(&level.cluster)?.check(deadline).await }.await;
+        LevelCheck {
+            level: level.id.clone(),
+            power: result
+                .as_ref()
+                .map(|_| Power::On)
+                .map_err(ToString::to_string),
+            system_uuid: None,
+            outlets_off: Vec::new(),
+            ceph: result.ok(),
+        }
+    }
+
+    fn cluster(&self, name: &str) -> Result<&Cluster, Failure> {
+        let cluster = self.file.clusters.iter().find(|one| one.name == name);
+        let missing = || not_sent(format!("the devices file has no Ceph cluster {name}"));
+        cluster.map(Arc::as_ref).ok_or_else(missing)
+    }
+
+    fn entry(&self, host: &str) -> Result<&HostEntry, Failure> {
+        let entry = self
+            .entries
+            .get(host)
+            .and_then(|index| self.file.hosts.get(*index));
+        entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
+    }
+
+    /// Looks up a level that cuts the power. A level that does not may only be switched on, in case an earlier release
+    /// switched it off.
+    fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
+        let level = self.level(host, id)?;
+        level.defect().map_or(Ok(level), |why| Err(not_sent(why)))
+    }
+
+    fn level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
+        let level = self.entry(host)?.levels.iter().find(|level| level.id == id);
+        level.ok_or_else(|| not_sent(format!("{host} has no fence level {id}")))
+    }
+}
+
+async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)>, Failure> {
+    let devices = level.devices.iter();
+    let states = combine(join_all(devices.map(|device| agent::status(device, deadline))).await)?;
+    Ok(states.concat())
+}
+
+/// Checks one level of a running host. It reports off if any outlet is off, since that outlet may belong to another
+/// machine.
+async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
+    let check_device = async |device: &Device| {
+        if let Some(why) = device.late_start(timeout) {
+            return Err(not_sent(why));
+        }
+        match agent::status(device, deadline).await {
+            Err(failure) => Err(system_uuid::refusal(device, deadline)
+                .await
+                .map_or(failure, not_sent)),
+            outlets => outlets,
+        }
+    };
+    let checks = Vec::from_iter(level.devices.iter().map(check_device));
+    let outlets = combine(join_all(checks).await).map(|it| it.concat());
+    let off = outlets.iter().flatten().filter(|it| it.1 == Power::Off);
+    let mut outlets_off = Vec::from_iter(off.map(|(name, _)| name.clone()));
+    let state = if outlets_off.is_empty() {
+        Power::On
+    } else {
+        Power::Off
+    };
+    // For a single outlet, the level's ID already names the device.
+    outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
+    let power = outlets.map(|_| state).map_err(|failure| failure.message);
+    let mut uuids = Vec::new();
+    if power.is_ok() {
+        let devices = level.devices.iter();
+        uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
+        uuids.dedup();
+    }
+    LevelCheck {
+        level: level.id.clone(),
+        power,
+        system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
+        outlets_off,
+        ceph: None,
+    }
+}
+
+/// Fails if any device failed. The request counts as not sent only if no device received it.
+fn combine<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+    let failures: Vec<_> = results
+        .iter()
+        .filter_map(|result| result.as_ref().err())
+        .collect();
+    if failures.is_empty() {
+        return results.into_iter().collect();
+    }
+    let unsent = failures
+        .iter()
+        .filter(|failure| failure.kind == FailureKind::NotSent);
+    let messages: Vec<_> = failures
+        .iter()
+        .map(|failure| failure.message.as_str())
+        .collect();
+    Err(Failure {
+        kind: match unsent.count() == results.len() {
+            true => FailureKind::NotSent,
+            false => FailureKind::Unknown,
+        },
+        message: messages.join("; "),
+    })
+}
+
+fn not_sent(message: String) -> Failure {
+    Failure {
+        kind: FailureKind::NotSent,
+        message,
+    }
+}

@@ -1,0 +1,132 @@
+//! Loads the devices file.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::catalog::{Effect, effect_of};
+use super::ceph::{self, Cluster};
+use super::device::{Device, HostEntry};
+use super::problem::{LoadError, Problem};
+use super::{agent, conflicts, parse, process, secret_file, yaml};
+use crate::model::Secret;
+use crate::support::text::{paste_hint, printable};
+
+/// A valid devices file, with the secrets of its password files and keyrings. Cheap to clone.
+#[derive(Debug, Clone)]
+pub struct DevicesFile {
+    pub(super) hosts: Arc<[HostEntry]>,
+    pub(super) clusters: Arc<[Arc<Cluster>]>,
+    pub(super) kdump_listen: SocketAddr,
+}
+
+impl DevicesFile {
+    /// Reads and validates the file. It contacts no device.
+    pub fn load(path: &Path) -> Result<Self, LoadError> {
+        let contents = secret_file::read(path).map_err(|source| LoadError::Unreadable {
+            path: path.to_owned(),
+            source,
+        })?;
+        let mut problems = Vec::from_iter(contents.exposure.map(Problem::of_file));
+        match yaml::read(&contents.text) {
+            Ok(root) => {
+                let mut passwords = BTreeMap::new();
+                let parsed = parse::parse(&root, &mut |key, name| {
+                    let file = path.parent().unwrap_or(path).join(name);
+                    passwords
+                        .entry(file)
+                        .or_insert_with_key(|file| read_secret(key, file))
+                        .clone()
+                });
+                problems.extend(parsed.problems);
+                problems.extend(conflicts::find(&parsed.hosts));
+                if problems.is_empty() {
+                    return Ok(DevicesFile {
+                        hosts: parsed.hosts.into(),
+                        clusters: parsed.clusters.into(),
+                        kdump_listen: parsed.kdump_listen,
+                    });
+                }
+            }
+            Err(mut problem) => {
+                problem.message += &paste_hint(&contents.text);
+                problems.push(problem);
+            }
+        }
+        problems.sort();
+        problems.dedup();
+        Err(LoadError::Invalid {
+            path: path.to_owned(),
+            problems,
+        })
+    }
+
+    /// The host names as the file spells them.
+    pub fn host_names(&self) -> impl Iterator<Item = &str> {
+        self.hosts.iter().map(|host| host.name.as_str())
+    }
+
+    /// The devices that cannot fence although the file is valid. `timeout` is the limit for one request.
+    pub fn defects(&self, timeout: Duration) -> Vec<Problem> {
+        let defects = self.devices().filter_map(|(host, device)| {
+            let message = device.defect().or_else(|| device.late_start(timeout))?;
+            let host = Some(host.name.clone());
+            Some(Problem {
+                host,
+                ..Problem::at(device.line, message)
+            })
+        });
+        defects.collect()
+    }
+
+    /// One warning for each agent that is not known to cut the power.
+    pub(crate) fn unknown_agents(&self) -> BTreeSet<String> {
+        let agents = self.devices().map(|(_, device)| device.agent_name());
+        let unknown = BTreeSet::from_iter(agents).into_iter();
+        let unknown = unknown.filter(|agent| effect_of(agent) == Effect::Unknown);
+        unknown
+            .map(|agent| {
+                format!("{agent} is not known to cut the power; verify its level only if it does")
+            })
+            .collect()
+    }
+
+    fn devices(&self) -> impl Iterator<Item = (&HostEntry, &Device)> {
+        self.hosts.iter().flat_map(|host| {
+            let devices = host.levels.iter().flat_map(|level| &level.devices);
+            devices.map(move |device| (host, device))
+        })
+    }
+
+    /// Finds programs that are not installed, and options that an agent does not declare in its metadata.
+    pub async fn installation_problems(&self) -> Vec<String> {
+        let mut by_agent: BTreeMap<&str, Vec<&Device>> = BTreeMap::new();
+        for (_, device) in self.devices() {
+            by_agent.entry(&device.agent).or_default().push(device);
+        }
+        let mut problems = BTreeSet::new();
+        for (name, devices) in by_agent {
+            problems.extend(agent::installation_problems(name, &devices).await);
+        }
+        if !self.clusters.is_empty() && process::locate(ceph::PROGRAM).is_none() {
+            problems.insert(format!("{}: not installed", ceph::PROGRAM));
+        }
+        problems.into_iter().collect()
+    }
+}
+
+fn read_secret(key: &str, path: &Path) -> Result<Secret, String> {
+    // The name of a file that cannot be read may be a misplaced password.
+    let contents =
+        secret_file::read(path).map_err(|error| format!("cannot read {key}: {error}"))?;
+    let shown = printable(&path.to_string_lossy());
+    if let Some(exposure) = contents.exposure {
+        return Err(format!("{shown}: {exposure}"));
+    }
+    match contents.text.trim_end_matches(['\r', '\n']) {
+        "" => Err(format!("{shown} is empty")),
+        password => Ok(Secret::new(password)),
+    }
+}

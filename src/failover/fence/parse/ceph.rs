@@ -1,0 +1,130 @@
+//! Reads the Ceph clusters of a devices file, and the levels that use them.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::{Parser, one_or_many, text};
+use crate::failover::core::StorageLevel;
+use crate::failover::fence::ceph::Cluster;
+use crate::failover::fence::device::StorageEntry;
+use crate::failover::fence::yaml::{Entry, Node, Value};
+use crate::model::Secret;
+
+/// Maximum number of addresses in one list. Blocklisting each address takes a process.
+const ADDRESSES_MAX: usize = 16;
+
+/// Whether a level names a Ceph cluster instead of a fence agent.
+pub(super) fn is_storage_level(node: &Node) -> bool {
+    matches!(&node.value, Value::Map(entries) if entries.iter().any(|entry| &*entry.key == "ceph"))
+}
+
+impl Parser<'_> {
+    pub(super) fn clusters(&mut self, node: &Node) {
+        for entry in self.mapping(node, "ceph_clusters") {
+            let cluster = self.cluster(entry).map(Arc::new);
+            let name = entry.key.to_string();
+            if self.clusters.insert(name, cluster).is_some() {
+                self.report(entry.line, "this cluster is defined twice");
+            }
+        }
+    }
+
+    pub(super) fn storage_level(&mut self, node: &Node) -> Option<StorageEntry> {
+        let keys = ["ceph", "addresses", "ignore_addresses"];
+        let [name, addresses, ignored] = self.fields(node, "a ceph level", keys);
+        let addresses = self.addresses(addresses, "addresses");
+        let ignored = self.addresses(ignored, "ignore_addresses");
+        let cluster = match name.and_then(text).and_then(|name| self.clusters.get(name)) {
+            Some(cluster) => cluster.clone(),
+            None => self.refuse(node.line, "ceph must name an entry of ceph_clusters"),
+        };
+        let (cluster, addresses, ignored) = (cluster?, addresses?, ignored?);
+        if let Some(both) = addresses.intersection(&ignored).next() {
+            let message = format!("{both} is in both addresses and ignore_addresses");
+            return self.refuse(node.line, message);
+        }
+        Some(StorageEntry {
+            line: node.line,
+            level: StorageLevel::new(&cluster.name, addresses, ignored),
+        })
+    }
+
+    fn cluster(&mut self, entry: &Entry) -> Option<Cluster> {
+        if !is_name(&entry.key) {
+            let message =
+                "a cluster's name must be 1 to 64 letters, digits, dots, dashes or underscores";
+            return self.refuse(entry.line, message);
+        }
+        let [mon_host, keyring] = self.fields(&entry.node, "a cluster", ["mon_host", "keyring"]);
+        let mon_host = mon_host.and_then(monitors).or_else(|| {
+            let message = "a cluster needs mon_host, with the monitors' addresses as in ceph.conf";
+            self.refuse(mon_host.map_or(entry.line, |node| node.line), message)
+        });
+        let user = match keyring.and_then(text) {
+            Some(file) => (self.read_secret)("keyring", file).and_then(|it| user(it.expose())),
+            None => Err("a cluster needs keyring, the name of a file".to_owned()),
+        };
+        let line = keyring.map_or(entry.line, |node| node.line);
+        let user = user.map_err(|message| self.report(line, message)).ok();
+        Some(Cluster::new(entry.key.to_string(), mon_host?, user?))
+    }
+
+    fn addresses(&mut self, node: Option<&Node>, key: &str) -> Option<BTreeSet<IpAddr>> {
+        let Some(node) = node else {
+            return Some(BTreeSet::new());
+        };
+        let address = |node: &Node| {
+            let address = text(node)?.parse::<IpAddr>().ok()?.to_canonical();
+            let is_special = address.is_unspecified() || address.is_multicast();
+            (!is_special).then_some(address)
+        };
+        let addresses: Option<BTreeSet<_>> = one_or_many(node).iter().map(address).collect();
+        let message =
+            format!("{key} must be up to {ADDRESSES_MAX} IP addresses, without a prefix length");
+        addresses
+            .filter(|addresses| addresses.len() <= ADDRESSES_MAX)
+            .or_else(|| self.refuse(node.line, message))
+    }
+}
+
+fn is_name(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// The value of `mon_host`, from one text or a list. Ceph parses the addresses.
+fn monitors(node: &Node) -> Option<String> {
+    let parts: Option<Vec<_>> = one_or_many(node).iter().map(text).collect();
+    let words = parts?
+        .into_iter()
+        .flat_map(|part| part.split([' ', '\t', '\n', ',', ';']));
+    let joined = Vec::from_iter(words.filter(|word| !word.is_empty())).join(",");
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.:,/[]".contains(&byte);
+    let is_valid = !joined.is_empty() && !joined.starts_with('-') && joined.bytes().all(is_allowed);
+    is_valid.then_some(joined)
+}
+
+/// Parses the name and key of a keyring's only user. The error never quotes the keyring.
+fn user(keyring: &str) -> Result<(String, Secret), String> {
+    let lines = || keyring.lines().map(str::trim);
+    let names = lines().filter_map(|line| line.strip_prefix('[')?.strip_suffix(']'));
+    let pairs = lines().filter_map(|line| line.split_once('='));
+    let keys = pairs.filter_map(|(name, key)| (name.trim() == "key").then_some(key.trim()));
+    let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"+/=".contains(&byte);
+    match (&Vec::from_iter(names)[..], &Vec::from_iter(keys)[..]) {
+        ([name], [key])
+            if name.strip_prefix("client.").is_some_and(is_name)
+                && !key.is_empty()
+                && key.bytes().all(is_base64) =>
+        {
+            Ok(((*name).to_owned(), Secret::new(*key)))
+        }
+        _ => Err(
+            "the keyring must have one [client.NAME] with its key, as `ceph auth get` prints it"
+                .into(),
+        ),
+    }
+}

@@ -1,0 +1,110 @@
+//! Keeps the list of running deciders.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::columns::{encode, micros, name};
+use super::error::JournalError;
+use super::handle::{Journal, query, transaction};
+use super::lease::LEASE_DURATION;
+use crate::db::session::{OnConflict, SqlTable, table, values};
+use crate::failover::core::Mode;
+use crate::failover::core::coverage::Blocker;
+use crate::model::{UtcTime, as_text};
+
+const DECIDERS: SqlTable = table(
+    "ha_decider",
+    "failed to store the decider's status",
+    OnConflict::Update(&["holder"]),
+);
+
+/// What a decider publishes about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeciderStatus {
+    /// The mode of clusters that `cluster_modes` does not list.
+    pub mode: Mode,
+    pub cluster_modes: BTreeMap<String, Mode>,
+    /// Whether the decider's stop file exists.
+    pub is_stopped: bool,
+    /// The facts for which the decider has no source.
+    pub missing: Vec<String>,
+    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    #[serde(default)]
+    pub hosts_in_shared_outage: usize,
+    /// What would stop a failover now, as far as the leader knows.
+    #[serde(default)]
+    pub blockers: Vec<Blocker>,
+}
+
+/// A decider that has announced itself within [`LEASE_DURATION`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct RunningDecider {
+    /// The decider's [`Journal::holder`].
+    pub holder: String,
+    pub host: String,
+    pub version: String,
+    #[serde(serialize_with = "as_text")]
+    pub seen_at: UtcTime,
+    pub is_leader: bool,
+    /// None if the decider runs a version whose status this build cannot parse.
+    pub status: Option<DeciderStatus>,
+}
+
+impl Journal {
+    /// Lists this decider as running for the next [`LEASE_DURATION`]. Leader and standbys call it every few seconds.
+    pub async fn announce(&self, host: &str, status: &DeciderStatus) -> Result<(), JournalError> {
+        let status = encode(status)?;
+        transaction!(self, |session| {
+            let row = vec![
+                ("holder", (&self.holder).into()),
+                ("host", name(host).into()),
+                ("version", env!("CARGO_PKG_VERSION").into()),
+                ("seen_at", session.now().await?.into()),
+                ("status", (&status).into()),
+            ];
+            Ok(session.put(&DECIDERS, vec![row]).await?)
+        })
+    }
+
+    /// Removes this decider from the list when it shuts down.
+    pub async fn retire(&self) -> Result<(), JournalError> {
+        transaction!(self, |session| {
+            let text = "DELETE FROM ha_decider WHERE holder = ?";
+            let values = values![&self.holder];
+            session.run(DECIDERS.operation, text, values).await?;
+            Ok(())
+        })
+    }
+
+    /// The running deciders, including this one: the leader first, then by host.
+    pub async fn deciders(&self) -> Result<Vec<RunningDecider>, JournalError> {
+        // A row from the future was written before the clock jumped back, by a decider that has stopped since.
+        let text = "SELECT decider.holder, decider.host, version, seen_at, status, \
+             CASE WHEN lease.expires_at > clock.now THEN 1 ELSE 0 END AS is_leader \
+             FROM ha_decider AS decider CROSS JOIN ha_clock AS clock \
+             LEFT JOIN ha_lease AS lease ON lease.holder = decider.holder \
+             WHERE abs(clock.now - seen_at) < ? ORDER BY is_leader DESC, decider.host, decider.holder";
+        type Row = (String, String, String, i64, String, i64);
+        let rows: Vec<Row> = query!(self.reader, |session| {
+            let (operation, values) = ("failed to list deciders", values![micros(LEASE_DURATION)]);
+            Ok(session.fetch_all(operation, text, values).await?)
+        })?;
+        let decider = |(holder, host, version, seen_at, status, is_leader): Row| RunningDecider {
+            holder,
+            host,
+            version,
+            seen_at: UtcTime::from_unix_micros(seen_at),
+            is_leader: is_leader == 1,
+            status: serde_json::from_str(&status).ok(),
+        };
+        Ok(rows.into_iter().map(decider).collect())
+    }
+
+    /// The hosts of the other running deciders.
+    pub async fn standbys(&self) -> Result<Vec<String>, JournalError> {
+        let mut deciders = self.deciders().await?;
+        deciders.retain(|decider| decider.holder != self.holder);
+        Ok(deciders.into_iter().map(|decider| decider.host).collect())
+    }
+}

@@ -1,0 +1,149 @@
+//! The [`Journal`] handle: its connections and transactions.
+
+use std::fmt;
+use std::hash::{BuildHasher as _, Hasher as _, RandomState};
+use std::sync::Arc;
+
+use tokio::sync::Mutex;
+
+use super::error::JournalError;
+use super::takeover::Timers;
+use crate::db::connection::ManagedConnection;
+use crate::db::error::{StoreError, StoreErrorKind, is_conflict};
+use crate::db::schema::unless_outdated;
+use crate::db::session::{Access, DbSession, DbTarget};
+use crate::model::{Secret, UtcTime};
+
+/// The maximum number of attempts at a transaction that the server rolls back because of a conflict.
+pub(super) const ATTEMPTS_MAX: u32 = 4;
+
+/// Runs a block of queries on one of the connections. This is a macro because an async closure that borrows the
+/// session cannot be bounded by `Send`.
+macro_rules! query {
+    ($connection:expr, |$session:ident| $body:expr) => {{
+        let mut connection = $connection.lock().await;
+        let (mut session, _) = connection.take().await?;
+        let $session = &mut session;
+        let result = async { $body }.await;
+        $crate::failover::journal::handle::put_back(&mut connection, session, result).await
+    }};
+}
+
+/// Runs a block in a write transaction, which is committed if the block succeeds and repeated after a conflict.
+macro_rules! transaction {
+    ($journal:ident, |$session:ident| $body:expr) => {{
+        let mut attempts = 1..$crate::failover::journal::handle::ATTEMPTS_MAX;
+        loop {
+            let result = $crate::failover::journal::handle::query!($journal.writer, |$session| {
+                let operation = "failed to start a journal transaction";
+                $session.begin_concurrent_write(operation).await?;
+                let result: Result<_, JournalError> = async { $body }.await;
+                let value = result?;
+                $session.commit("failed to commit to the journal").await?;
+                Ok(value)
+            });
+            if !$crate::failover::journal::handle::has_conflicted(&result)
+                || attempts.next().is_none()
+            {
+                break result;
+            }
+        }
+    }};
+}
+
+pub(super) use {query, transaction};
+
+/// The decider's tables. Each new handle is a different lease holder.
+///
+/// It connects on first use and after a failure. Methods that only read use a read-only connection. Dropping a
+/// method's future closes its connection, which rolls back what was not yet committed.
+pub struct Journal {
+    pub(super) holder: String,
+    pub(super) reader: Mutex<ManagedConnection>,
+    pub(super) writer: Mutex<ManagedConnection>,
+    pub(super) timers: Arc<parking_lot::Mutex<Timers>>,
+}
+
+impl Journal {
+    /// Creates a handle, given the database's SQLAlchemy URL. Fails only if the URL is invalid.
+    pub fn new(connection: &Secret) -> Result<Journal, StoreError> {
+        let target = DbTarget::of(connection)?;
+        Ok(Journal {
+            holder: format!("{:016x}{:016x}", random(), random()),
+            reader: Mutex::new(ManagedConnection::new(target.clone(), Access::Read)),
+            writer: Mutex::new(ManagedConnection::new(target, Access::Write)),
+            timers: Arc::default(),
+        })
+    }
+
+    /// A handle for the same lease holder with connections of its own, for use on another runtime.
+    pub fn sibling(&self, connection: &Secret) -> Result<Journal, StoreError> {
+        Ok(Journal {
+            holder: self.holder.clone(),
+            timers: Arc::clone(&self.timers),
+            ..Journal::new(connection)?
+        })
+    }
+
+    /// The random name under which this handle holds the lease.
+    pub fn holder(&self) -> &str {
+        &self.holder
+    }
+
+    /// The database's clock.
+    pub async fn now(&self) -> Result<UtcTime, JournalError> {
+        query!(self.reader, |session| {
+            Ok(UtcTime::from_unix_micros(session.now().await?))
+        })
+    }
+
+    /// Closes the connections.
+    pub async fn close(&self) {
+        self.reader.lock().await.close().await;
+        self.writer.lock().await.close().await;
+    }
+}
+
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Journal")
+            .field("holder", &self.holder)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A number that no other call returns, in any process.
+pub(super) fn random() -> u64 {
+    RandomState::new().build_hasher().finish()
+}
+
+pub(super) fn has_conflicted<T>(result: &Result<T, JournalError>) -> bool {
+    matches!(result, Err(JournalError::Store(error)) if is_conflict(error))
+}
+
+/// Returns a session to its connection, rolling back after an error.
+pub(super) async fn put_back<T>(
+    connection: &mut ManagedConnection,
+    mut session: DbSession,
+    result: Result<T, JournalError>,
+) -> Result<T, JournalError> {
+    match result {
+        Ok(value) => Ok(connection.put_back(session, Ok(value)).await?),
+        Err(JournalError::Store(error)) if error.kind() == StoreErrorKind::Passing => {
+            Ok(connection.put_back(session, Err(error)).await?)
+        }
+        Err(JournalError::Store(error)) => {
+            let value = unless_outdated(&mut session, Err(error)).await;
+            session.close().await;
+            value?.ok_or(JournalError::NotMigrated)
+        }
+        Err(error) => {
+            // The caller needs the first error. If the rollback fails, the session is dropped.
+            let rolled_back = session.rollback("failed to roll back").await;
+            if rolled_back.is_ok() {
+                connection.put_back(session, rolled_back).await?;
+            }
+            Err(error)
+        }
+    }
+}

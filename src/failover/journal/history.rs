@@ -1,0 +1,168 @@
+//! Reads incidents, journal entries and assessments for operators.
+
+use serde::Serialize;
+
+use super::columns::{decode, number};
+use super::commit::decode_incident;
+use super::error::JournalError;
+use super::handle::{Journal, query};
+use crate::db::error::StoreError;
+use crate::db::session::{FromRow, SqlRow, values};
+use crate::failover::core::{Basis, Incident};
+use crate::model::{UtcTime, as_text};
+
+const READ_OPERATION: &str = "failed to read the journal";
+
+/// Selects incidents. Open ones are never left out because of their age or number.
+#[derive(Debug, Clone, Copy)]
+pub struct IncidentFilter<'a> {
+    pub host: Option<&'a str>,
+    /// Includes the incidents that were closed at this time or later.
+    pub closed_since: UtcTime,
+    /// The maximum number of closed incidents to return; the newest are kept.
+    pub closed_max: u32,
+}
+
+/// A journal entry without its basis.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Entry {
+    /// Entries are committed in the order of their IDs, which are never reused.
+    pub id: u64,
+    #[serde(serialize_with = "as_text")]
+    pub at: UtcTime,
+    /// Empty if the entry concerns no particular host.
+    pub host: String,
+    pub incident: Option<u64>,
+    /// An [`EventKind`](crate::failover::core::EventKind), possibly of a newer version.
+    pub kind: String,
+    pub message: String,
+}
+
+impl Journal {
+    /// The incidents that are not closed.
+    pub(crate) async fn open_incidents(&self) -> Result<Vec<Incident>, JournalError> {
+        let open = IncidentFilter {
+            host: None,
+            closed_since: UtcTime::from_unix_micros(0),
+            closed_max: 0,
+        };
+        self.incidents(open).await
+    }
+
+    /// The open incidents and then the closed ones, each newest first.
+    pub async fn incidents(
+        &self,
+        filter: IncidentFilter<'_>,
+    ) -> Result<Vec<Incident>, JournalError> {
+        let text = "SELECT id, record FROM ha_incident WHERE host = coalesce(?, host) AND closed_at IS NULL \
+             UNION ALL SELECT id, record FROM ha_incident JOIN (SELECT id FROM ha_incident \
+             WHERE host = coalesce(?, host) AND closed_at >= ? ORDER BY id DESC LIMIT ?) AS newest USING (id)";
+        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
+            let since = filter.closed_since.unix_micros();
+            let values = values![
+                filter.host,
+                filter.host,
+                since,
+                i64::from(filter.closed_max)
+            ];
+            Ok(session
+                .fetch_all("failed to list incidents", text, values)
+                .await?)
+        })?;
+        let incidents: Result<Vec<_>, _> = rows.iter().map(decode_incident).collect();
+        let mut incidents = incidents?;
+        incidents.sort_by_key(|it| (it.closed.is_some(), std::cmp::Reverse(it.id)));
+        Ok(incidents)
+    }
+
+    /// One incident, open or closed.
+    pub async fn incident(&self, id: u64) -> Result<Option<Incident>, JournalError> {
+        let text = "SELECT id, record FROM ha_incident WHERE id = ?";
+        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
+            let operation = "failed to read the incident";
+            Ok(session
+                .fetch_all(operation, text, values![number(id)])
+                .await?)
+        })?;
+        rows.first().map(decode_incident).transpose()
+    }
+
+    /// The ID of the incident that a host had at this time.
+    pub async fn incident_at(&self, host: &str, at: UtcTime) -> Result<Option<u64>, JournalError> {
+        let text = "SELECT max(id) FROM ha_incident \
+             WHERE host = ? AND opened_at <= ? AND (closed_at IS NULL OR closed_at >= ?)";
+        let id: Option<i64> = query!(self.reader, |session| {
+            let values = values![host, at.unix_micros(), at.unix_micros()];
+            let operation = "failed to look up the incident";
+            Ok(session.fetch_one(operation, text, values).await?)
+        })?;
+        Ok(id.map(i64::cast_unsigned))
+    }
+
+    /// An incident's entries in the order in which they were written.
+    pub async fn timeline(&self, incident: u64) -> Result<Vec<Entry>, JournalError> {
+        let text = "SELECT id, recorded_at, host, incident, kind, message FROM ha_journal \
+             WHERE incident = ? ORDER BY id";
+        query!(self.reader, |session| {
+            Ok(session
+                .fetch_all(READ_OPERATION, text, values![number(incident)])
+                .await?)
+        })
+    }
+
+    /// Up to `limit` entries that follow the one with this ID, in order. ID 0 precedes all entries.
+    pub async fn entries_after(&self, id: u64, limit: u32) -> Result<Vec<Entry>, JournalError> {
+        let text = "SELECT id, recorded_at, host, incident, kind, message FROM ha_journal \
+             WHERE id > ? ORDER BY id LIMIT ?";
+        query!(self.reader, |session| {
+            let values = values![i64::try_from(id).unwrap_or(i64::MAX), i64::from(limit)];
+            Ok(session.fetch_all(READ_OPERATION, text, values).await?)
+        })
+    }
+
+    /// The ID of the newest entry, or 0.
+    pub async fn last_entry_id(&self) -> Result<u64, JournalError> {
+        let text = "SELECT coalesce(max(id), 0) FROM ha_journal";
+        query!(self.reader, |session| {
+            let id: i64 = session.fetch_one(READ_OPERATION, text, vec![]).await?;
+            Ok(id.cast_unsigned())
+        })
+    }
+
+    /// A host's latest journalled assessment at or before this time.
+    pub async fn basis_at(&self, host: &str, at: UtcTime) -> Result<Option<Basis>, JournalError> {
+        let text = "SELECT id, basis FROM ha_assessment WHERE host = ? AND recorded_at <= ? \
+             ORDER BY recorded_at DESC, id DESC LIMIT 1";
+        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
+            let (operation, values) = (READ_OPERATION, values![host, at.unix_micros()]);
+            Ok(session.fetch_all(operation, text, values).await?)
+        })?;
+        let read =
+            |(id, json): &(i64, String)| decode("ha_assessment", format!("assessment {id}"), json);
+        rows.first().map(read).transpose()
+    }
+
+    /// The hosts that have an agent or appear in the journal.
+    pub async fn hosts(&self) -> Result<Vec<String>, JournalError> {
+        let text = "SELECT observer FROM ha_observer UNION SELECT DISTINCT host FROM ha_assessment \
+             UNION SELECT host FROM ha_incident";
+        query!(self.reader, |session| {
+            Ok(session
+                .fetch_all("failed to list hosts", text, vec![])
+                .await?)
+        })
+    }
+}
+
+impl FromRow for Entry {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(Entry {
+            id: row.read::<i64>()?.cast_unsigned(),
+            at: UtcTime::from_unix_micros(row.read()?),
+            host: row.read()?,
+            incident: row.read::<Option<i64>>()?.map(i64::cast_unsigned),
+            kind: row.read()?,
+            message: row.read()?,
+        })
+    }
+}

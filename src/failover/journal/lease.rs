@@ -1,0 +1,178 @@
+//! Acquires, renews and releases the lease that makes one decider the leader.
+
+use std::time::Duration;
+
+use sqlx::AssertSqlSafe;
+
+use super::columns::{micros, name, number};
+use super::error::JournalError;
+use super::handle::{Journal, query, transaction};
+use super::takeover::{Clocks, LeaseRow};
+use crate::db::error::StoreError;
+use crate::db::schema::view;
+use crate::db::session::{DbSession, values};
+use crate::failover::core::Lease;
+use crate::model::UtcTime;
+use crate::support::clock;
+
+/// How long the lease lasts after each renewal.
+pub const LEASE_DURATION: Duration = Duration::from_secs(10);
+
+/// The lease as of one acquisition or renewal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tenure {
+    /// A renewal adjusts the lease's `settled_at` if the database's clock has jumped.
+    pub lease: Lease,
+    /// The uptime after which no effect may start.
+    pub valid_until: Duration,
+}
+
+impl Journal {
+    /// Takes the lease, with a new token, if it was released or has expired. A standby calls this about once a second.
+    ///
+    /// `longest_effect` is how long one request of this decider can run.
+    pub async fn acquire(
+        &self,
+        host: &str,
+        longest_effect: Duration,
+    ) -> Result<Option<Tenure>, JournalError> {
+        let started = clock::uptime();
+        let (row, now) = query!(self.writer, |session| Ok(read(session).await?))?;
+        let Some(wait) = self.timers.lock().wait_if_free(&row, now) else {
+            return Ok(None);
+        };
+        let token = row.token.saturating_add(1);
+        let settled_at = now.database.saturating_add(micros(wait));
+        let is_taken = transaction!(self, |session| {
+            let text = "UPDATE ha_lease SET token = ?, revision = revision + 1, holder = ?, host = ?, \
+                 renewed_at = ?, expires_at = ?, settled_at = ?, longest_effect = ? \
+                 WHERE id = 1 AND token = ? AND revision = ?";
+            let values = values![
+                token,
+                &self.holder,
+                name(host),
+                now.database,
+                now.database.saturating_add(micros(LEASE_DURATION)),
+                settled_at,
+                micros(longest_effect),
+                row.token,
+                row.revision,
+            ];
+            let done = session.run("failed to acquire the lease", text, values);
+            Ok(done.await?.changed == 1)
+        })?;
+        if !is_taken {
+            return Ok(None);
+        }
+        let mut timers = self.timers.lock();
+        timers.took_over(now, wait);
+        timers.saw(row.revision.saturating_add(1), clock::now());
+        Ok(Some(tenure(token.cast_unsigned(), settled_at, started)))
+    }
+
+    /// Extends the lease, or fails with [`JournalError::Deposed`]. `longest_effect` can only grow.
+    pub async fn renew(
+        &self,
+        token: u64,
+        longest_effect: Duration,
+    ) -> Result<Tenure, JournalError> {
+        let started = clock::uptime();
+        transaction!(self, |session| {
+            let settled_at = self.hold(session, token).await?.settled_at;
+            let text = "UPDATE ha_lease SET longest_effect = ? WHERE id = 1 AND longest_effect < ?";
+            let values = values![micros(longest_effect), micros(longest_effect)];
+            let operation = "failed to renew the lease";
+            session.run(operation, text, values).await?;
+            Ok(tenure(token, settled_at, started))
+        })
+    }
+
+    /// Frees the lease at once. The caller must start no further effect. `is_idle` states that none is in flight
+    /// either, so that the next leader need not wait.
+    pub async fn release(&self, token: u64, is_idle: bool) -> Result<(), JournalError> {
+        transaction!(self, |session| {
+            self.hold(session, token).await?;
+            let text = "UPDATE ha_lease SET holder = NULL, host = NULL, expires_at = renewed_at, \
+                 longest_effect = longest_effect * ? WHERE id = 1";
+            let operation = "failed to release the lease";
+            session.run(operation, text, values![!is_idle]).await?;
+            Ok(())
+        })
+    }
+
+    /// Whether any decider has ever held the lease.
+    pub async fn has_had_leader(&self) -> Result<bool, JournalError> {
+        let text = "SELECT count(*) FROM ha_lease WHERE token > 0";
+        let rows: i64 = query!(self.reader, |session| {
+            let operation = "failed to read the lease";
+            Ok(session.fetch_one(operation, text, vec![]).await?)
+        })?;
+        Ok(rows > 0)
+    }
+
+    /// Makes the open transaction conditional on the lease, and extends the lease. Returns its new row.
+    pub(super) async fn hold(
+        &self,
+        session: &mut DbSession,
+        token: u64,
+    ) -> Result<LeaseRow, JournalError> {
+        let operation = "failed to renew the lease";
+        // The revision always changes, because Galera does not certify an update that leaves a row as it was.
+        let text = format!(
+            "UPDATE ha_lease SET revision = revision + 1 \
+             WHERE id = 1 AND token = ? AND holder = ? AND expires_at > {}",
+            view::clock(session.engine())
+        );
+        let values = values![number(token), &self.holder];
+        let done = session.run(operation, AssertSqlSafe(text), values).await?;
+        if done.changed == 0 {
+            return Err(JournalError::Deposed);
+        }
+        let (mut row, now) = read(session).await?;
+        row.renewed_at = now.database;
+        row.expires_at = now.database.saturating_add(micros(LEASE_DURATION));
+        row.settled_at = self.timers.lock().settled_at(now);
+        let text =
+            "UPDATE ha_lease SET renewed_at = ?, expires_at = ?, settled_at = ? WHERE id = 1";
+        let values = values![row.renewed_at, row.expires_at, row.settled_at];
+        session.run(operation, text, values).await?;
+        self.timers.lock().saw(row.revision, now.monotonic);
+        Ok(row)
+    }
+}
+
+/// `started` precedes the statement that extended the lease, so the holder stops before others see it expire.
+fn tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
+    let settled_at = UtcTime::from_unix_micros(settled_at);
+    Tenure {
+        lease: Lease { token, settled_at },
+        valid_until: started.saturating_add(LEASE_DURATION),
+    }
+}
+
+async fn read(session: &mut DbSession) -> Result<(LeaseRow, Clocks), StoreError> {
+    let text = format!(
+        "SELECT token, revision, renewed_at, expires_at, settled_at, longest_effect, {} \
+         FROM ha_lease WHERE id = 1",
+        view::clock(session.engine())
+    );
+    let fetch = session.fetch_one("failed to read the lease", AssertSqlSafe(text), vec![]);
+    let (token, revision, renewed_at, expires_at, settled_at, longest_effect, database) =
+        fetch.await?;
+    let row = LeaseRow {
+        token,
+        revision,
+        renewed_at,
+        expires_at,
+        settled_at,
+        longest_effect,
+    };
+    let monotonic = clock::now();
+    Ok((
+        row,
+        Clocks {
+            database,
+            monotonic,
+        },
+    ))
+}

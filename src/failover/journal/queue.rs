@@ -1,0 +1,144 @@
+//! Passes operator commands to the leader, and its answers back.
+//!
+//! A command is pending while its row has no response. The leader answers it and the operator withdraws it, both on
+//! that condition, so a withdrawn command never takes effect.
+
+use std::time::Duration;
+
+use super::columns::{decode, encode, micros, number};
+use super::error::JournalError;
+use super::handle::{Journal, query, random, transaction};
+use crate::db::session::{DbSession, values};
+use crate::failover::core::{Answer, Command, Order, Response};
+
+/// How long a command waits for its answer.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum number of commands in one step. Further commands wait for the next step.
+const PENDING_MAX: i64 = 64;
+
+/// Identifies a command. It is random, so that a late answer cannot reach a later command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ticket(u64);
+
+impl Ticket {
+    /// A ticket for one call of [`Journal::submit`].
+    pub fn random() -> Ticket {
+        // 53 bits survive every JSON parser.
+        Ticket(random() >> 11)
+    }
+}
+
+impl Journal {
+    /// Queues a command for [`COMMAND_TIMEOUT`]. Even after an error, end it with [`Journal::withdraw`].
+    pub async fn submit(
+        &self,
+        Ticket(id): Ticket,
+        by: &str,
+        reason: &str,
+        order: Order,
+    ) -> Result<(), JournalError> {
+        let (by, reason) = (by.to_owned(), reason.to_owned());
+        let command = encode(&Command {
+            id,
+            by,
+            reason,
+            order,
+        })?;
+        transaction!(self, |session| {
+            let expires_at = session.now().await?.saturating_add(micros(COMMAND_TIMEOUT));
+            let text = "INSERT INTO ha_command (id, expires_at, command) VALUES (?,?,?)";
+            let values = values![number(id), expires_at, &command];
+            let operation = "failed to queue the command";
+            session.run(operation, text, values).await?;
+            Ok(())
+        })
+    }
+
+    /// The leader's response, if it has answered.
+    pub async fn response(&self, ticket: Ticket) -> Result<Option<Response>, JournalError> {
+        query!(self.reader, |session| response(session, ticket).await)
+    }
+
+    /// Withdraws a command unless it was answered. None guarantees that it has not taken effect and never will.
+    pub async fn withdraw(&self, ticket: Ticket) -> Result<Option<Response>, JournalError> {
+        transaction!(self, |session| {
+            // The row is written even if this server does not have it yet, so that Galera detects any conflict.
+            let text = session.engine().choose(
+                "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
+                 ON CONFLICT DO UPDATE SET expires_at = 0 WHERE response IS NULL",
+                "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
+                 ON DUPLICATE KEY UPDATE expires_at = IF(response IS NULL, 0, expires_at)",
+            );
+            let (operation, values) = ("failed to withdraw the command", values![number(ticket.0)]);
+            session.run(operation, text, values).await?;
+            response(session, ticket).await
+        })
+    }
+
+    /// The commands that await an answer, oldest first. One that this version cannot read is refused here.
+    pub async fn pending_commands(&self) -> Result<Vec<Command>, JournalError> {
+        // The upper bound keeps a clock that jumps back from reviving an expired command.
+        let text = "SELECT id, command FROM ha_command CROSS JOIN ha_clock AS clock \
+             WHERE response IS NULL AND expires_at > clock.now AND expires_at < clock.now + ? \
+             ORDER BY expires_at, id LIMIT ?";
+        let rows: Vec<(i64, String)> = query!(self.reader, |session| {
+            let values = values![2 * micros(COMMAND_TIMEOUT), PENDING_MAX];
+            Ok(session
+                .fetch_all("failed to read commands", text, values)
+                .await?)
+        })?;
+        let mut commands = Vec::new();
+        for (id, json) in rows {
+            let id = id.cast_unsigned();
+            match serde_json::from_str(&json) {
+                Ok(command) => commands.push(Command { id, ..command }),
+                Err(error) => self.refuse_unreadable(id, &error).await?,
+            }
+        }
+        Ok(commands)
+    }
+
+    async fn refuse_unreadable(
+        &self,
+        id: u64,
+        error: &serde_json::Error,
+    ) -> Result<(), JournalError> {
+        let response = Response::Refused(format!(
+            "the leader, version {}, cannot read this command: {error}",
+            env!("CARGO_PKG_VERSION")
+        ));
+        let refusal = Answer { id, response };
+        transaction!(self, |session| {
+            let now = session.now().await?;
+            answer(session, &refusal, now).await
+        })
+    }
+}
+
+/// Stores an answer. Fails if the command took effect but is no longer pending.
+pub(super) async fn answer(
+    session: &mut DbSession,
+    answer: &Answer,
+    now: i64,
+) -> Result<(), JournalError> {
+    let text =
+        "UPDATE ha_command SET response = ? WHERE id = ? AND response IS NULL AND expires_at > ?";
+    let values = values![encode(&answer.response)?, number(answer.id), now];
+    let done = session.run("failed to answer a command", text, values);
+    match (done.await?.changed, &answer.response) {
+        (0, response) if response.has_effect() => Err(JournalError::CommandWithdrawn(answer.id)),
+        _ => Ok(()),
+    }
+}
+
+async fn response(
+    session: &mut DbSession,
+    Ticket(id): Ticket,
+) -> Result<Option<Response>, JournalError> {
+    let text = "SELECT response FROM ha_command WHERE id = ? AND response IS NOT NULL";
+    let fetch = session.fetch_all("failed to read the answer", text, values![number(id)]);
+    let found: Vec<String> = fetch.await?;
+    let read = |json: &String| decode("ha_command", "the leader's answer", json);
+    found.first().map(read).transpose()
+}

@@ -1,0 +1,173 @@
+//! Decides when a lease may be taken over, and how long its previous holders' requests can still run.
+//!
+//! The database's clock can jump, and differs between Galera nodes. A decider therefore uses it only to date the first
+//! revision of the lease row that it sees. It dates later ones by its own monotonic clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::{Duration, Instant};
+
+use super::columns::{duration, micros};
+
+/// How far the database's clock may drift from the monotonic one before `settled_at` is corrected.
+const DRIFT_MAX: Duration = Duration::from_secs(1);
+
+/// The row of `ha_lease`, with times in microseconds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct LeaseRow {
+    pub(super) token: i64,
+    pub(super) revision: i64,
+    pub(super) renewed_at: i64,
+    pub(super) expires_at: i64,
+    pub(super) settled_at: i64,
+    pub(super) longest_effect: i64,
+}
+
+/// One reading of both clocks.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Clocks {
+    pub(super) database: i64,
+    pub(super) monotonic: Instant,
+}
+
+/// What one decider has measured about the lease.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    sighting: Option<Sighting>,
+    /// When this decider last took over the lease, and how long it had to wait afterwards.
+    takeover: Option<(Clocks, Duration)>,
+}
+
+/// When this decider first saw a revision of the lease row.
+#[derive(Debug, Clone, Copy)]
+struct Sighting {
+    revision: i64,
+    at: Instant,
+    age: Duration,
+}
+
+impl Timers {
+    /// None while the lease is held. Otherwise, how long requests of its previous holders can still run.
+    pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
+        let age = self.age(row, now);
+        let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
+        let last_effect = row.expires_at.saturating_add(row.longest_effect);
+        // The holder may itself have been waiting for its predecessor.
+        let settled = after_renewal(last_effect.max(row.settled_at));
+        (age >= after_renewal(row.expires_at)).then(|| settled.saturating_sub(age))
+    }
+
+    /// Records a takeover and the time that the new holder must wait.
+    pub(super) fn took_over(&mut self, now: Clocks, wait: Duration) {
+        self.takeover = Some((now, wait));
+    }
+
+    /// Records a revision that has just been written.
+    pub(super) fn saw(&mut self, revision: i64, at: Instant) {
+        let age = Duration::ZERO;
+        self.sighting = Some(Sighting { revision, at, age });
+    }
+
+    /// When the wait after the takeover ends, by the database's clock. It moves only when that clock jumps.
+    pub(super) fn settled_at(&self, now: Clocks) -> i64 {
+        let Some((then, wait)) = self.takeover else {
+            return now.database;
+        };
+        let elapsed = now.monotonic.saturating_duration_since(then.monotonic);
+        let start = now.database.saturating_sub(micros(elapsed));
+        let has_jumped = start.abs_diff(then.database) > micros(DRIFT_MAX).unsigned_abs();
+        let start = if has_jumped { start } else { then.database };
+        start.saturating_add(micros(wait))
+    }
+
+    /// A lower bound on the age of the row's revision.
+    fn age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
+        let new = |age| Sighting {
+            revision: row.revision,
+            at: now.monotonic,
+            age,
+        };
+        let sighting = match self.sighting {
+            Some(known) if known.revision == row.revision => known,
+            Some(_) => new(Duration::ZERO),
+            None => new(duration(now.database.saturating_sub(row.renewed_at))),
+        };
+        self.sighting = Some(sighting);
+        let elapsed = now.monotonic.saturating_duration_since(sighting.at);
+        sighting.age.saturating_add(elapsed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    /// A lease of 10 s that was renewed at this second, with effects of up to 60 s.
+    fn renewed(at: i64) -> LeaseRow {
+        LeaseRow {
+            token: 1,
+            revision: at,
+            renewed_at: at * SECOND,
+            expires_at: (at + 10) * SECOND,
+            settled_at: 0,
+            longest_effect: 60 * SECOND,
+        }
+    }
+
+    fn clocks(start: Instant, database: i64, elapsed: u64) -> Clocks {
+        Clocks {
+            database: database * SECOND,
+            monotonic: start + Duration::from_secs(elapsed),
+        }
+    }
+
+    /// The wait in seconds after each poll, given as (row, database time, monotonic time).
+    fn waits(polls: &[(LeaseRow, i64, u64)]) -> Vec<Option<u64>> {
+        let (start, mut timers) = (crate::support::clock::now(), Timers::default());
+        let poll = |(row, database, elapsed): &(LeaseRow, i64, u64)| {
+            let wait = timers.wait_if_free(row, clocks(start, *database, *elapsed));
+            wait.map(|wait| wait.as_secs())
+        };
+        polls.iter().map(poll).collect()
+    }
+
+    #[test]
+    fn the_wait_ends_one_effect_after_the_expiry() {
+        let row = renewed(5000);
+        let polls = [(row, 5009, 0), (row, 5010, 1), (row, 5030, 21)];
+        assert_eq!(waits(&polls), [None, Some(60), Some(40)]);
+        assert_eq!(waits(&[(row, 9000, 0)]), [Some(0)]);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_back_delays_a_takeover_by_one_lease_at_most() {
+        let row = renewed(5000);
+        let polls = [(row, 100, 0), (row, 109, 9), (row, 110, 10)];
+        assert_eq!(waits(&polls), [None, None, Some(60)]);
+    }
+
+    #[test]
+    fn a_clock_that_jumps_ahead_shortens_neither_the_lease_nor_the_wait() {
+        let (old, new) = (renewed(5000), renewed(5002));
+        let polls = [
+            (old, 5000, 0),
+            (old, 9001, 1),
+            (new, 9003, 3),
+            (new, 9012, 12),
+            (new, 9013, 13),
+        ];
+        assert_eq!(waits(&polls), [None, None, None, None, Some(60)]);
+    }
+
+    #[test]
+    fn settled_at_follows_clock_jumps() {
+        let (start, mut timers) = (crate::support::clock::now(), Timers::default());
+        timers.took_over(clocks(start, 5000, 0), Duration::from_secs(60));
+        for (database, elapsed, expected) in [(5021, 20, 5060), (120, 20, 160), (9020, 20, 9060)] {
+            let settled_at = timers.settled_at(clocks(start, database, elapsed));
+            assert_eq!(settled_at, expected * SECOND);
+        }
+    }
+}

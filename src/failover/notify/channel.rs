@@ -1,0 +1,127 @@
+//! Builds the notification channels from the options, and makes one attempt on a channel.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::error::{SendError, invalid};
+use super::mail::{self, Relay};
+use super::message::Notification;
+use super::webhook::Webhook;
+use crate::config::spec::OptionSpec;
+use crate::config::{NotifySettings, Problem};
+use crate::failover::fence::secret_file;
+use crate::model::{Secret, closed_list};
+
+closed_list! {
+    /// The kinds of channel.
+    pub(crate) Medium {
+        Mail = "mail";
+        Webhook = "webhook";
+    }
+}
+
+/// The webhook, or one mail recipient. Recipients are separate so that a full mailbox delays no other.
+#[derive(Clone)]
+pub(crate) struct Channel {
+    target: Target,
+    timeout: Duration,
+}
+
+#[derive(Clone)]
+enum Target {
+    Mail(Arc<Relay>, lettre::Address),
+    Webhook(Arc<Webhook>),
+}
+
+impl Channel {
+    /// Validates the options and reads their files, which blocks. It contacts no server. `host` is this machine.
+    pub(crate) fn load_all(
+        settings: &NotifySettings,
+        host: &str,
+    ) -> Result<Vec<Channel>, Vec<Problem>> {
+        let (mut targets, mut problems) = (Vec::new(), Vec::new());
+        for loaded in [load_mail(settings, host), load_webhook(settings)] {
+            match loaded {
+                Ok(more) => targets.extend(more),
+                Err(problem) => problems.push(problem),
+            }
+        }
+        let timeout = settings.notification_timeout;
+        let channels = targets.into_iter();
+        let channels = channels.map(|target| Channel { target, timeout });
+        match problems.is_empty() {
+            true => Ok(channels.collect()),
+            false => Err(problems),
+        }
+    }
+
+    /// Returns the channel's name for logs and the database. It contains no secret.
+    pub(crate) fn name(&self) -> String {
+        match &self.target {
+            Target::Mail(_, recipient) => format!("mail:{recipient}"),
+            Target::Webhook(_) => "webhook".to_owned(),
+        }
+    }
+
+    pub(crate) fn medium(&self) -> Medium {
+        match self.target {
+            Target::Mail(..) => Medium::Mail,
+            Target::Webhook(_) => Medium::Webhook,
+        }
+    }
+
+    /// Makes one attempt, which ends within the timeout.
+    pub(crate) async fn send(&self, notification: &Notification) -> Result<(), SendError> {
+        let attempt = async {
+            match &self.target {
+                Target::Mail(relay, recipient) => relay.send(recipient, notification).await,
+                Target::Webhook(webhook) => webhook.send(notification).await,
+            }
+        };
+        let result = tokio::time::timeout(self.timeout, attempt).await;
+        result.unwrap_or_else(|_| {
+            let message = format!("timed out after {} s", self.timeout.as_secs_f64());
+            Err(SendError::new(&message, false))
+        })
+    }
+}
+
+fn load_mail(settings: &NotifySettings, host: &str) -> Result<Vec<Target>, Problem> {
+    let recipients = mail::recipients(settings)?;
+    if recipients.is_empty() {
+        return match settings.smtp_host {
+            Some(_) => Err(invalid(&NotifySettings::mail_to, "required with smtp_host")),
+            None => Ok(Vec::new()),
+        };
+    }
+    let path = settings.smtp_password_file.as_deref();
+    let password = read_secret(&NotifySettings::smtp_password_file, path)?;
+    let relay = Arc::new(Relay::new(settings, host, password.as_ref())?);
+    let target = |recipient| Target::Mail(Arc::clone(&relay), recipient);
+    Ok(recipients.into_iter().map(target).collect())
+}
+
+fn load_webhook(settings: &NotifySettings) -> Result<Vec<Target>, Problem> {
+    let path = settings.webhook_url_file.as_deref();
+    let Some(url) = read_secret(&NotifySettings::webhook_url_file, path)? else {
+        return Ok(Vec::new());
+    };
+    let webhook = Webhook::new(&url, settings.webhook_ca_file.as_deref())?;
+    Ok(vec![Target::Webhook(Arc::new(webhook))])
+}
+
+/// Reads the only line of a file that other users cannot read.
+fn read_secret(option: &OptionSpec, path: Option<&Path>) -> Result<Option<Secret>, Problem> {
+    let Some(path) = path else { return Ok(None) };
+    let unusable = |why: &str| invalid(option, format!("cannot use {}: {why}", path.display()));
+    let contents = secret_file::read(path).map_err(|error| unusable(&error.to_string()))?;
+    if let Some(exposure) = contents.exposure {
+        return Err(unusable(&exposure));
+    }
+    let line = contents.text.trim_end_matches(['\r', '\n']);
+    if line.is_empty() || line.contains(['\r', '\n']) {
+        return Err(unusable("it must contain exactly one line"));
+    }
+    Ok(Some(Secret::new(line)))
+}

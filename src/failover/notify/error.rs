@@ -1,0 +1,31 @@
+//! Defines why a channel cannot be set up, and why an attempt failed.
+//!
+//! Pure: no I/O and no clock.
+
+use std::fmt::Display;
+
+use crate::config::spec::OptionSpec;
+use crate::config::{Problem, Severity};
+use crate::support::text::printable;
+
+/// A failed attempt. It contains no secret.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct SendError {
+    message: String,
+    /// Whether the server has permanently rejected this notification.
+    pub(crate) is_permanent: bool,
+}
+
+impl SendError {
+    pub(super) fn new(message: &str, is_permanent: bool) -> Self {
+        SendError {
+            message: printable(message),
+            is_permanent,
+        }
+    }
+}
+
+pub(super) fn invalid(option: &OptionSpec, why: impl Display) -> Problem {
+    Problem::new(Severity::Error, why.to_string()).about(option.title())
+}

@@ -1,0 +1,206 @@
+//! Submits a notification to an SMTP server.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use lettre::Address;
+use lettre::address::Envelope;
+use lettre::transport::smtp;
+use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
+use lettre::transport::smtp::client::AsyncSmtpConnection;
+use lettre::transport::smtp::extension::ClientId;
+
+use super::error::{SendError, invalid};
+use super::mail_tls::{self, MailTls};
+use super::message::Notification;
+use super::mime;
+use crate::config::spec::OptionSpec;
+use crate::config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns_name};
+use crate::model::Secret;
+use crate::support::clock;
+use crate::support::log::Chain;
+
+/// Maximum number of recipients, each of which has its own task and connection. More are a configuration error.
+const RECIPIENTS_MAX: usize = 20;
+
+/// Maximum length of a mail address. With its prefix, it must fit the name of a published document.
+const ADDRESS_BYTES_MAX: usize = 250;
+
+/// How long the server has to answer `QUIT`.
+const QUIT_LIMIT: Duration = Duration::from_secs(5);
+
+/// An SMTP server, and how to use it.
+pub(super) struct Relay {
+    host: String,
+    port: u16,
+    security: Security,
+    login: Option<Credentials>,
+    hello: ClientId,
+    from: Address,
+    /// The timeout for the server's greeting. It is slightly shorter than the attempt's timeout, so that the error can
+    /// name the cause.
+    greeting_limit: Duration,
+}
+
+enum Security {
+    StartTls(MailTls),
+    Implicit(MailTls),
+    None,
+}
+
+/// The distinct addresses in `mail_to`.
+pub(super) fn recipients(settings: &Options) -> Result<BTreeSet<Address>, Problem> {
+    if settings.mail_to.len() > RECIPIENTS_MAX {
+        let why = format!("more than {RECIPIENTS_MAX} recipients; use a mailing list");
+        return Err(invalid(&Options::mail_to, why));
+    }
+    let recipients = settings.mail_to.iter();
+    recipients
+        .map(|text| address(&Options::mail_to, text))
+        .collect()
+}
+
+impl Relay {
+    pub(super) fn new(
+        settings: &Options,
+        own_host: &str,
+        password: Option<&Secret>,
+    ) -> Result<Relay, Problem> {
+        let host = settings.smtp_host.as_deref();
+        let host = host.ok_or_else(|| invalid(&Options::smtp_host, "required with mail_to"))?;
+        let expected = "expected a host name or IP address; the port is smtp_port";
+        let host = host_in(host).ok_or_else(|| invalid(&Options::smtp_host, expected))?;
+        let (security, port) = match settings.smtp_tls {
+            SmtpTls::StartTls => (Security::StartTls(MailTls::new(settings, &host)?), 587),
+            SmtpTls::Implicit => (Security::Implicit(MailTls::new(settings, &host)?), 465),
+            SmtpTls::None => (Security::None, 25),
+        };
+        let default_from = format!("compute-ha@{own_host}");
+        let from = settings.mail_from.as_ref().unwrap_or(&default_from);
+        Ok(Relay {
+            host,
+            port: settings.smtp_port.unwrap_or(port),
+            security,
+            login: login(settings, password)?,
+            hello: client_id(own_host),
+            greeting_limit: settings.notification_timeout.mul_f64(0.9),
+            from: address(&Options::mail_from, from)?,
+        })
+    }
+
+    pub(super) async fn send(
+        &self,
+        recipient: &Address,
+        notification: &Notification,
+    ) -> Result<(), SendError> {
+        let envelope = Envelope::new(Some(self.from.clone()), vec![recipient.clone()]);
+        let envelope = envelope.map_err(|error| SendError::new(&error.to_string(), true))?;
+        let mail = mime::encode(notification, &self.from, recipient, clock::utc());
+        let mut connection = self.connect().await?;
+        let sent = connection.send(&envelope, mail.as_bytes()).await;
+        sent.map_err(|error| {
+            let message = format!("the SMTP server did not accept the mail: {}", Chain(&error));
+            SendError::new(&message, error.is_permanent())
+        })?;
+        // The mail is accepted, so a server that hangs now must not cause a duplicate.
+        tokio::spawn(tokio::time::timeout(QUIT_LIMIT, async move {
+            connection.abort().await;
+        }));
+        Ok(())
+    }
+
+    /// Connects and logs in. A failure here never counts as permanent: it would affect every later notification too,
+    /// and can be repaired.
+    async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
+        let refused = |why: String| {
+            let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
+            SendError::new(&message, false)
+        };
+        let failed = |error: smtp::Error| match mail_tls::is_plain_text(&error) {
+            true => refused(
+                "the server does not begin with TLS; set smtp_tls = starttls, or use port 465"
+                    .to_owned(),
+            ),
+            false => refused(Chain(&error).to_string()),
+        };
+        let implicit = match &self.security {
+            Security::Implicit(tls) => Some(tls.parameters()),
+            Security::StartTls(_) | Security::None => None,
+        };
+        let silence = match implicit {
+            Some(_) => "timed out waiting for the server's greeting",
+            None => {
+                "timed out waiting for the server's greeting; if this port expects TLS at once, as 465 does, set smtp_tls = implicit"
+            }
+        };
+        let server = (self.host.as_str(), self.port);
+        let opening =
+            AsyncSmtpConnection::connect_tokio1(server, None, &self.hello, implicit, None);
+        let opened = tokio::time::timeout(self.greeting_limit, opening).await;
+        let mut connection = opened
+            .map_err(|_| refused(silence.to_owned()))?
+            .map_err(failed)?;
+        if let Security::StartTls(tls) = &self.security {
+            if !connection.can_starttls() {
+                let why = "STARTTLS is not supported on this port; use the submission port, or smtp_tls = none";
+                return Err(refused(why.to_owned()));
+            }
+            let upgrade = connection.starttls(tls.parameters(), &self.hello);
+            upgrade.await.map_err(failed)?;
+        }
+        if let Security::StartTls(tls) | Security::Implicit(tls) = &self.security {
+            tls.verify(&connection).map_err(refused)?;
+        }
+        if let Some(login) = &self.login {
+            let reply = connection.auth(DEFAULT_MECHANISMS, login).await;
+            reply.map_err(|error| login_failure(&error))?;
+        }
+        Ok(connection)
+    }
+}
+
+/// Describes a failed login. The server's text is omitted, because it may repeat the credentials.
+fn login_failure(error: &smtp::Error) -> SendError {
+    let why = match error.status() {
+        Some(code) => format!("the server answered {code}"),
+        None if error.is_client() => "the server supports neither PLAIN nor LOGIN".to_owned(),
+        None => "no valid response".to_owned(),
+    };
+    SendError::new(&format!("SMTP login failed: {why}"), false)
+}
+
+fn address(option: &OptionSpec, text: &str) -> Result<Address, Problem> {
+    let is_plain = text.len() <= ADDRESS_BYTES_MAX && text.bytes().all(|it| it.is_ascii_graphic());
+    let address = text.parse().ok().filter(|_| is_plain);
+    let expected = "a plain ASCII address such as ops@example.org";
+    address.ok_or_else(|| invalid(option, format!("{text:?} is not {expected}")))
+}
+
+fn login(settings: &Options, password: Option<&Secret>) -> Result<Option<Credentials>, Problem> {
+    match (&settings.smtp_user, password) {
+        (None, None) => Ok(None),
+        (None, Some(_)) => Err(invalid(
+            &Options::smtp_user,
+            "required with smtp_password_file",
+        )),
+        (Some(_), None) => Err(invalid(
+            &Options::smtp_password_file,
+            "required with smtp_user",
+        )),
+        _ if settings.smtp_tls == SmtpTls::None => Err(invalid(
+            &Options::smtp_tls,
+            "a login requires starttls or implicit",
+        )),
+        (Some(user), Some(password)) => Ok(Some((user, password.expose()).into())),
+    }
+}
+
+fn client_id(host: &str) -> ClientId {
+    match host.parse() {
+        Ok(IpAddr::V4(address)) => ClientId::Ipv4(address),
+        Ok(IpAddr::V6(address)) => ClientId::Ipv6(address),
+        Err(_) if is_dns_name(host) => ClientId::Domain(host.to_owned()),
+        Err(_) => ClientId::default(),
+    }
+}

@@ -1,0 +1,72 @@
+//! Verifies an SMTP server by the same rules as an HTTPS server.
+//!
+//! lettre accepts no custom verifier. So it checks only that the server holds its certificate's key, and the
+//! certificate is verified after the handshake, before any credential or mail is sent.
+
+use std::error::Error;
+use std::io;
+use std::time::Duration;
+
+use lettre::transport::smtp::client::{AsyncSmtpConnection, CertificateStore, TlsParameters};
+use tokio_rustls::rustls;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+
+use super::error::invalid;
+use crate::config::{NotifySettings as Options, Problem};
+use crate::openstack::{Trust, tls};
+use crate::support::clock;
+use crate::support::log::Chain;
+
+pub(super) struct MailTls {
+    parameters: TlsParameters,
+    trust: Trust,
+    name: ServerName<'static>,
+}
+
+impl MailTls {
+    /// Reads the CA certificates, which blocks.
+    pub(super) fn new(settings: &Options, host: &str) -> Result<MailTls, Problem> {
+        let unusable = |error: &dyn Error| invalid(&Options::smtp_ca_file, Chain(error));
+        let parameters = TlsParameters::builder(host.to_owned())
+            .certificate_store(CertificateStore::None)
+            .dangerous_accept_invalid_hostnames(true)
+            .dangerous_accept_invalid_certs(true);
+        Ok(MailTls {
+            parameters: parameters.build_rustls().map_err(|it| unusable(&it))?,
+            trust: tls::trust(settings.smtp_ca_file.as_deref()).map_err(|it| unusable(&it))?,
+            name: ServerName::try_from(host.to_owned())
+                .map_err(|it| invalid(&Options::smtp_host, it))?,
+        })
+    }
+
+    /// Returns TLS parameters that skip certificate checks. The connection must not be used before [`MailTls::verify`].
+    pub(super) fn parameters(&self) -> TlsParameters {
+        self.parameters.clone()
+    }
+
+    pub(super) fn verify(&self, connection: &AsyncSmtpConnection) -> Result<(), String> {
+        let chain = connection
+            .certificate_chain()
+            .map_err(|it| it.to_string())?;
+        let chain = Vec::from_iter(chain.into_iter().map(CertificateDer::from));
+        let (own, others) = chain
+            .split_first()
+            .ok_or("the server sent no certificate")?;
+        let micros = u64::try_from(clock::utc().unix_micros()).unwrap_or_default();
+        let now = UnixTime::since_unix_epoch(Duration::from_micros(micros));
+        let verified = self
+            .trust
+            .verify_server_cert(own, others, &self.name, &[], now);
+        verified
+            .map(drop)
+            .map_err(|error| format!("{error}; check smtp_host and smtp_ca_file"))
+    }
+}
+
+/// Whether the server answered a handshake with something other than TLS.
+pub(super) fn is_plain_text(error: &(dyn Error + 'static)) -> bool {
+    let causes = std::iter::successors(Some(error), |&it| it.source());
+    let mut wrapped = causes.filter_map(|it| it.downcast_ref::<io::Error>()?.get_ref());
+    wrapped.any(|it| matches!(it.downcast_ref(), Some(rustls::Error::InvalidMessage(_))))
+}

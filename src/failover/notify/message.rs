@@ -1,0 +1,193 @@
+//! Defines a notification's events, and renders them as text.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+
+use serde::Serialize;
+
+use crate::failover::core::{Mode, Verdict};
+use crate::model::{UtcTime, as_text};
+use crate::support::text::sanitize;
+
+/// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
+const NAME_CHARS_MAX: usize = 100;
+
+/// Maximum displayed length of a journal message, which can list five instance names of 255 characters before its
+/// advice.
+const MESSAGE_CHARS_MAX: usize = 2000;
+
+/// What happened to an incident, or to the decider's ability to act.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    Opened,
+    NeedsOperator,
+    Evacuated,
+    Closed,
+    Blocked,
+    Unblocked,
+}
+
+/// One journal entry, with its incident's state at the time of sending. The webhook gets these fields.
+#[derive(Debug, Clone, Serialize)]
+pub(crate) struct Event {
+    /// The journal entry's ID.
+    pub(crate) id: u64,
+    #[serde(serialize_with = "as_text")]
+    pub(crate) at: UtcTime,
+    pub(crate) kind: Kind,
+    /// The incident ID; 0, with an empty host, for an event about the decider itself.
+    pub(crate) incident: u64,
+    pub(crate) host: String,
+    pub(crate) message: String,
+    pub(crate) mode: Mode,
+    /// `cluster`, `verdict` and `state` are None if the incident's record is deleted or unreadable.
+    pub(crate) cluster: Option<String>,
+    pub(crate) verdict: Option<Verdict>,
+    pub(crate) state: Option<&'static str>,
+    pub(crate) remedy: Option<Remedy>,
+}
+
+/// The command for a decision that is still pending.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(crate) struct Remedy {
+    /// When to run the command.
+    pub(crate) condition: &'static str,
+    pub(crate) command: String,
+}
+
+/// One mail or webhook request.
+#[derive(Debug, Clone)]
+pub(crate) struct Notification {
+    /// The notification ID, which is the same in every attempt.
+    pub(crate) id: String,
+    /// The sender's host name.
+    pub(crate) decider: String,
+    /// The events in journal order; empty for a test notification.
+    pub(crate) events: Vec<Event>,
+}
+
+impl Notification {
+    /// Creates a notification, or returns None if there are no events.
+    pub(crate) fn new(decider: &str, events: Vec<Event>) -> Option<Self> {
+        let (first, last) = events.first().zip(events.last())?;
+        // The timestamp keeps IDs unique across clouds, and after a database is restored.
+        let id = format!("{}-{}-{}", first.at.unix_micros(), first.id, last.id);
+        let decider = decider.to_owned();
+        Some(Notification {
+            id,
+            decider,
+            events,
+        })
+    }
+
+    pub(crate) fn test(decider: &str, now: UtcTime) -> Self {
+        Notification {
+            id: format!("{}-test", now.unix_micros()),
+            decider: decider.to_owned(),
+            events: Vec::new(),
+        }
+    }
+
+    pub(super) fn subject(&self) -> String {
+        let incidents = |is_counted: &dyn Fn(&Event) -> bool| {
+            let events = self
+                .events
+                .iter()
+                .filter(|event| event.has_incident() && is_counted(event));
+            BTreeSet::from_iter(events.map(|event| event.incident)).len()
+        };
+        let rank = |event: &&Event| (event.has_incident(), event.kind == Kind::Blocked);
+        let summary = match (self.events.iter().max_by_key(rank), incidents(&|_| true)) {
+            (None, _) => "Test notification".to_owned(),
+            (Some(event), 0 | 1) => event.headline(),
+            (Some(_), total) => {
+                let counts = [
+                    (Kind::NeedsOperator, "for an operator"),
+                    (Kind::Opened, "opened"),
+                    (Kind::Evacuated, "evacuated"),
+                    (Kind::Closed, "closed"),
+                ];
+                let counts = counts.into_iter().filter_map(|(kind, label)| {
+                    let count = incidents(&|event| event.kind == kind);
+                    (count > 0).then(|| format!("{count} {label}"))
+                });
+                format!("{total} incidents: {}", Vec::from_iter(counts).join(", "))
+            }
+        };
+        format!("[compute-ha] {summary}")
+    }
+
+    /// One paragraph per event, beginning with those that need an operator.
+    pub(super) fn paragraphs(&self) -> Vec<String> {
+        if self.events.is_empty() {
+            return vec!["This is a test. No host has failed.".to_owned()];
+        }
+        let mut events = Vec::from_iter(&self.events);
+        events.sort_by_key(|event| ![Kind::NeedsOperator, Kind::Blocked].contains(&event.kind));
+        events.into_iter().map(Event::paragraph).collect()
+    }
+
+    pub(super) fn body(&self) -> String {
+        let (text, decider) = (self.paragraphs().join("\n\n"), name(&self.decider));
+        format!("{text}\n\nSent by compute-ha on {decider}.\n")
+    }
+}
+
+impl Event {
+    fn has_incident(&self) -> bool {
+        ![Kind::Blocked, Kind::Unblocked].contains(&self.kind)
+    }
+
+    fn headline(&self) -> String {
+        let (id, host, mode) = (self.incident, name(&self.host), self.mode);
+        let what = match self.kind {
+            Kind::Opened if self.verdict == Some(Verdict::Drill) => "is in a drill",
+            Kind::Opened if self.verdict == Some(Verdict::Rebooted) => "has rebooted",
+            Kind::Opened => "has failed",
+            Kind::NeedsOperator => "needs an operator",
+            Kind::Evacuated => "has been evacuated",
+            Kind::Closed => "is closed",
+            Kind::Blocked => return "Failover is blocked".to_owned(),
+            Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),
+        };
+        match self.kind {
+            Kind::Closed => format!("Incident {id} on {host} {what} ({mode} mode)"),
+            _ => format!("Incident {id}: {host} {what} ({mode} mode)"),
+        }
+    }
+
+    fn paragraph(&self) -> String {
+        let mut facts = vec![format!("{} UTC", self.at.to_second_text())];
+        let cluster = self.cluster.as_deref().filter(|it| !it.is_empty());
+        facts.extend(cluster.map(|cluster| format!("cluster {}", name(cluster))));
+        facts.extend(self.verdict.map(|verdict| format!("verdict {verdict}")));
+        facts.extend(self.state.map(|state| format!("now {state}")));
+        let message = one_line(&self.message, MESSAGE_CHARS_MAX);
+        let mut lines = vec![self.headline(), facts.join(", "), message];
+        if self.mode == Mode::Observe && self.kind == Kind::Opened {
+            lines.push("In observe mode, nothing is fenced or evacuated.".to_owned());
+        }
+        if let Some(Remedy { condition, command }) = &self.remedy {
+            lines.push(format!("Run {condition}: {command}"));
+        }
+        lines.push(match self.has_incident() {
+            true => format!("Details: compute-ha incidents {}", self.incident),
+            false => "Details: compute-ha doctor".to_owned(),
+        });
+        lines.join("\n  ")
+    }
+}
+
+fn name(text: &str) -> String {
+    one_line(text, NAME_CHARS_MAX)
+}
+
+/// Replaces line breaks and other control characters, so that a name cannot forge a line.
+fn one_line(text: &str, chars_max: usize) -> String {
+    match text.chars().nth(chars_max) {
+        Some(_) => sanitize(&format!("{text:.chars_max$}…")),
+        None => sanitize(text),
+    }
+}

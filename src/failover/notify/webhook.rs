@@ -1,0 +1,104 @@
+//! Posts a notification as JSON. The URL is a secret, so errors quote no part of it.
+
+use std::path::Path;
+
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, StatusCode, Url};
+
+use super::error::{SendError, invalid};
+use super::message::Notification;
+use super::webhook_body::body;
+use crate::config::{NotifySettings as Options, Problem};
+use crate::model::Secret;
+use crate::openstack::{TlsFiles, http, tls};
+use crate::support::log::Chain;
+
+/// Maximum number of bytes read from an error response.
+const REFUSAL_BYTES_MAX: usize = 16 << 10;
+
+/// Maximum number of characters quoted from an error response.
+const QUOTED_CHARS_MAX: usize = 200;
+
+/// Minimum length of a URL part that is redacted. Shorter parts are ordinary words, such as `hooks`.
+const SECRET_CHARS_MIN: usize = 6;
+
+pub(super) struct Webhook {
+    url: Url,
+    client: Client,
+}
+
+impl Webhook {
+    /// Reads the CA certificates, which blocks.
+    pub(super) fn new(url: &Secret, ca: Option<&Path>) -> Result<Webhook, Problem> {
+        let is_http = |url: &Url| matches!(url.scheme(), "http" | "https");
+        let url = Url::parse(url.expose()).ok().filter(is_http);
+        let expected = "the file does not contain an HTTP or HTTPS URL";
+        let url = url.ok_or_else(|| invalid(&Options::webhook_url_file, expected))?;
+        let files = (url.scheme() == "https").then(|| TlsFiles {
+            ca: ca.map(Path::to_owned),
+            identity: None,
+        });
+        let unusable = |it: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(it));
+        // Unlike the OpenStack client, this one obeys the proxy variables: chat services are often on the internet.
+        let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
+        let client = http::client_builder(config).build();
+        let client = client.map_err(|error| unusable(&error))?;
+        Ok(Webhook { url, client })
+    }
+
+    pub(super) async fn send(&self, notification: &Notification) -> Result<(), SendError> {
+        let body = body(&self.url, notification);
+        let request = self.client.post(self.url.clone());
+        let request = request.header(CONTENT_TYPE, "application/json");
+        let response = request.body(body.to_string()).send().await;
+        let mut response = response.map_err(|error| self.failure(error))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(());
+        }
+        let mut bytes = Vec::new();
+        while bytes.len() < REFUSAL_BYTES_MAX
+            && let Ok(Some(chunk)) = response.chunk().await
+        {
+            bytes.extend_from_slice(&chunk);
+        }
+        let message = match self.reason(&bytes) {
+            Some(reason) => format!("the webhook returned {status}: {reason}"),
+            None => format!("the webhook returned {status}"),
+        };
+        Err(SendError::new(&message, is_permanent(status)))
+    }
+
+    /// Extracts the server's error message, with any parts of the URL redacted. An HTML page yields None.
+    fn reason(&self, body: &[u8]) -> Option<String> {
+        let json: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+        let places = ["/error/message", "/message", "/error"];
+        let message = places.iter().find_map(|it| json.pointer(it)?.as_str());
+        let text = message.map_or(String::from_utf8_lossy(body), Into::into);
+        let mut text = Vec::from_iter(text.split_whitespace()).join(" ");
+        let url = self.url.as_str();
+        let decoded = percent_encoding::percent_decode_str(url).decode_utf8_lossy();
+        let is_separator = |c: char| "/?&=:@#.".contains(c);
+        let parts = url.split(is_separator).chain(decoded.split(is_separator));
+        let parts = parts.filter(|it| it.len() >= SECRET_CHARS_MIN);
+        let mut parts = Vec::from_iter(parts.chain(self.url.password()));
+        parts.sort_by_key(|it| std::cmp::Reverse(it.len()));
+        for part in parts {
+            text = text.replace(part, "***");
+        }
+        (!text.is_empty() && !text.starts_with('<')).then(|| format!("{text:.QUOTED_CHARS_MAX$}"))
+    }
+
+    fn failure(&self, error: reqwest::Error) -> SendError {
+        let cause = http::innermost(&error.without_url());
+        // A certificate error names the host, which for some services is the secret.
+        let host = self.url.host_str().unwrap_or("HOST");
+        let cause = cause.replace(host, "HOST");
+        SendError::new(&format!("no response from the webhook: {cause}"), false)
+    }
+}
+
+fn is_permanent(status: StatusCode) -> bool {
+    let transient = [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS];
+    !status.is_server_error() && !transient.contains(&status)
+}

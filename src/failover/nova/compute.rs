@@ -1,0 +1,370 @@
+//! Performs the decider's actions on Nova, and classifies each failure by what it may have changed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::marks::MarkCache;
+use super::records::{self, RecordError};
+use crate::failover::core::{
+    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service,
+};
+use crate::openstack::client::{Call, Client};
+use crate::openstack::clouds::{self, CloudsError};
+use crate::openstack::error::Error;
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::support::text::sanitize;
+
+/// Queens, the first release that pages migrations. From 2.95 on, an evacuated instance would stay stopped.
+const MICROVERSION: &str = "compute 2.59";
+
+/// Victoria, the first release that shows the message of a failed step of an action.
+const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
+
+/// Instances per page. Each can carry 64 kB of user data and as much metadata.
+const SERVERS_PER_PAGE: &str = "100";
+
+/// Maximum number of pages in one listing. A longer listing fails.
+const PAGES_MAX: usize = 200;
+
+/// Maximum number of concurrent requests for one inventory. Further requests wait.
+const CONCURRENT_REQUESTS_MAX: usize = 4;
+
+/// The longest `disabled_reason` that Nova accepts. A longer one is truncated.
+const REASON_CHARS_MAX: usize = 255;
+
+/// The compute API of one cloud. Each method ends within the timeout, including any login.
+///
+/// Only after a listing has timed out, listings get [`CELL_WAIT`] more, in case Nova is waiting for a hung cell.
+pub struct Nova {
+    pub(super) client: Client,
+    /// Whether the latest listing of services used up the timeout.
+    is_slow: AtomicBool,
+    pub(super) marks: Arc<MarkCache>,
+    warnings: Vec<String>,
+}
+
+impl Nova {
+    /// Reads a cloud from `clouds.yaml` and the files beside it, or from an `openrc` file, without network access.
+    ///
+    /// Without a name, the file must define exactly one cloud.
+    pub fn from_clouds_yaml(
+        path: &Path,
+        cloud: Option<&str>,
+        timeout: Duration,
+    ) -> Result<Nova, CloudsError> {
+        let (settings, warnings) = clouds::load(path, cloud)?;
+        Ok(Nova {
+            client: Client::new(settings, timeout).with_microversion(MICROVERSION),
+            is_slow: AtomicBool::new(false),
+            marks: Arc::default(),
+            warnings,
+        })
+    }
+
+    /// Returns warnings about the file's settings that have no effect.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Returns a copy of the client with its own Keystone session.
+    pub fn detached(&self) -> Nova {
+        Nova {
+            client: self.client.detached(),
+            is_slow: AtomicBool::new(self.is_slow.load(Ordering::Relaxed)),
+            marks: Arc::clone(&self.marks),
+            warnings: Vec::new(),
+        }
+    }
+
+    /// Returns the deadline for a listing that queries every cell.
+    pub(super) fn listing_deadline(&self) -> Instant {
+        self.client.deadline() + self.cell_wait()
+    }
+
+    fn cell_wait(&self) -> Duration {
+        CELL_WAIT * u32::from(self.is_slow.load(Ordering::Relaxed))
+    }
+
+    /// Checks that Keystone responds, and lists the `nova-compute` services.
+    pub async fn services(&self) -> Result<Vec<Service>, Failure> {
+        let deadline = self.client.deadline();
+        self.client.check_keystone(deadline).await?;
+        let has_ironic = self
+            .client
+            .service_types(deadline)
+            .await?
+            .contains("baremetal");
+        let (path, query) = (["os-services"], [("binary", "nova-compute")]);
+        let extended = deadline + self.cell_wait();
+        let listed = self
+            .list(&path, &query, "services", records::service, extended)
+            .await;
+        self.is_slow
+            .store(clock::now() >= deadline, Ordering::Relaxed);
+        let mut services = listed?;
+        for service in &mut services {
+            service.may_be_ironic = has_ironic;
+        }
+        Ok(services)
+    }
+
+    /// Reads the host's instances and migrations, the further `instances` wherever they are, and the newest
+    /// evacuation of each `traced` instance.
+    ///
+    /// An instance that seems to have no task despite an open migration is read again, so that its record is not older
+    /// than the migration's. All other instance records predate the migrations. Actions are read last.
+    pub async fn inventory(
+        &self,
+        host: &str,
+        instances: &[String],
+        traced: &[String],
+    ) -> Result<Inventory, Failure> {
+        let deadline = self.listing_deadline() + self.cell_wait();
+        let (listed, marks) = tokio::join!(
+            self.servers_on(host, deadline),
+            self.marks.recent(&self.client)
+        );
+        let mut servers = BTreeMap::from_iter(listed?.into_iter().map(|it| (it.id.clone(), it)));
+
+        let mut further = BTreeSet::from_iter(instances.iter().chain(traced));
+        further.retain(|id| is_uuid(id) && !servers.contains_key(*id));
+        servers.extend(self.servers(further, deadline).await?);
+
+        let (path, query) = (["os-migrations"], [("host", host)]);
+        let migrations = self.list(&path, &query, "migrations", records::migration, deadline);
+        let migrations = migrations.await?;
+        let open = migrations.iter().filter(|row| row.is_open());
+        let mut idle = BTreeSet::from_iter(open.map(|row| &row.instance));
+        idle.retain(|id| servers.get(*id).is_some_and(|it| it.task_state.is_none()));
+        servers.extend(self.servers(idle, deadline).await?);
+
+        let to_trace = servers.values_mut().filter(|it| traced.contains(&it.id));
+        concurrently(Vec::from_iter(to_trace.map(|it| self.trace(it, deadline)))).await?;
+
+        servers.values_mut().for_each(|it| marks.apply(it));
+        Ok(Inventory {
+            servers: servers.into_values().collect(),
+            migrations,
+        })
+    }
+
+    /// Stops scheduling to a service.
+    ///
+    /// If the host is dead but still counts as up, Nova applies the change and then blocks until the client's timeout.
+    pub async fn disable(&self, service: &str, reason: &str) -> Result<(), Failure> {
+        let reason = format!("{:.REASON_CHARS_MAX$}", sanitize(reason));
+        let change = json!({"status": "disabled", "disabled_reason": reason});
+        self.update_service(service, &change).await
+    }
+
+    /// Resumes scheduling to a service.
+    pub async fn enable(&self, service: &str) -> Result<(), Failure> {
+        let change = json!({"status": "enabled"});
+        self.update_service(service, &change).await
+    }
+
+    /// Sets or clears a service's `forced_down`.
+    pub async fn force_down(&self, service: &str, is_down: bool) -> Result<(), Failure> {
+        let change = json!({"forced_down": is_down});
+        self.update_service(service, &change).await
+    }
+
+    /// Requests an evacuation to a host of the scheduler's choice, or to `target` if the scheduler accepts it.
+    pub async fn evacuate(&self, instance: &str, target: Option<&str>) -> Result<(), Failure> {
+        let options = target.map_or(json!({}), |host| json!({"host": host}));
+        self.act(instance, &json!({"evacuate": options})).await
+    }
+
+    /// Stops an instance.
+    pub async fn stop(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"os-stop": null})).await
+    }
+
+    /// Starts a stopped instance.
+    pub async fn start(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"os-start": null})).await
+    }
+
+    /// Hard-reboots an instance.
+    pub async fn reboot(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"reboot": {"type": "HARD"}}))
+            .await
+    }
+
+    async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {
+        let path = ["os-services", checked(service)?];
+        let call = Call::with_body(Method::PUT, &path, change);
+        self.client.call(&call, self.client.deadline()).await?;
+        Ok(())
+    }
+
+    async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
+        let path = ["servers", checked(instance)?, "action"];
+        let call = Call::with_body(Method::POST, &path, action);
+        self.client.call(&call, self.client.deadline()).await?;
+        Ok(())
+    }
+
+    async fn servers_on(&self, host: &str, deadline: Instant) -> Result<Vec<Server>, Failure> {
+        let query = [
+            ("all_tenants", "1"),
+            ("host", host),
+            ("limit", SERVERS_PER_PAGE),
+        ];
+        let convert = |item: &Value| records::server_on(host, item);
+        self.list(&["servers", "detail"], &query, "servers", convert, deadline)
+            .await
+    }
+
+    /// The migrations of all hosts that match a filter.
+    pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
+        let (path, deadline) = (["os-migrations"], self.listing_deadline());
+        self.list(&path, &[filter], "migrations", records::migration, deadline)
+            .await
+    }
+
+    /// Reads these instances, omitting deleted ones, and returns them with their IDs.
+    async fn servers(
+        &self,
+        ids: BTreeSet<&String>,
+        deadline: Instant,
+    ) -> Result<Vec<(String, Server)>, Failure> {
+        let reads = Vec::from_iter(ids.into_iter().map(|id| self.server(id, deadline)));
+        let found = concurrently(reads).await?.into_iter().flatten();
+        Ok(found.map(|server| (server.id.clone(), server)).collect())
+    }
+
+    /// Reads one instance; returns None if it was deleted.
+    pub(super) async fn server(
+        &self,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<Option<Server>, Failure> {
+        let path = ["servers", id];
+        match self.client.call(&Call::get(&path, &[]), deadline).await {
+            Ok(body) => Ok(Some(records::server(body.get("server").unwrap_or(&body))?)),
+            Err(error) if is_not_found(&error) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
+        let path = ["servers", &server.id, "os-instance-actions"];
+        let actions = self.list(&path, &[], "instanceActions", records::action, deadline);
+        let actions = match actions.await {
+            // A missing right to read actions must not fail the whole inventory. The coverage report names that right.
+            Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
+            actions => actions?,
+        };
+        let newest = |name: &str| {
+            let named = actions.iter().filter(|it| it.name == name);
+            named.max_by_key(|it| it.started_at)
+        };
+        server.is_stopped_by_user = Some(newest("stop").is_some_and(|it| it.has_user));
+        let newest = newest("evacuate");
+        server.evacuation_started_at = newest.map(|it| it.started_at);
+        if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {
+            let path = ["servers", &server.id, "os-instance-actions", &request];
+            let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
+            // With an older Nova or a narrower policy, only the error message is missing.
+            let details = self.client.call(&call, deadline).await.unwrap_or_default();
+            let error = records::action_error(&details, &request, server.fault.as_deref());
+            server.evacuation_error = Some(error);
+        }
+        Ok(())
+    }
+
+    /// Converts the items under `key` on every page.
+    pub(super) async fn list<T>(
+        &self,
+        path: &[&str],
+        query: &[(&str, &str)],
+        key: &str,
+        convert: impl Fn(&Value) -> Result<T, RecordError>,
+        deadline: Instant,
+    ) -> Result<Vec<T>, Failure> {
+        let (mut all, mut marker) = (Vec::new(), None::<String>);
+        for _ in 0..PAGES_MAX {
+            let mut query = query.to_vec();
+            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            let page = self.client.call(&Call::get(path, &query), deadline).await?;
+            for item in records::items(&page, key)? {
+                all.push(convert(item)?);
+            }
+            marker = records::next_marker(&page, key)?;
+            if marker.is_none() {
+                return Ok(all);
+            }
+        }
+        Err(RecordError::Malformed("listing", format!("{key} exceed {PAGES_MAX} pages")).into())
+    }
+}
+
+async fn concurrently<T>(
+    requests: Vec<impl Future<Output = Result<T, Failure>>>,
+) -> Result<Vec<T>, Failure> {
+    let results = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX);
+    results.try_collect().await
+}
+
+/// Whether Nova itself, and not a proxy, answered that the instance does not exist.
+pub(super) fn is_not_found(error: &Error) -> bool {
+    matches!(error, Error::Status { status: StatusCode::NOT_FOUND, body, .. } if body.get("itemNotFound").is_some())
+}
+
+/// A loose UUID check, sufficient to keep an ID from selecting another API route.
+fn is_uuid(id: &str) -> bool {
+    !id.is_empty() && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
+}
+
+fn checked(id: &str) -> Result<&str, Failure> {
+    is_uuid(id).then_some(id).ok_or_else(|| Failure {
+        kind: FailureKind::NotSent,
+        message: format!("{:?} is not a UUID", format!("{id:.64}")),
+    })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::Tls { .. }
+            | Error::Url(_)
+            | Error::Catalog(_)
+            | Error::Login(_)
+            | Error::Connect { .. } => FailureKind::NotSent,
+            Error::Status { status, .. } if status.is_client_error() => FailureKind::Refused,
+            // A load balancer without a backend, or Nova without Keystone.
+            Error::Status {
+                status: StatusCode::SERVICE_UNAVAILABLE,
+                ..
+            } => FailureKind::Refused,
+            Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
+        };
+        let mut message = sanitize(&Chain(&error).to_string());
+        let is_about_a_server =
+            matches!(&error, Error::Status { url, .. } if url.contains("/servers/"));
+        if is_not_found(&error) && is_about_a_server {
+            message += " (if it exists, the user lacks the policy rule context_is_admin)";
+        }
+        Failure { kind, message }
+    }
+}
+
+impl From<RecordError> for Failure {
+    fn from(error: RecordError) -> Self {
+        let kind = match error {
+            RecordError::Malformed(..) => FailureKind::Unknown,
+            RecordError::MissingRight(..) => FailureKind::Refused,
+        };
+        let message = sanitize(&error.to_string());
+        Failure { kind, message }
+    }
+}

@@ -1,0 +1,141 @@
+//! Lists the whole cloud for the coverage report, with no request per host or ordinary instance.
+
+use std::collections::BTreeSet;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::compute::Nova;
+use super::placement;
+use super::records::{self, RecordError, ServerFields};
+use crate::failover::core::coverage::{Cloud, Resources, Workload};
+use crate::failover::core::{Failure, Migration};
+use crate::openstack::client::Call;
+use crate::openstack::error::Error;
+
+/// Instances per page: Nova's default maximum, and what is tried after such a page was too large or too slow.
+const PAGE_SIZES: [&str; 2] = ["1000", "100"];
+
+/// Maximum number of pages of instances. A longer listing fails.
+const PAGES_MAX: usize = 2000;
+
+/// Maximum number of instances with an open migration whose migration history is read. Any further instance counts as
+/// migrating.
+const HISTORIES_MAX: usize = 100;
+
+/// The statuses of an open migration. Nova filters by one at a time, and its whole history would be long.
+const OPEN_STATUSES: [&str; 10] = [
+    "accepted",
+    "queued",
+    "preparing",
+    "running",
+    "pre-migrating",
+    "migrating",
+    "post-migrating",
+    "finished",
+    "confirming",
+    "reverting",
+];
+
+/// One page of instances. Most fields are not needed, and skipping them is several times faster than building a
+/// `Value`.
+#[derive(Deserialize)]
+struct Page {
+    servers: Vec<ServerFields>,
+    #[serde(default)]
+    servers_links: Value,
+}
+
+impl Nova {
+    /// Lists all services, instances and open migrations, and the free capacity. Each request has the timeout.
+    ///
+    /// It logs in separately, so that it shares nothing with a failover. A Placement error only makes the capacity
+    /// unknown.
+    pub async fn cloud(&self) -> Result<Cloud, Failure> {
+        let nova = self.detached();
+        let services = nova.services().await?;
+        let marks = nova.marks.read(&nova.client, nova.client.deadline()).await;
+        let mut workloads = nova.workloads().await?;
+        workloads
+            .iter_mut()
+            .for_each(|it| marks.apply(&mut it.server));
+        Ok(Cloud {
+            services,
+            unread_marks: marks
+                .failures
+                .iter()
+                .map(|(source, it)| (*source, it.message.clone()))
+                .collect(),
+            catalog: nova.client.service_types(nova.client.deadline()).await?,
+            workloads,
+            migrations: nova.open_migrations().await?,
+            free: placement::free(&self.client).await.map_err(|it| it.message),
+        })
+    }
+
+    async fn workloads(&self) -> Result<Vec<Workload>, Failure> {
+        let [mut limit, smaller] = PAGE_SIZES;
+        let (mut all, mut marker) = (Vec::new(), None::<String>);
+        for _ in 0..PAGES_MAX {
+            let mut query = vec![("all_tenants", "1"), ("limit", limit)];
+            query.extend(marker.as_deref().map(|marker| ("marker", marker)));
+            let call = Call::get(&["servers", "detail"], &query);
+            let page: Page = match self.client.call_raw(&call, self.listing_deadline()).await {
+                Ok(body) => parse("page", &body)?,
+                Err(error) if limit != smaller && may_be_too_large(&error) => {
+                    limit = smaller;
+                    continue;
+                }
+                Err(error) => return Err(error.into()),
+            };
+            for fields in page.servers {
+                all.push(workload(fields)?);
+            }
+            marker = records::next_marker(&json!({"links": page.servers_links}), "servers")?;
+            if marker.is_none() {
+                return Ok(all);
+            }
+        }
+        let why = format!("servers exceed {PAGES_MAX} pages");
+        Err(RecordError::Malformed("listing", why).into())
+    }
+
+    async fn open_migrations(&self) -> Result<Vec<Migration>, Failure> {
+        let mut all = Vec::new();
+        for status in OPEN_STATUSES {
+            all.extend(self.migrations(("status", status)).await?);
+        }
+        let instances = BTreeSet::from_iter(all.iter().map(|row| row.instance.clone()));
+        for instance in instances.iter().take(HISTORIES_MAX) {
+            let rows = self.migrations(("instance_uuid", instance)).await?;
+            all.retain(|row| row.instance != *instance);
+            all.extend(rows);
+        }
+        Ok(all)
+    }
+}
+
+/// Whether a smaller page might succeed. A load balancer reports its own timeout as a 5xx.
+fn may_be_too_large(error: &Error) -> bool {
+    matches!(error, Error::NoResponse { .. })
+        || error.status().is_some_and(|it| it.is_server_error())
+}
+
+fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, RecordError> {
+    serde_json::from_slice(body)
+        .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
+}
+
+fn workload(fields: ServerFields) -> Result<Workload, RecordError> {
+    let flavor = &fields.flavor;
+    Ok(Workload {
+        size: Resources {
+            cpus: flavor.vcpus,
+            memory_mb: flavor.ram,
+        },
+        is_bare_metal: flavor.is_bare_metal(),
+        has_launched: fields.launched_at.is_some(),
+        server: fields.into_server()?,
+    })
+}

@@ -1,0 +1,171 @@
+//! Reads which aggregates and images have the mark `evacuable`, as InstanceHA uses it.
+//!
+//! The marks are cached, and each coverage report renews them, so that a failover rarely waits for them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::records;
+use crate::failover::core::{Failure, FailureKind, MARK_KEY, MarkSource, Server};
+use crate::openstack::client::{Call, Client};
+use crate::support::clock;
+
+/// Maximum age of the cached marks that a failover uses.
+const AGE_MAX: Duration = Duration::from_secs(600);
+
+/// The retry interval after a read failed because of an outage.
+const RETRY_AFTER: Duration = Duration::from_secs(30);
+
+/// Maximum time that a failover waits for the marks.
+const WAIT_MAX: Duration = Duration::from_secs(3);
+
+/// Glance's default maximum. Further marked images are reported as unread.
+const IMAGES_MAX: &str = "1000";
+
+/// The latest marks, and when to read them again.
+#[derive(Default)]
+pub(super) struct MarkCache(Mutex<Option<(Arc<Marks>, Instant)>>);
+
+/// The values of the mark, by lower-case host name or by image ID.
+type Values = BTreeMap<String, Vec<String>>;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Marks {
+    /// A source that has never been read is missing.
+    values: BTreeMap<MarkSource, Values>,
+    /// Why the latest read of a source failed.
+    pub(super) failures: BTreeMap<MarkSource, Failure>,
+}
+
+impl Marks {
+    pub(super) fn apply(&self, server: &mut Server) {
+        let host = server.host.as_ref().map(|it| it.to_ascii_lowercase());
+        for (source, key) in [
+            (MarkSource::Aggregate, host),
+            (MarkSource::Image, server.image.clone()),
+        ] {
+            let Some(key) = key else { continue };
+            match self.values.get(&source) {
+                Some(values) => {
+                    let values = values.get(&key).into_iter().flatten();
+                    server.marks.extend(values.map(|it| (source, it.clone())));
+                }
+                // A refusal does not count: a credential without the right can never read the marks, and the coverage
+                // report shows that.
+                None => {
+                    server.has_unread_marks |= self
+                        .failures
+                        .get(&source)
+                        .is_some_and(|it| it.kind != FailureKind::Refused);
+                }
+            }
+        }
+    }
+}
+
+impl MarkCache {
+    pub(super) async fn recent(&self, client: &Client) -> Arc<Marks> {
+        let cached = self.0.lock().clone();
+        match cached.filter(|(_, until)| clock::now() < *until) {
+            Some((marks, _)) => marks,
+            None => {
+                self.read(client, client.deadline().min(clock::now() + WAIT_MAX))
+                    .await
+            }
+        }
+    }
+
+    /// Reads the marks and updates the cache. A source that cannot be read keeps its earlier values.
+    pub(super) async fn read(&self, client: &Client, deadline: Instant) -> Arc<Marks> {
+        let (aggregates, images) =
+            tokio::join!(of_aggregates(client, deadline), of_images(client, deadline));
+        let mut cache = self.0.lock();
+        let mut marks = cache
+            .take()
+            .map(|it| Marks::clone(&it.0))
+            .unwrap_or_default();
+        marks.failures.clear();
+        for (source, result) in [
+            (MarkSource::Aggregate, aggregates),
+            (MarkSource::Image, images),
+        ] {
+            match result {
+                Ok(values) => drop(marks.values.insert(source, values)),
+                Err(failure) => drop(marks.failures.insert(source, failure)),
+            }
+        }
+        let is_settled = marks
+            .failures
+            .values()
+            .all(|it| it.kind == FailureKind::Refused);
+        let until = clock::now() + if is_settled { AGE_MAX } else { RETRY_AFTER };
+        Arc::clone(&cache.insert((Arc::new(marks), until)).0)
+    }
+}
+
+async fn of_aggregates(client: &Client, deadline: Instant) -> Result<Values, Failure> {
+    let page = client
+        .call(&Call::get(&["os-aggregates"], &[]), deadline)
+        .await?;
+    let mut values = Values::new();
+    for aggregate in records::items(&page, "aggregates")? {
+        let marks = aggregate
+            .get("metadata")
+            .map(records::marks)
+            .unwrap_or_default();
+        for host in texts(aggregate, "hosts") {
+            values
+                .entry(host.to_ascii_lowercase())
+                .or_default()
+                .extend(marks.clone());
+        }
+    }
+    Ok(values)
+}
+
+/// InstanceHA reads an image's tag; its property is read too.
+async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure> {
+    let mut values = Values::new();
+    if !client.service_types(deadline).await?.contains("image") {
+        return Ok(values);
+    }
+    let glance = client.for_service("image", "v2");
+    for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
+        let query = [filter, ("visibility", "all"), ("limit", IMAGES_MAX)];
+        let page = glance
+            .call(&Call::get(&["images"], &query), deadline)
+            .await?;
+        if page.get("next").is_some() {
+            let message = format!("more than {IMAGES_MAX} images have the mark");
+            return Err(Failure {
+                kind: FailureKind::Unknown,
+                message,
+            });
+        }
+        for image in records::items(&page, "images")? {
+            let tagged = texts(image, "tags").any(|it| it.eq_ignore_ascii_case(MARK_KEY));
+            let mut marks = records::marks(image);
+            marks.extend(tagged.then(|| "true".to_owned()));
+            values.extend(
+                image
+                    .get("id")
+                    .and_then(Value::as_str)
+                    .map(|id| (id.to_owned(), marks)),
+            );
+        }
+    }
+    Ok(values)
+}
+
+fn texts<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> {
+    let items = object
+        .get(key)
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten();
+    items.filter_map(Value::as_str)
+}

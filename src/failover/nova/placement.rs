@@ -1,0 +1,85 @@
+//! Reads the free capacity of all compute nodes from Placement, in two requests.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::failover::core::coverage::Resources;
+use crate::failover::core::{Failure, FailureKind};
+use crate::openstack::client::{Call, Client};
+
+/// Rocky, the first release whose summaries list all resource classes.
+const MICROVERSION: &str = "placement 1.27";
+
+#[derive(Deserialize)]
+struct Providers {
+    resource_providers: Vec<Provider>,
+}
+
+#[derive(Deserialize)]
+struct Provider {
+    uuid: String,
+    name: String,
+}
+
+#[derive(Deserialize)]
+struct Candidates {
+    /// The summaries by provider UUID.
+    provider_summaries: BTreeMap<String, ProviderSummary>,
+}
+
+#[derive(Deserialize)]
+struct ProviderSummary {
+    resources: BTreeMap<String, Usage>,
+}
+
+/// The capacity includes the allocation ratio, and excludes what is reserved.
+#[derive(Deserialize)]
+struct Usage {
+    capacity: u64,
+    used: u64,
+}
+
+/// The free resources by provider name, read with the credentials of Nova's client.
+pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, Failure> {
+    let client = nova
+        .for_service("placement", "")
+        .with_microversion(MICROVERSION);
+    let providers: Providers = get(&client, "resource_providers", &[]).await?;
+    // Inventories and usages would take one request per provider. This query returns both, for all providers with free
+    // memory.
+    let query = [("resources", "MEMORY_MB:1")];
+    let candidates: Candidates = get(&client, "allocation_candidates", &query).await?;
+    let entry = |provider: Provider| {
+        let summary = candidates.provider_summaries.get(&provider.uuid);
+        let free = |class: &str| {
+            let usage = summary.and_then(|summary| summary.resources.get(class));
+            usage.map_or(0, |usage| usage.capacity.saturating_sub(usage.used))
+        };
+        let resources = Resources {
+            cpus: free("VCPU").saturating_add(free("PCPU")),
+            memory_mb: free("MEMORY_MB"),
+        };
+        (provider.name, resources)
+    };
+    Ok(providers
+        .resource_providers
+        .into_iter()
+        .map(entry)
+        .collect())
+}
+
+async fn get<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    query: &[(&str, &str)],
+) -> Result<T, Failure> {
+    let body = client
+        .call(&Call::get(&[path], query), client.deadline())
+        .await?;
+    serde_json::from_value(body).map_err(|_| Failure {
+        kind: FailureKind::Unknown,
+        message: format!("unexpected response to Placement's {path}"),
+    })
+}

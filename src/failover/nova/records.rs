@@ -1,0 +1,344 @@
+//! Converts Nova's JSON into the decider's records.
+//!
+//! Nova omits or ignores what a user has no right to, without an error. These functions detect that.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use reqwest::Url;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
+
+use crate::failover::core::{Group, MARK_KEY, MarkSource, Migration, Server, Service};
+use crate::model::UtcTime;
+use crate::openstack::error::one_line;
+
+/// Why a 2xx response cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RecordError {
+    #[error("unexpected {0} in Nova's response: {1}")]
+    Malformed(&'static str, String),
+    #[error("Nova {0}; grant the policy rule os_compute_api:{1}")]
+    MissingRight(&'static str, &'static str),
+}
+
+pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: String,
+        host: String,
+        status: String,
+        state: String,
+        disabled_reason: Option<String>,
+        forced_down: bool,
+        updated_at: Option<String>,
+        zone: Option<String>,
+    }
+    let fields: Fields = parse("service", value)?;
+    Ok(Service {
+        id: fields.id,
+        host: fields.host,
+        is_enabled: fields.status == "enabled",
+        disabled_reason: fields.disabled_reason,
+        is_forced_down: fields.forced_down,
+        is_up: fields.state == "up",
+        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
+        zone: fields.zone,
+        may_be_ironic: false,
+    })
+}
+
+/// An instance as Nova lists it.
+#[derive(Deserialize)]
+pub(super) struct ServerFields {
+    id: String,
+    name: Option<String>,
+    /// The instance's host. The outer None means that Nova hides the attribute.
+    #[serde(rename = "OS-EXT-SRV-ATTR:host", default, deserialize_with = "present")]
+    host: Option<Option<String>>,
+    #[serde(rename = "OS-EXT-STS:vm_state")]
+    vm_state: Option<String>,
+    #[serde(rename = "OS-EXT-STS:task_state")]
+    task_state: Option<String>,
+    #[serde(rename = "OS-SRV-USG:launched_at")]
+    pub(super) launched_at: Option<IgnoredAny>,
+    metadata: BTreeMap<String, Option<String>>,
+    #[serde(default)]
+    pub(super) flavor: Flavor,
+    #[serde(default)]
+    tenant_id: String,
+    image: Option<Image>,
+    #[serde(rename = "os-extended-volumes:volumes_attached", default)]
+    volumes: Vec<Reference>,
+    /// The instance's addresses by network.
+    #[serde(default)]
+    addresses: BTreeMap<String, IgnoredAny>,
+    fault: Option<Fault>,
+}
+
+/// An instance's flavor; empty if Nova no longer has it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Flavor {
+    pub(super) vcpus: u64,
+    pub(super) ram: u64,
+    extra_specs: Option<Value>,
+}
+
+/// An instance's image. Nova sends an empty string for an instance that boots from a volume.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Image {
+    Given(Reference),
+    None(IgnoredAny),
+}
+
+#[derive(Deserialize)]
+struct Reference {
+    id: String,
+}
+
+#[derive(Deserialize)]
+struct Fault {
+    message: Option<String>,
+}
+
+impl Flavor {
+    /// Ironic's flavors ask for a whole node instead of memory.
+    pub(super) fn is_bare_metal(&self) -> bool {
+        let memory = self
+            .extra_specs
+            .as_ref()
+            .and_then(|it| it.get("resources:MEMORY_MB"));
+        memory.is_some_and(|amount| amount == "0")
+    }
+}
+
+impl ServerFields {
+    pub(super) fn into_server(self) -> Result<Server, RecordError> {
+        let host = self.host.ok_or(RecordError::MissingRight(
+            "hides the hosts of instances",
+            "os-extended-server-attributes",
+        ))?;
+        let (metadata, specs) = (self.metadata.into_iter(), self.flavor.extra_specs.as_ref());
+        Ok(Server {
+            id: self.id,
+            name: self.name.unwrap_or_default(),
+            host,
+            vm_state: self.vm_state.unwrap_or_default(),
+            task_state: self.task_state,
+            metadata: metadata.map(|(k, v)| (k, v.unwrap_or_default())).collect(),
+            evacuation_started_at: None,
+            evacuation_error: None,
+            is_stopped_by_user: None,
+            fault: self.fault.and_then(|it| it.message).map(|it| one_line(&it)),
+            project: self.tenant_id,
+            image: match self.image {
+                Some(Image::Given(image)) => Some(image.id),
+                Some(Image::None(_)) | None => None,
+            },
+            volumes: self.volumes.into_iter().map(|it| it.id).collect(),
+            has_ports: !self.addresses.is_empty(),
+            has_vtpm: specs.map(|it| it.get("hw:tpm_version").is_some()),
+            marks: specs
+                .into_iter()
+                .flat_map(marks)
+                .map(|it| (MarkSource::Flavor, it))
+                .collect(),
+            has_unread_marks: false,
+        })
+    }
+}
+
+/// The values of `evacuable` in an object. A flavor may have it in a namespace, to keep it from the scheduler's filters.
+pub(super) fn marks(object: &Value) -> Vec<String> {
+    let entries = object.as_object().into_iter().flatten();
+    let is_mark = |key: &str| {
+        key.rsplit(':')
+            .next()
+            .is_some_and(|it| it.eq_ignore_ascii_case(MARK_KEY))
+    };
+    let values = entries
+        .filter(|(key, _)| is_mark(key))
+        .filter_map(|(_, it)| it.as_str());
+    values.map(str::to_owned).collect()
+}
+
+fn present<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Option<String>>, D::Error> {
+    Option::deserialize(from).map(Some)
+}
+
+pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
+    parse::<ServerFields>("instance", value)?.into_server()
+}
+
+/// An instance from the listing of one host.
+pub(super) fn server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
+    let server = server(value)?;
+    // Nova's database compares host names without case.
+    match &server.host {
+        Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
+        _ => Err(RecordError::MissingRight(
+            "ignored the host filter and listed instances of other hosts",
+            "servers:allow_all_filters",
+        )),
+    }
+}
+
+/// A migration from the listing of one host.
+pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: u64,
+        instance_uuid: String,
+        migration_type: Option<String>,
+        status: Option<String>,
+        source_compute: Option<String>,
+        dest_compute: Option<String>,
+    }
+    let fields: Fields = parse("migration", value)?;
+    if fields.source_compute.is_none() && fields.dest_compute.is_none() {
+        return Err(RecordError::MissingRight(
+            "hides the hosts of migrations",
+            "os-migrations:index:host",
+        ));
+    }
+    Ok(Migration {
+        id: fields.id,
+        instance: fields.instance_uuid,
+        kind: fields.migration_type.unwrap_or_default(),
+        status: fields.status.unwrap_or_default(),
+        source: fields.source_compute,
+        destination: fields.dest_compute,
+    })
+}
+
+/// A row of `os-instance-actions`.
+pub(super) struct InstanceAction {
+    pub(super) name: String,
+    pub(super) started_at: UtcTime,
+    /// False for an action of Nova's own periodic tasks.
+    pub(super) has_user: bool,
+    /// The action's request ID, if one of its steps has failed.
+    pub(super) failed_request: Option<String>,
+}
+
+pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        action: Option<String>,
+        start_time: String,
+        request_id: Option<String>,
+        user_id: Option<String>,
+        /// `Error`, or null.
+        message: Option<String>,
+    }
+    let fields: Fields = parse("instance action", value)?;
+    Ok(InstanceAction {
+        name: fields.action.unwrap_or_default(),
+        started_at: time(&fields.start_time)?,
+        has_user: fields.user_id.is_some(),
+        failed_request: fields.message.and(fields.request_id),
+    })
+}
+
+/// Describes a failed action by its details, which may be null, and names the log that has more.
+pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
+    let events = details.pointer("/instanceAction/events");
+    let events = events.and_then(Value::as_array).into_iter().flatten();
+    let failed = events.filter(|event| event.get("result").is_some_and(|it| it == "Error"));
+    let event = failed.min_by_key(|event| event.get("finish_time").and_then(Value::as_str));
+    let field = |key: &str| event?.get(key)?.as_str().filter(|it| !it.is_empty());
+    let service = match field("event") {
+        Some(name) if name.starts_with("compute_") => "nova-compute",
+        Some(_) => "nova-conductor",
+        None => "Nova",
+    };
+    let host = field("host").map_or(String::new(), |host| format!(" on {host}"));
+    let message = field("details").or(fault).unwrap_or("no message");
+    let place = format!("see {request} in the log of {service}{host}");
+    format!(
+        "{}; {}",
+        one_line(message).trim_end_matches('.'),
+        one_line(&place)
+    )
+}
+
+/// Converts a server group into one entry per member.
+pub(super) fn memberships(value: &Value) -> Result<Vec<(String, Group)>, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        id: String,
+        policies: Vec<String>,
+        members: Vec<String>,
+    }
+    let fields: Fields = parse("server group", value)?;
+    let group = Group {
+        id: fields.id,
+        is_affine: fields.policies.iter().any(|it| it == "affinity"),
+    };
+    Ok(fields
+        .members
+        .into_iter()
+        .map(|it| (it, group.clone()))
+        .collect())
+}
+
+/// The items of one page.
+pub(super) fn items<'a>(page: &'a Value, key: &str) -> Result<&'a Vec<Value>, RecordError> {
+    let items = page.get(key).and_then(Value::as_array);
+    items.ok_or_else(|| RecordError::Malformed("page", format!("it has no list {key:?}")))
+}
+
+/// The marker of the next page. The link itself is not followed: behind a proxy it often names the wrong server.
+pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, RecordError> {
+    let links = page.get(format!("{key}_links")).or(page.get("links"));
+    let mut links = links.and_then(Value::as_array).into_iter().flatten();
+    let Some(next) = links.find(|link| link.get("rel").is_some_and(|rel| rel == "next")) else {
+        return Ok(None);
+    };
+    let marker = || {
+        let url = Url::parse(next.get("href")?.as_str()?).ok()?;
+        let (_, marker) = url.query_pairs().find(|(name, _)| name == "marker")?;
+        Some(marker.into_owned())
+    };
+    let missing = || RecordError::Malformed("link", "it has no marker".to_owned());
+    marker().map(Some).ok_or_else(missing)
+}
+
+fn parse<T: DeserializeOwned>(what: &'static str, value: &Value) -> Result<T, RecordError> {
+    T::deserialize(value)
+        .map_err(|error| RecordError::Malformed(what, format!("{:.200}", error.to_string())))
+}
+
+fn time(text: &str) -> Result<UtcTime, RecordError> {
+    UtcTime::parse(text).map_err(|error| RecordError::Malformed("time", error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_flavors_mark_is_read_in_any_case_and_namespace() {
+        for (key, is_mark) in [
+            ("evacuable", true),
+            ("aggregate_instance_extra_specs:Evacuable", true),
+            ("not_evacuable", false),
+        ] {
+            let flavor = json!({"extra_specs": {key: "true"}});
+            let fields =
+                json!({"id": "1", "OS-EXT-SRV-ATTR:host": "a", "metadata": {}, "flavor": flavor});
+            let expected = is_mark.then(|| (MarkSource::Flavor, "true".to_owned()));
+            assert_eq!(
+                server(&fields).unwrap().marks,
+                Vec::from_iter(expected),
+                "{key}"
+            );
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Tests the decider's rights without changing anything, and lists the server groups.
+//!
+//! No service has a call for this. A right in Nova is tested with a request that Nova authorizes and then rejects.
+//! Rights in Neutron, Cinder and Glance are tested through Nova's proxies, which pass the token on as an evacuation
+//! does. The shipped policies grant the reads used here only together with the changes that an evacuation makes.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use futures_util::future::{join, join_all};
+use reqwest::{Method, StatusCode};
+use serde_json::{Value, json};
+
+use super::compute::{Nova, is_not_found};
+use super::records;
+use crate::failover::core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
+use crate::openstack::client::{Call, Client};
+use crate::openstack::error::Error;
+use crate::support::clock;
+
+/// The timeout of the whole check, so that one hung service does not delay instances that do not need it.
+const DURATION_MAX: Duration = Duration::from_secs(15);
+
+/// The last version with Nova's proxies to Cinder and Glance.
+const PROXY_MICROVERSION: &str = "compute 2.35";
+
+/// A well-formed ID that no service has.
+const NO_SERVICE: &str = "00000000-0000-4000-8000-000000000000";
+
+impl Nova {
+    /// Tests the right to update services, and each right of `samples`.
+    pub async fn preflight(&self, samples: &Samples) -> Preflight {
+        let deadline = self.client.deadline().min(clock::now() + DURATION_MAX);
+        let on_instances = samples
+            .iter()
+            .filter(|(right, _)| **right != Right::Services);
+        let tests = on_instances
+            .map(async |(right, samples)| (*right, self.test_all(*right, samples, deadline).await));
+        let others = join(self.test_services(deadline), self.groups(deadline));
+        let (rights, (services, groups)) = join(join_all(Vec::from_iter(tests)), others).await;
+        Preflight {
+            rights: rights
+                .into_iter()
+                .chain([(Right::Services, services)])
+                .collect(),
+            groups: groups.map_err(|failure| failure.message),
+        }
+    }
+
+    /// Tests a right on the samples. One success proves the right, since a failure may be specific to an instance. Keys
+    /// have their own access lists, so for keys one refusal disproves it.
+    async fn test_all(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
+        // A right in the decider's own project implies nothing about other projects.
+        let own = self.client.project(deadline).await.ok().flatten();
+        let is_foreign = |it: &&Sample| own.as_ref().is_none_or(|own| own.id != it.project);
+        let has_foreign = samples.iter().any(|it| is_foreign(&it));
+        let mut results = Vec::new();
+        for sample in samples.iter().filter(|it| is_foreign(it) || !has_foreign) {
+            match (self.test(right, sample, deadline).await, right) {
+                (denied @ Access::Denied(_), Right::Keys) => return denied,
+                (Access::Granted, right) if right != Right::Keys => return Access::Granted,
+                (access, _) => results.push(access),
+            }
+        }
+        let rank = |access: &Access| match access {
+            Access::Granted => 0,
+            Access::Denied(_) => 1,
+            Access::Unverified(_) => 2,
+        };
+        let best = results.into_iter().min_by_key(rank);
+        best.unwrap_or_else(|| Access::Unverified("no instance was given".to_owned()))
+    }
+
+    async fn test(&self, right: Right, sample: &Sample, deadline: Instant) -> Access {
+        let action = ["servers", &sample.instance, "action"];
+        match right {
+            Right::Services => self.test_services(deadline).await,
+            Right::Evacuate => {
+                // Nova never forces an evacuation without a host, whatever the instance's state.
+                let body = json!({"evacuate": {"force": true}});
+                let call = Call::with_body(Method::POST, &action, &body);
+                rejection(
+                    self.client.call(&call, deadline).await,
+                    StatusCode::BAD_REQUEST,
+                )
+            }
+            // The sample may be minutes old, and only an active instance cannot be started.
+            Right::Start => match self.server(&sample.instance, deadline).await {
+                Ok(Some(it)) if it.vm_state == "active" && it.task_state.is_none() => {
+                    let body = json!({"os-start": null});
+                    let call = Call::with_body(Method::POST, &action, &body);
+                    rejection(
+                        self.client.call(&call, deadline).await,
+                        StatusCode::CONFLICT,
+                    )
+                }
+                Ok(_) => Access::Unverified("the instance is no longer active".to_owned()),
+                Err(failure) => Access::Unverified(failure.message),
+            },
+            Right::Actions => {
+                let path = ["servers", &sample.instance, "os-instance-actions"];
+                let result = self.client.call(&Call::get(&path, &[]), deadline).await;
+                result.map_or_else(refusal, |_| Access::Granted)
+            }
+            Right::Ports => self.test_ports(&sample.instance, deadline).await,
+            Right::Volumes => {
+                let volume = sample.volumes.first().map_or("", String::as_str);
+                self.test_proxy(["os-volumes", volume], "Cinder hides volume", deadline)
+                    .await
+            }
+            Right::Images => {
+                let image = sample.image.as_deref().unwrap_or_default();
+                self.test_proxy(["images", image], "Glance hides image", deadline)
+                    .await
+            }
+            Right::Keys => self
+                .test_keys(&sample.volumes, deadline)
+                .await
+                .unwrap_or_else(unverified),
+        }
+    }
+
+    async fn test_services(&self, deadline: Instant) -> Access {
+        let (path, body) = (["os-services", NO_SERVICE], json!({"forced_down": false}));
+        let call = Call::with_body(Method::PUT, &path, &body);
+        rejection(
+            self.client.call(&call, deadline).await,
+            StatusCode::NOT_FOUND,
+        )
+    }
+
+    async fn test_ports(&self, instance: &str, deadline: Instant) -> Access {
+        let path = ["servers", instance, "os-interface"];
+        match self.client.call(&Call::get(&path, &[]), deadline).await {
+            Ok(body) if body.pointer("/interfaceAttachments/0").is_some() => Access::Granted,
+            Ok(_) => Access::Denied(format!("Neutron hides the ports of instance {instance}")),
+            Err(error) => unverified(error),
+        }
+    }
+
+    async fn test_proxy(&self, path: [&str; 2], cause: &str, deadline: Instant) -> Access {
+        let call = Call::get(&path, &[]).at(PROXY_MICROVERSION);
+        match self.client.call(&call, deadline).await {
+            Ok(_) => Access::Granted,
+            Err(error) if is_not_found(&error) => Access::Denied(format!("{cause} {}", path[1])),
+            Err(error) => unverified(error),
+        }
+    }
+
+    /// Nova has no proxy for keys, so Cinder and Barbican are asked directly.
+    async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
+        let types = self.client.service_types(deadline).await?;
+        let kind = if types.contains("volumev3") {
+            "volumev3"
+        } else {
+            "block-storage"
+        };
+        let cinder = self.client.for_service(kind, "v3");
+        let barbican = self.client.for_service("key-manager", "v1");
+        let mut access = Access::Unverified("Cinder names no key".to_owned());
+        for volume in volumes {
+            let path = ["volumes", volume, "encryption"];
+            let encryption = cinder.call(&Call::get(&path, &[]), deadline).await?;
+            if let Some(key) = encryption.get("encryption_key_id").and_then(Value::as_str) {
+                access = test_key(&barbican, key, deadline).await;
+                if access != Access::Granted {
+                    break;
+                }
+            }
+        }
+        Ok(access)
+    }
+
+    async fn groups(&self, deadline: Instant) -> Result<BTreeMap<String, Group>, Failure> {
+        let (mut groups, mut count) = (BTreeMap::new(), 0);
+        // Nova pages this listing by offset, and does not say whether more follows.
+        loop {
+            let offset = count.to_string();
+            let query = [("all_projects", "1"), ("offset", &offset)];
+            let call = Call::get(&["os-server-groups"], &query);
+            let page = self.client.call(&call, deadline).await?;
+            let items = records::items(&page, "server_groups")?;
+            if items.is_empty() {
+                return Ok(groups);
+            }
+            count += items.len();
+            for item in items {
+                groups.extend(records::memberships(item)?);
+            }
+        }
+    }
+}
+
+/// Barbican authorizes the request for a payload, and then refuses to return it as JSON. So no key is transferred.
+async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
+    let (metadata, payload) = (["secrets", key], ["secrets", key, "payload"]);
+    let result = match barbican.call(&Call::get(&metadata, &[]), deadline).await {
+        Ok(_) => barbican.call(&Call::get(&payload, &[]), deadline).await,
+        // The key's owner may have deleted it.
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => return unverified(error),
+        failed => failed,
+    };
+    rejection(result, StatusCode::NOT_ACCEPTABLE)
+}
+
+/// Interprets the response to a request that fails with status `expected` if the user is authorized.
+fn rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
+    match result {
+        Err(error) if error.status() == Some(expected) => Access::Granted,
+        Err(error) => refusal(error),
+        Ok(_) => {
+            Access::Unverified("a request that should have been rejected was accepted".to_owned())
+        }
+    }
+}
+
+/// Nova hides an instance from a user who may not see it.
+fn refusal(error: Error) -> Access {
+    let is_forbidden = matches!(
+        error.status(),
+        Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
+    );
+    match is_forbidden || is_not_found(&error) {
+        true => Access::Denied(Failure::from(error).message),
+        false => unverified(error),
+    }
+}
+
+fn unverified(error: Error) -> Access {
+    Access::Unverified(Failure::from(error).message)
+}

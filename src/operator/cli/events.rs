@@ -1,0 +1,80 @@
+//! `compute-ha events`: lists state changes and Nova notifications in a time range.
+
+use super::with_database;
+use crate::app::format::{self, Format};
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::db::{Database, StoreError};
+use crate::model::{Resolved, parse_time_range};
+use crate::status::i18n::Language;
+use crate::status::{self, DetailedEvent};
+use crate::support::clock;
+
+/// The arguments of `compute-ha events`.
+#[derive(Debug, clap::Args)]
+pub struct EventsArgs {
+    /// Start of the range: a time such as "2026-03-01 02:00" (UTC unless it has an offset), yesterday, or an age such
+    /// as 30min, -2h or "7 days ago"
+    #[arg(long, value_name = "TIME", default_value = "24h", allow_hyphen_values = true, value_parser = time)]
+    since: String,
+
+    /// End of the range, in the same format as --since
+    #[arg(long, value_name = "TIME", default_value = "0s", allow_hyphen_values = true, value_parser = time)]
+    until: String,
+
+    /// Show only events about this host or reported by it
+    #[arg(long)]
+    host: Option<String>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+/// Checks the syntax of a time argument.
+fn time(text: &str) -> Result<String, String> {
+    parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
+}
+
+/// Prints the events, newest first.
+pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
+    let doing = "reading events";
+    parse_time_range(&args.since, &args.until, clock::utc())
+        .map_err(|why| DaemonError::failed(doing, why))?;
+    super::run(config, async |settings| {
+        let database = Database::open_read_only(&settings.database.connection);
+        let read = with_database(doing, database, async |database| read(database, args).await);
+        let events = (read.await?).map_err(|why| DaemonError::failed(doing, why))?;
+        output::write(&format::text(args.format, &events, |options| {
+            let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
+            status::render_events(&events, options)
+        })?)
+    })
+}
+
+/// Reads the events. The inner error reports an unknown or ambiguous host name.
+async fn read(
+    database: &Database,
+    args: &EventsArgs,
+) -> Result<Result<Vec<DetailedEvent>, String>, StoreError> {
+    let status = database.status().await?;
+    let range = parse_time_range(&args.since, &args.until, status.now);
+    let range = range.unwrap_or((status.now, status.now));
+    let host = match args
+        .host
+        .as_deref()
+        .map(|name| status.host_name(name))
+        .transpose()
+    {
+        Ok(host) => host,
+        Err(why) => return Ok(Err(why)),
+    };
+    let changes = database.changes(range, host).await?;
+    let notifications = database.notifications(range).await?;
+    let events = status::events(&status, range, host, &changes, &notifications);
+    let events = status::with_details(Language::English, &status, events, &changes, range.1);
+    let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
+    Ok(match unknown {
+        Some(host) if events.is_empty() => Err(format!("unknown host {host}")),
+        _ => Ok(events),
+    })
+}

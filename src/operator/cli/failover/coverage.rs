@@ -1,0 +1,292 @@
+//! `compute-ha coverage`: shows which instances would be recovered if their host died now.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Serialize;
+
+use super::page::{Page, between, utc};
+use super::{Failure, leader, resolve_among, run};
+use crate::app::format::{self, Format};
+use crate::app::signals::ShutdownSignals;
+use crate::app::{ConfigArgs, DaemonError};
+use crate::config::Settings;
+use crate::failover::core::coverage::{
+    Counts, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection,
+    Reason, Summary, UNCHECKED, add_incidents,
+};
+use crate::failover::core::{Access, Order, Response};
+use crate::failover::journal::Journal;
+use crate::model::UtcTime;
+use crate::operator::cli::maintenance::operator;
+use crate::support::clock;
+use crate::support::text::{columns, counted, pad_right, printable, sanitize, some_of};
+
+/// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How many messages per reason, and names per message, are shown without `--all` or `--host`.
+const SHOWN_MAX: usize = 5;
+
+/// The arguments of `compute-ha coverage`.
+#[derive(Debug, clap::Args)]
+pub struct CoverageArgs {
+    /// Show only this host, with all its instances
+    #[arg(long)]
+    host: Option<String>,
+
+    /// List every host and instance, not only the gaps
+    #[arg(long)]
+    all: bool,
+
+    /// Show the latest report instead of asking the decider for a new one. Read-only
+    #[arg(long)]
+    cached: bool,
+
+    /// Output format; JSON always has every instance
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+#[derive(Serialize)]
+struct Report {
+    age_seconds: f64,
+    /// Why the report may be out of date.
+    warning: Option<String>,
+    /// Covers the whole cloud, even with `--host`.
+    summary: Summary,
+    unchecked: &'static [&'static str],
+    /// Sorted with the least protected host first.
+    hosts: Vec<HostRow>,
+    #[serde(skip)]
+    now: UtcTime,
+}
+
+/// Runs `compute-ha coverage`.
+pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonError> {
+    let read = async |settings: &Settings, journal: &Journal| {
+        let warning = match args.cached {
+            true => None,
+            false => refresh(settings, journal).await?,
+        };
+        read(journal, args.host.as_deref(), warning).await
+    };
+    let is_full = args.all || args.host.is_some();
+    run(config, "reporting coverage", read, |_, report| {
+        format::print_result(args.format, &report, |it| report.render(is_full, it.width))
+    })
+}
+
+/// Asks the leader for a new report and waits for it. Returns a warning if none was produced.
+async fn refresh(settings: &Settings, journal: &Journal) -> Result<Option<String>, Failure> {
+    let (asked_at, end) = (journal.now().await?, ShutdownSignals::here()?);
+    match leader::send(journal, &operator(settings), "", Order::RefreshCoverage).await? {
+        Ok(Response::Refused(why)) => return Ok(Some(why)),
+        Ok(_) => {}
+        Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
+        Err(why) => return Ok(Some(why.to_string())),
+    }
+    tokio::select! {
+        warning = await_attempt(journal, asked_at) => warning,
+        () = end.wait() => Err(leader::NoAnswer::Interrupted.into()),
+    }
+}
+
+async fn await_attempt(journal: &Journal, asked_at: UtcTime) -> Result<Option<String>, Failure> {
+    let deadline = clock::now() + REFRESH_TIMEOUT;
+    while clock::now() < deadline {
+        if latest(journal)
+            .await?
+            .is_some_and(|it| it.attempted_at >= asked_at)
+        {
+            return Ok(None);
+        }
+        if journal.deciders().await?.is_empty() {
+            return Ok(Some(leader::NoAnswer::NoDecider.to_string()));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let seconds = REFRESH_TIMEOUT.as_secs();
+    Ok(Some(format!("no new report arrived within {seconds} s")))
+}
+
+async fn latest(journal: &Journal) -> Result<Option<Latest>, Failure> {
+    let found = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
+    Ok(found.map(|(_, latest)| latest))
+}
+
+async fn read(
+    journal: &Journal,
+    host: Option<&str>,
+    warning: Option<String>,
+) -> Result<Report, Failure> {
+    let latest = latest(journal).await?;
+    let (error, summary) = latest.map_or((None, None), |it| (it.error, it.summary));
+    let warning = warning.or(error.map(|error| format!("the latest attempt failed: {error}")));
+    let Some(mut summary) = summary else {
+        let why = warning.as_deref().unwrap_or("run it without --cached");
+        return Err(format!("there is no report yet; {}", sanitize(why)).into());
+    };
+    let rows = journal.published(HOST_KIND).await?.into_iter();
+    let mut hosts: Vec<HostRow> = rows.map(|(_, _, row)| row).collect();
+    add_incidents(&mut summary, &mut hosts, &journal.open_incidents().await?);
+    if let Some(name) = host {
+        let name = resolve(&hosts, name)?;
+        hosts.retain(|row| row.host == name);
+    }
+    hosts.sort_by_cached_key(|row| (Reverse(row.worst()), row.reasons().is_empty()));
+    let now = journal.now().await?;
+    Ok(Report {
+        age_seconds: now.seconds_since(summary.at).max(0.0),
+        warning,
+        summary,
+        unchecked: &UNCHECKED,
+        hosts,
+        now,
+    })
+}
+
+/// Resolves a host name against the report, which also includes hosts without an agent.
+fn resolve(hosts: &[HostRow], name: &str) -> Result<String, Failure> {
+    let names = hosts.iter().map(|row| row.host.as_str());
+    resolve_among(names, name, "the report has no compute host")
+}
+
+impl Report {
+    fn render(&self, is_full: bool, width: usize) -> String {
+        let mut page = Page::new(width);
+        let shown = self.hosts.iter();
+        let shown = Vec::from_iter(shown.filter(|row| is_full || !row.reasons().is_empty()));
+        host_table(&mut page, &shown);
+        gaps(
+            &mut page,
+            &shown,
+            if is_full { usize::MAX } else { SHOWN_MAX },
+        );
+        for row in shown
+            .iter()
+            .filter(|row| is_full && !row.instances.is_empty())
+        {
+            page.heading(&format!("Instances on {}", printable(&row.host)));
+            for one in &row.instances {
+                let label = format!("  {:<16}{}", one.protection, one.id);
+                page.item(&label, 56, &printable(&one.name));
+            }
+        }
+        let Summary { at, findings, .. } = &self.summary;
+        page.heading(&format!(
+            "Assessed {}, {} ago",
+            utc(*at),
+            between(*at, self.now)
+        ));
+        if let Some(why) = &self.warning {
+            page.field("Warning", &format!("{why}; this may be out of date"));
+        }
+        for finding in findings {
+            page.field("Note", &finding.message);
+            page.field("", &format!("To fix: {}", finding.remedy));
+        }
+        let granted = self
+            .summary
+            .rights
+            .iter()
+            .filter(|(_, it)| **it == Access::Granted);
+        let granted = Vec::from_iter(granted.map(|(right, _)| right.verb()));
+        if !granted.is_empty() {
+            page.field("Allowed to", &granted.join(", "));
+        }
+        page.field("Not checked", &self.unchecked.join("; "));
+        let instances = self.hosts.iter().flat_map(|row| &row.instances);
+        let counts = Counts::from_iter(instances.map(|one| one.protection));
+        page.field("Summary", &totals(counts, self.hosts.len()));
+        page.finish()
+    }
+}
+
+fn host_table(page: &mut Page, rows: &[&HostRow]) {
+    let names = rows.iter().map(|row| columns(&printable(&row.host)));
+    let Some(width) = names.max().map(|width| width.max("HOST".len())) else {
+        return;
+    };
+    let mut line = |host: &str, protected: &str, reasons: &str| {
+        let label = format!("{}  {protected:<12}", pad_right(host, width));
+        page.item(&label, 0, reasons);
+    };
+    line("HOST", "PROTECTED", "REASONS");
+    for row in rows {
+        let protected = format!("{} of {}", row.counts().protected, row.instances.len());
+        let reasons = Vec::from_iter(row.reasons().into_keys().map(Reason::as_str));
+        line(&printable(&row.host), &protected, &reasons.join(", "));
+    }
+}
+
+/// Describes each reason once, with the hosts and instances that it affects.
+fn gaps(page: &mut Page, rows: &[&HostRow], limit: usize) {
+    type Subjects<'a> = BTreeMap<&'a str, BTreeSet<String>>;
+    let mut gaps: BTreeMap<Reason, (&Finding, Subjects<'_>)> = BTreeMap::new();
+    for row in rows {
+        let of_host = row.findings.iter().map(|it| (it, printable(&row.host)));
+        let of_instances = row.instances.iter().flat_map(|instance| {
+            let findings = instance.findings.iter();
+            findings.map(move |finding| (finding, label(instance, row)))
+        });
+        for (finding, subject) in of_host.chain(of_instances) {
+            let gap = gaps.entry(finding.reason);
+            let (_, subjects) = gap.or_insert((finding, BTreeMap::new()));
+            subjects
+                .entry(&finding.message)
+                .or_default()
+                .insert(subject);
+        }
+    }
+    for (reason, (first, subjects)) in gaps {
+        let effect = match first.effect {
+            Protection::Protected => "warning",
+            Protection::Unverified => "unverified",
+            Protection::NeedsApproval => "needs approval",
+            Protection::Unprotected => "unprotected",
+        };
+        page.heading(&format!("{reason} ({effect})"));
+        for (message, names) in subjects.iter().take(limit) {
+            let names = some_of(names.iter().map(|name| (name.clone(), 1)), limit);
+            page.item("", 2, &format!("{names}: {message}"));
+        }
+        if subjects.len() > limit {
+            page.item(
+                "",
+                2,
+                &format!("and {} more; see --all", subjects.len() - limit),
+            );
+        }
+        page.item("  To fix:", 10, &first.remedy);
+    }
+}
+
+/// Labels an instance with its name and, since names are not unique, a prefix of its ID.
+fn label(instance: &InstanceRow, row: &HostRow) -> String {
+    let (name, host) = (printable(&instance.name), printable(&row.host));
+    format!("{name} ({:.8} on {host})", instance.id)
+}
+
+fn totals(counts: Counts, hosts: usize) -> String {
+    let Counts {
+        protected,
+        unverified,
+        needs_approval,
+        unprotected,
+    } = counts;
+    let unverified_text = match unverified {
+        0 => String::new(),
+        count => format!(" {count} unverified,"),
+    };
+    format!(
+        "{} on {}: {protected} protected,{unverified_text} {needs_approval} after approval, {unprotected} unprotected",
+        counted(
+            protected + unverified + needs_approval + unprotected,
+            "instance"
+        ),
+        counted(hosts, "host")
+    )
+}

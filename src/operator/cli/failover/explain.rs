@@ -1,0 +1,233 @@
+//! `compute-ha explain`: shows why a host is or is not fenced.
+
+use serde_json::{Value, json};
+
+use super::page::{Page, between, utc, with_detail};
+use super::{Failure, incident, leader, resolve, run, time};
+use crate::app::format::{self, Format};
+use crate::app::{ConfigArgs, DaemonError};
+use crate::config::Settings;
+use crate::failover::core::{Assessment, GateReport, Grace, HostReport, Mode, Order, Response};
+use crate::failover::journal::Journal;
+use crate::model::{Direction, UtcTime, parse_time};
+use crate::operator::cli::maintenance::operator;
+use crate::support::text::{age, printable, sanitize};
+
+/// The arguments of `compute-ha explain`.
+#[derive(Debug, clap::Args)]
+pub struct ExplainArgs {
+    /// Host name
+    host: String,
+
+    /// Show the journal's latest assessment at or before this time, such as "2026-03-01 02:00" (UTC unless it has an
+    /// offset) or "2h ago", instead of asking the decider
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true, value_parser = time)]
+    at: Option<String>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+struct Explanation {
+    now: UtcTime,
+    report: HostReport,
+    source: Source,
+}
+
+/// Where an assessment comes from.
+enum Source {
+    Leader,
+    /// The journal, because the leader is unavailable. Holds the reason.
+    Fallback(String),
+    /// The journal at a past time, with the ID of the host's incident at that time. The incident record holds only its
+    /// current state, so it is not shown.
+    Past(Option<u64>),
+}
+
+/// Runs `compute-ha explain`.
+pub fn explain(config: &ConfigArgs, args: &ExplainArgs) -> Result<(), DaemonError> {
+    let read = async |settings: &Settings, journal: &Journal| {
+        let host = resolve(journal, &args.host).await?;
+        let (report, source) = match &args.at {
+            Some(at) => past(journal, host, at).await?,
+            None => current(settings, journal, host).await?,
+        };
+        let now = journal.now().await?;
+        Ok(Explanation {
+            now,
+            report,
+            source,
+        })
+    };
+    let what = format!("explaining {}", printable(&args.host));
+    run(config, &what, read, |_, found| {
+        format::print_result(args.format, &found.to_json(), |it| found.render(it.width))
+    })
+}
+
+async fn current(
+    settings: &Settings,
+    journal: &Journal,
+    host: String,
+) -> Result<(HostReport, Source), Failure> {
+    let order = Order::Explain { host: host.clone() };
+    let why = match leader::send(journal, &operator(settings), "", order).await? {
+        Ok(Response::Explanation(report)) => return Ok((*report, Source::Leader)),
+        Ok(Response::Refused(why)) => return Err(sanitize(&why).into()),
+        Ok(_) => return Err("the decider sent an unexpected answer".into()),
+        Err(why @ leader::NoAnswer::Interrupted) => return Err(why.into()),
+        Err(why) => why.to_string(),
+    };
+    let now = journal.now().await?;
+    let report = journalled(journal, host, now).await?;
+    let mut report =
+        report.ok_or_else(|| format!("{why}, and the journal has no assessment of this host"))?;
+    if let Some(id) = journal.incident_at(&report.host, now).await? {
+        report.incident = journal.incident(id).await?;
+    }
+    Ok((report, Source::Fallback(why)))
+}
+
+async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, Source), Failure> {
+    let now = journal.now().await?;
+    let at = parse_time(at, now, Direction::Past)?;
+    if at > now {
+        return Err(format!("--at {} is in the future", utc(at)).into());
+    }
+    let end = end_of_second(at);
+    let incident = journal.incident_at(&host, end).await?;
+    let report = journalled(journal, host, end).await?.ok_or_else(|| {
+        format!(
+            "the journal has no assessment of this host at or before {}; it records only changes",
+            utc(at)
+        )
+    })?;
+    Ok((report, Source::Past(incident)))
+}
+
+/// Rounds a whole second up to its last microsecond. Timelines show whole seconds, so a time copied from one must
+/// include the entries of that second.
+fn end_of_second(time: UtcTime) -> UtcTime {
+    match time.unix_micros() {
+        micros if micros % 1_000_000 == 0 => UtcTime::from_unix_micros(micros + 999_999),
+        _ => time,
+    }
+}
+
+async fn journalled(
+    journal: &Journal,
+    host: String,
+    at: UtcTime,
+) -> Result<Option<HostReport>, Failure> {
+    let basis = journal.basis_at(&host, at).await?;
+    Ok(basis.map(|basis| HostReport {
+        host,
+        at: basis.case.at,
+        assessment: basis.assessment,
+        incident: None,
+    }))
+}
+
+impl Explanation {
+    fn to_json(&self) -> Value {
+        let report = &self.report;
+        let open = report.incident.as_ref().map(|incident| incident.id);
+        let (source, warning, incident_id) = match &self.source {
+            Source::Leader => ("leader", None, open),
+            Source::Fallback(why) => ("journal", Some(why), open),
+            Source::Past(incident) => ("journal", None, *incident),
+        };
+        json!({
+            "host": report.host,
+            "at": Value::from(report.at),
+            "source": source,
+            "warning": warning,
+            "assessment": report.assessment,
+            "incident_id": incident_id,
+            "incident": report.incident.as_ref().map(incident::to_json),
+        })
+    }
+
+    fn render(&self, width: usize) -> String {
+        let (mut page, report) = (Page::new(width), &self.report);
+        if let Source::Fallback(why) = &self.source {
+            page.field("Warning", &format!("{why}; this may be out of date"));
+        }
+        page.field("Host", &printable(&report.host));
+        let mut assessed = utc(report.at);
+        if !matches!(self.source, Source::Leader) {
+            assessed += &format!(", {} ago, from the journal", between(report.at, self.now));
+        }
+        page.field("Assessed", &assessed);
+        if let Source::Past(Some(id)) = self.source {
+            page.field("Incident", &format!("{id}; see compute-ha incidents {id}"));
+        }
+        render_assessment(&mut page, &report.assessment);
+        if let Some(open) = &report.incident {
+            incident::summary(&mut page, open, self.now);
+            incident::instances(&mut page, open);
+        }
+        page.finish()
+    }
+}
+
+fn render_assessment(page: &mut Page, assessment: &Assessment) {
+    let Assessment {
+        mode,
+        row,
+        verdict,
+        evidence,
+        grace,
+        gates,
+        missing,
+    } = assessment;
+    let meaning = match mode {
+        Mode::Observe => "changes nothing",
+        Mode::Approve => "fences only after approval",
+        Mode::Auto => "fences when all gates are open",
+    };
+    page.field("Mode", &format!("{mode} ({meaning})"));
+    page.field(
+        "Verdict",
+        &format!("{verdict} (row {row} of the verdict table)"),
+    );
+    page.field("Evidence", evidence);
+    if let Some(grace) = grace {
+        page.field("Grace", &grace_text(grace));
+    }
+    if !missing.is_empty() {
+        page.field("Missing", &missing.join("; "));
+    }
+    let closed = gates.iter().filter(|gate| !gate.is_open).count();
+    let title = match verdict.is_failure() {
+        true => "Gates",
+        false => "Gates (they matter only after a failure)",
+    };
+    page.heading(&match closed {
+        0 => format!("{title}: all open"),
+        _ => format!("{title}: {closed} of {} closed", gates.len()),
+    });
+    for gate in gates {
+        render_gate(page, gate);
+    }
+}
+
+fn grace_text(grace: &Grace) -> String {
+    let [period, left] = [grace.seconds, grace.remaining_seconds].map(|it| age(it as f64));
+    let text = match (grace.seconds, grace.remaining_seconds) {
+        (0, _) => "none".to_owned(),
+        (_, 0) => format!("{period}, ended"),
+        _ => format!("{period}, {left} left"),
+    };
+    with_detail(&text, &grace.detail)
+}
+
+fn render_gate(page: &mut Page, gate: &GateReport) {
+    const INDENT: usize = 26;
+    let state = if gate.is_open { "open" } else { "CLOSED" };
+    page.item(&format!("  {:<16}{state}", gate.gate), INDENT, &gate.detail);
+    if !gate.is_open && !gate.remedy.is_empty() {
+        page.item("", INDENT, &format!("To open: {}", gate.remedy));
+    }
+}

@@ -1,0 +1,166 @@
+//! Shows one incident as text or JSON.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use super::page::{Page, between, utc, with_detail};
+use crate::failover::core::{Fence, FencedBy, Incident, Instance, InstanceState, Phase};
+use crate::model::UtcTime;
+use crate::support::text::printable;
+
+/// Converts an incident to the commands' JSON output. Unlike the stored record, it has stable field names and readable
+/// times.
+pub(super) fn to_json(incident: &Incident) -> Value {
+    let approval = incident.approval.as_ref().map(|it| {
+        json!({"by": it.by, "reason": it.reason, "at": Value::from(it.at), "until": Value::from(it.until)})
+    });
+    let closed = incident.closed.as_ref();
+    json!({
+        "id": incident.id,
+        "host": incident.host,
+        "cluster": incident.cluster,
+        "state": incident.state(),
+        "phase": incident.phase,
+        "verdict": incident.verdict,
+        "failed_at": Value::from(incident.failed_at),
+        "opened_at": Value::from(incident.opened_at),
+        "would_fence_at": Value::from(incident.would_fence_at),
+        "fenced_at": Value::from(incident.fenced_at),
+        "returned_at": Value::from(incident.returned_at),
+        "approval": approval,
+        "fence": incident.fence.as_ref().map(fence_json),
+        "blocklist": incident.blocklist.as_ref().map(|it| json!({"cluster": it.cluster, "addresses": it.addresses})),
+        "needs": incident.needs,
+        "instances": Vec::from_iter(incident.instances.iter().map(instance_json)),
+        "closed_at": Value::from(closed.map(|it| it.at)),
+        "outcome": closed.map(|it| &it.message),
+    })
+}
+
+fn fence_json(fence: &Fence) -> Value {
+    let (level, operator) = match &fence.by {
+        FencedBy::Level(level) | FencedBy::Storage(level) => (Some(level), None),
+        FencedBy::Operator(operator) => (None, Some(operator)),
+    };
+    json!({"at": Value::from(fence.at), "level": level, "operator": operator})
+}
+
+fn instance_json((id, instance): (&String, &Instance)) -> Value {
+    json!({
+        "id": id,
+        "name": instance.name,
+        "state": instance.state,
+        "since": Value::from(instance.since),
+        "destination": instance.destination,
+        "detail": instance.detail,
+    })
+}
+
+/// Adds a short summary of the incident's progress and of the operator actions that it needs.
+pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
+    let Incident { id, failed_at, .. } = *incident;
+    let mut state = incident.state().to_owned();
+    if incident.closed.is_none() && !incident.needs.is_empty() {
+        state += &format!(" ({})", incident.phase);
+    }
+    let host = printable(&incident.host);
+    page.heading(&format!("Incident {id} on {host}: {state}"));
+    let (time, ago) = (utc(failed_at), between(failed_at, now));
+    page.field(
+        "  Failed",
+        &format!("{time}, {ago} ago: {}", incident.verdict),
+    );
+    if let Some(approval) = &incident.approval {
+        let verb = if approval.until > now {
+            "expires"
+        } else {
+            "expired"
+        };
+        let text = format!("by {}, {verb} {}", approval.by, utc(approval.until));
+        page.field("  Approved", &with_detail(&text, &approval.reason));
+    }
+    if let Some(text) = fence_text(incident) {
+        page.field("  Fenced", &text);
+    }
+    if let Some(blocklist) = &incident.blocklist {
+        page.field("  Blocklist", &blocklist.describe());
+    }
+    if let Some(at) = incident.returned_at {
+        page.field(
+            "  Returned",
+            &format!("by itself after {}", between(failed_at, at)),
+        );
+    }
+    if !incident.instances.is_empty() {
+        page.field("  Instances", &instance_counts(incident));
+    }
+    match &incident.closed {
+        Some(closure) => {
+            page.field("  Closed", &with_detail(&utc(closure.at), &closure.message));
+        }
+        None => {
+            for need in &incident.needs {
+                page.field("  Needs", &with_detail(need.code.as_str(), &need.message));
+            }
+        }
+    }
+}
+
+/// Describes whether the host was fenced or, in `observe` mode, would have been.
+fn fence_text(incident: &Incident) -> Option<String> {
+    let after = |at| between(incident.failed_at, at);
+    if let Some(at) = incident.fenced_at {
+        let how = match incident.fence.as_ref().map(|fence| &fence.by) {
+            Some(FencedBy::Level(level)) => format!(", through {level}"),
+            Some(FencedBy::Storage(level)) => format!(", through {level}; it may be running"),
+            Some(FencedBy::Operator(user)) => format!(", confirmed by {user}"),
+            None if incident.phase == Phase::Fencing => ", but seen running since".to_owned(),
+            None => String::new(),
+        };
+        return Some(format!("after {}{how}", after(at)));
+    }
+    if !incident.levels_off.is_empty() {
+        return Some("not confirmed; power-off may have been sent".to_owned());
+    }
+    match (incident.would_fence_at, incident.returned_at) {
+        (Some(at), _) => Some(format!(
+            "no, but auto mode would have fenced it after {}",
+            after(at)
+        )),
+        (None, Some(_)) => Some("no; the grace period or a gate held it back".to_owned()),
+        (None, None) => None,
+    }
+}
+
+fn instance_counts(incident: &Incident) -> String {
+    let mut counts: BTreeMap<InstanceState, usize> = BTreeMap::new();
+    for instance in incident.instances.values() {
+        *counts.entry(instance.state).or_default() += 1;
+    }
+    let counts = counts.iter().map(|(state, n)| format!("{n} {state}"));
+    Vec::from_iter(counts).join(", ")
+}
+
+/// Adds every instance, grouped by state.
+pub(super) fn instances(page: &mut Page, incident: &Incident) {
+    const INDENT: usize = 15;
+    if incident.instances.is_empty() {
+        return;
+    }
+    page.heading("Instances");
+    let mut instances = Vec::from_iter(&incident.instances);
+    instances.sort_by_key(|(_, instance)| (instance.state, &instance.name));
+    for (id, instance) in instances {
+        let mut text = format!("{} {}", printable(id), printable(&instance.name));
+        if let Some(destination) = &instance.destination {
+            text += &format!(" -> {}", printable(destination));
+        }
+        page.item(&format!("  {}", instance.state), INDENT, &text);
+        if !instance.detail.is_empty() {
+            page.item("", INDENT, &instance.detail);
+        }
+    }
+}

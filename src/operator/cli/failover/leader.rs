@@ -1,0 +1,81 @@
+//! Sends a command to the leading decider and waits for its answer.
+
+use std::time::Duration;
+
+use super::Failure;
+use crate::app::signals::ShutdownSignals;
+use crate::failover::core::{Order, Response};
+use crate::failover::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
+use crate::support::log::Chain;
+
+/// Interval for polling the leader's response.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// How long a withdrawal is retried while the database is unavailable.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Why the leader did not respond.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NoAnswer {
+    #[error("no decider is running")]
+    NoDecider,
+    #[error("no decider answered within {} s", COMMAND_TIMEOUT.as_secs())]
+    Timeout,
+    #[error("interrupted")]
+    Interrupted,
+    /// The command was not queued.
+    #[error("{}", Chain(.0))]
+    Database(JournalError),
+    /// The command was queued, or may have been.
+    #[error("failed to read the answer or withdraw the command: {}", Chain(.0))]
+    OutcomeUnknown(JournalError),
+}
+
+/// Sends an order. Without an answer, it is withdrawn so that it cannot take effect later.
+pub(super) async fn send(
+    journal: &Journal,
+    by: &str,
+    reason: &str,
+    order: Order,
+) -> Result<Result<Response, NoAnswer>, Failure> {
+    if journal.deciders().await?.is_empty() {
+        return Ok(Err(NoAnswer::NoDecider));
+    }
+    let (ticket, end) = (Ticket::random(), ShutdownSignals::here()?);
+    let why = match journal.submit(ticket, by, reason, order).await {
+        Ok(()) => tokio::select! {
+            response = poll(journal, ticket) => return Ok(Ok(response)),
+            () = tokio::time::sleep(COMMAND_TIMEOUT) => NoAnswer::Timeout,
+            () = end.wait() => NoAnswer::Interrupted,
+        },
+        // A connection can fail after the server has committed.
+        Err(error) if error.is_transient() => NoAnswer::Database(error),
+        Err(error) => return Ok(Err(NoAnswer::Database(error))),
+    };
+    Ok(match withdraw(journal, ticket).await {
+        Ok(response) => response.ok_or(why),
+        Err(error) => Err(NoAnswer::OutcomeUnknown(error)),
+    })
+}
+
+/// Polls until a response arrives. Database errors are ignored, since the withdrawal reports a persistent one.
+async fn poll(journal: &Journal, ticket: Ticket) -> Response {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Ok(Some(response)) = journal.response(ticket).await {
+            return response;
+        }
+    }
+}
+
+async fn withdraw(journal: &Journal, ticket: Ticket) -> Result<Option<Response>, JournalError> {
+    let deadline = crate::support::clock::now() + WITHDRAW_TIMEOUT;
+    loop {
+        match journal.withdraw(ticket).await {
+            Err(error) if error.is_transient() && crate::support::clock::now() < deadline => {
+                tokio::time::sleep(10 * POLL_INTERVAL).await;
+            }
+            result => return result,
+        }
+    }
+}

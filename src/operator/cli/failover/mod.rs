@@ -1,0 +1,88 @@
+//! The commands that inspect and direct the decider: `explain`, `incidents`, `approve` and others.
+
+mod coverage;
+mod drill;
+mod explain;
+mod incident;
+mod incidents;
+mod leader;
+mod orders;
+mod page;
+
+pub use self::coverage::{CoverageArgs, coverage};
+pub use self::drill::{DrillArgs, drill};
+pub use self::explain::{ExplainArgs, explain};
+pub use self::incidents::{IncidentsArgs, incidents};
+pub use self::orders::{
+    ApproveArgs, ConfirmIdentityArgs, JustifiedArgs, RecoverArgs, abandon, approve,
+    confirm_identity, confirm_off, recover,
+};
+use crate::app::{ConfigArgs, DaemonError};
+use crate::config::Settings;
+use crate::config::nearest::all_nearest;
+use crate::failover::journal::Journal;
+use crate::model::{Direction, HostNames, Resolved, parse_time};
+use crate::status::identity::ambiguous_words;
+use crate::support::clock;
+use crate::support::text::printable;
+
+/// Why a command failed.
+type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+/// Runs a command on the journal, and then prints its result. `what` names the command in errors.
+fn run<T>(
+    config: &ConfigArgs,
+    what: &str,
+    command: impl AsyncFnOnce(&Settings, &Journal) -> Result<T, Failure>,
+    print: impl FnOnce(&Settings, T) -> Result<(), DaemonError>,
+) -> Result<(), DaemonError> {
+    super::run(config, async |settings| {
+        let journal = Journal::new(&settings.database.connection);
+        let journal = journal.map_err(|error| DaemonError::failed(what, error))?;
+        let result = command(settings, &journal).await;
+        journal.close().await;
+        print(
+            settings,
+            result.map_err(|error| DaemonError::failed(what, error))?,
+        )
+    })
+}
+
+/// Resolves any spelling of a host name to the name that its agent reports.
+async fn resolve(journal: &Journal, name: &str) -> Result<String, Failure> {
+    let hosts = journal.hosts().await?;
+    resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
+}
+
+/// Resolves `name` among `hosts`. If nothing matches, the error message starts with `unknown`.
+fn resolve_among<'h>(
+    hosts: impl Iterator<Item = &'h str> + Clone,
+    name: &str,
+    unknown: &str,
+) -> Result<String, Failure> {
+    match HostNames::from_iter(hosts.clone()).resolve(name) {
+        Resolved::Host(host) => Ok(host.to_owned()),
+        Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts).into()),
+        Resolved::Unknown => {
+            let mut why = format!("{unknown} {}", printable(name));
+            let nearest = Vec::from_iter(all_nearest(name, hosts).into_iter().map(printable));
+            if !nearest.is_empty() {
+                why += &format!("; did you mean {}?", nearest.join(" or "));
+            }
+            Err(why.into())
+        }
+    }
+}
+
+/// Checks the syntax of a time. It is evaluated later, by the database's clock.
+fn time(text: &str) -> Result<String, String> {
+    match parse_time(text, clock::utc(), Direction::Past) {
+        Ok(_) => Ok(text.to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+fn incident_id(text: &str) -> Result<u64, &'static str> {
+    let id = text.parse().ok().filter(|id| *id > 0);
+    id.ok_or("expected an incident ID, as listed by compute-ha incidents")
+}

@@ -1,0 +1,270 @@
+//! The commands that change something: `approve`, `confirm-off`, `recover`, `abandon` and `confirm-identity`.
+
+use serde_json::{Value, json};
+
+use super::leader::{self, NoAnswer};
+use super::page::{Page, utc};
+use super::{Failure, incident_id, resolve, run, time};
+use crate::app::format::{self, Format};
+use crate::app::{ConfigArgs, DaemonError};
+use crate::config::Settings;
+use crate::failover::core::{NeedCode, Order, Response};
+use crate::failover::journal::{IncidentFilter, Journal};
+use crate::model::{Direction, UtcTime, parse_time};
+use crate::operator::cli::log;
+use crate::operator::cli::maintenance::{operator, reason};
+use crate::support::text::{printable, sanitize};
+
+/// Maximum validity of an approval, in hours, so that a forgotten one cannot permit a fence days later.
+const APPROVAL_HOURS_MAX: u32 = 24;
+
+/// The options of a command whose reason is optional.
+#[derive(Debug, clap::Args)]
+struct Options {
+    /// Why; recorded in the journal with your user name
+    #[arg(long, value_parser = reason)]
+    reason: Option<String>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+/// The arguments of `compute-ha approve`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("which").args(["incidents", "all"]).required(true))]
+pub struct ApproveArgs {
+    /// Incident IDs, as listed by `compute-ha incidents`
+    #[arg(value_name = "ID", value_parser = incident_id)]
+    incidents: Vec<u64>,
+
+    /// Approve the incidents that need approval now, but no later ones
+    #[arg(long)]
+    all: bool,
+
+    /// When the approval expires, within 24 hours: a duration such as 30min, or a time such as "2026-03-01 06:00" (UTC
+    /// unless it has an offset)
+    #[arg(long, value_name = "TIME", default_value = "1h", allow_hyphen_values = true, value_parser = time)]
+    until: String,
+
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The arguments of `compute-ha confirm-off` and `compute-ha abandon`.
+#[derive(Debug, clap::Args)]
+pub struct JustifiedArgs {
+    /// Incident ID, as listed by `compute-ha incidents`
+    #[arg(value_name = "ID", value_parser = incident_id)]
+    incident: u64,
+
+    /// Why; recorded in the journal with your user name
+    #[arg(long, value_parser = reason)]
+    reason: String,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+/// The arguments of `compute-ha recover`.
+#[derive(Debug, clap::Args)]
+pub struct RecoverArgs {
+    /// Incident ID, as listed by `compute-ha incidents`
+    #[arg(value_name = "ID", value_parser = incident_id)]
+    incident: u64,
+
+    /// Also if an evacuation has replaced a disk, or may have. The host then deletes the original
+    #[arg(long)]
+    accept_disks: bool,
+
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The arguments of `compute-ha confirm-identity`.
+#[derive(Debug, clap::Args)]
+pub struct ConfirmIdentityArgs {
+    /// Host name
+    host: String,
+
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The result of a command.
+struct Outcome {
+    /// The executed order, or `None` if there was nothing to do.
+    order: Option<Order>,
+    /// One line for each host concerned.
+    message: String,
+}
+
+/// Runs `compute-ha approve`.
+pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
+    let command = async |settings: &Settings, journal: &Journal| {
+        let until = expiry(&args.until, journal.now().await?)?;
+        let mut incidents = match args.all {
+            true => awaiting_approval(journal).await?,
+            false => args.incidents.clone(),
+        };
+        incidents.sort_unstable();
+        incidents.dedup();
+        if incidents.is_empty() {
+            let message = "no incident needs approval".to_owned();
+            return Ok(Outcome {
+                order: None,
+                message,
+            });
+        }
+        let order = Order::Approve { incidents, until };
+        execute(settings, journal, args.options.reason(), order).await
+    };
+    run(config, "approval", command, printer(args.options.format))
+}
+
+/// Runs `compute-ha confirm-off`.
+pub fn confirm_off(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonError> {
+    let incident = args.incident;
+    let what = format!("confirming the power-off in incident {incident}");
+    let order = Order::ConfirmOff { incident };
+    run_order(config, &what, order, &args.reason, args.format)
+}
+
+/// Runs `compute-ha abandon`.
+pub fn abandon(config: &ConfigArgs, args: &JustifiedArgs) -> Result<(), DaemonError> {
+    let incident = args.incident;
+    let what = format!("abandoning incident {incident}");
+    let order = Order::Abandon { incident };
+    run_order(config, &what, order, &args.reason, args.format)
+}
+
+/// Runs `compute-ha recover`.
+pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonError> {
+    let (incident, options) = (args.incident, &args.options);
+    let what = format!("recovering the host of incident {incident}");
+    let order = Order::Recover {
+        incident,
+        accepts_disks: args.accept_disks,
+    };
+    run_order(config, &what, order, options.reason(), options.format)
+}
+
+/// Runs `compute-ha confirm-identity`.
+pub fn confirm_identity(
+    config: &ConfigArgs,
+    args: &ConfirmIdentityArgs,
+) -> Result<(), DaemonError> {
+    let what = format!("confirming the identity of {}", printable(&args.host));
+    let command = async |settings: &Settings, journal: &Journal| {
+        let host = resolve(journal, &args.host).await?;
+        let order = Order::ConfirmIdentity { host };
+        execute(settings, journal, args.options.reason(), order).await
+    };
+    run(config, &what, command, printer(args.options.format))
+}
+
+impl Options {
+    fn reason(&self) -> &str {
+        self.reason.as_deref().unwrap_or_default()
+    }
+}
+
+fn run_order(
+    config: &ConfigArgs,
+    what: &str,
+    order: Order,
+    reason: &str,
+    format: Format,
+) -> Result<(), DaemonError> {
+    let command = async |settings: &Settings, journal: &Journal| {
+        execute(settings, journal, reason, order).await
+    };
+    run(config, what, command, printer(format))
+}
+
+async fn execute(
+    settings: &Settings,
+    journal: &Journal,
+    reason: &str,
+    order: Order,
+) -> Result<Outcome, Failure> {
+    let why = match leader::send(journal, &operator(settings), reason, order.clone()).await? {
+        Ok(Response::Done(message)) => {
+            return Ok(Outcome {
+                order: Some(order),
+                message,
+            });
+        }
+        Ok(Response::Refused(why)) => sanitize(&why),
+        Ok(_) => "the decider sent an unexpected answer".to_owned(),
+        Err(why @ NoAnswer::OutcomeUnknown(_)) => {
+            format!("{why}; it may have taken effect, so check compute-ha incidents")
+        }
+        Err(why) => format!("{why}; nothing was changed"),
+    };
+    Err(why.into())
+}
+
+fn expiry(text: &str, now: UtcTime) -> Result<UtcTime, Failure> {
+    let until = parse_time(text, now, Direction::Future)?;
+    let (hours, shown) = (until.seconds_since(now) / 3600.0, utc(until));
+    if hours <= 0.0 {
+        return Err(format!("--until {shown} is not in the future").into());
+    }
+    if hours > f64::from(APPROVAL_HOURS_MAX) {
+        return Err(format!("--until {shown} is more than {APPROVAL_HOURS_MAX} hours away").into());
+    }
+    Ok(until)
+}
+
+async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
+    let open = IncidentFilter {
+        host: None,
+        closed_since: UtcTime::from_unix_micros(i64::MAX),
+        closed_max: 0,
+    };
+    let mut incidents = journal.incidents(open).await?;
+    incidents.retain(|it| it.needs.iter().any(|need| need.code == NeedCode::Approval));
+    Ok(incidents.iter().map(|incident| incident.id).collect())
+}
+
+/// Returns a function that logs and prints an outcome.
+fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
+    move |settings, outcome| {
+        if outcome.order.is_some() {
+            // The journal has the record. An unwritable log must not make a command that took effect look failed.
+            let _ = log(settings, || {
+                for line in outcome.message.lines() {
+                    tracing::warn!(user = operator(settings), "{}", sanitize(line));
+                }
+            });
+        }
+        format::print_result(format, &to_json(&outcome), |options| {
+            let mut page = Page::new(options.width);
+            outcome.message.lines().for_each(|line| page.line(line));
+            page.finish()
+        })
+    }
+}
+
+fn to_json(outcome: &Outcome) -> Value {
+    let (ids, host, until) = match &outcome.order {
+        None | Some(Order::Drill(_) | Order::RefreshCoverage) => (Vec::new(), None, None),
+        Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
+        Some(
+            Order::ConfirmOff { incident }
+            | Order::Recover { incident, .. }
+            | Order::Abandon { incident },
+        ) => (vec![*incident], None, None),
+        Some(Order::ConfirmIdentity { host } | Order::Explain { host }) => {
+            (Vec::new(), Some(host), None)
+        }
+    };
+    json!({
+        "message": outcome.message,
+        "incidents": ids,
+        "host": host,
+        "until": Value::from(until),
+    })
+}

@@ -1,0 +1,106 @@
+//! Lays out labelled, wrapped text for a terminal.
+//!
+//! Pure: no I/O and no clock.
+
+use crate::model::UtcTime;
+use crate::support::text::{age, columns, pad_right, sanitize, wrap};
+
+/// Minimum width of the text beside a label, however narrow the terminal is.
+const TEXT_COLUMNS_MIN: usize = 20;
+
+/// A no-break space, which prevents wrapping inside a command.
+const NO_BREAK_SPACE: char = '\u{a0}';
+
+/// A builder for terminal output. Control characters in all added text are replaced.
+pub(super) struct Page {
+    text: String,
+    width: usize,
+}
+
+impl Page {
+    pub(super) fn new(width: usize) -> Self {
+        let text = String::new();
+        Page { text, width }
+    }
+
+    pub(super) fn line(&mut self, text: &str) {
+        self.item("", 0, text);
+    }
+
+    /// Starts a paragraph.
+    pub(super) fn heading(&mut self, text: &str) {
+        if !self.text.is_empty() {
+            self.text.push('\n');
+        }
+        self.line(text);
+    }
+
+    /// Adds a labelled value in the standard column.
+    pub(super) fn field(&mut self, label: &str, text: &str) {
+        self.item(label, 12, text);
+    }
+
+    /// Adds a label, and text that starts in column `indent` on every line.
+    pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
+        let mut margin = pad_right(&sanitize(label), indent);
+        let indent = columns(&margin);
+        let width = self.width.saturating_sub(indent).max(TEXT_COLUMNS_MIN);
+        for line in wrap(&make_commands_unbreakable(&sanitize(text)), width) {
+            self.text += (margin + &line.replace(NO_BREAK_SPACE, " ")).trim_end();
+            self.text.push('\n');
+            margin = " ".repeat(indent);
+        }
+    }
+
+    pub(super) fn finish(self) -> String {
+        self.text
+    }
+}
+
+/// Formats a time as `2026-03-01 02:00:00 UTC`.
+pub(super) fn utc(time: UtcTime) -> String {
+    format!("{} UTC", time.to_second_text())
+}
+
+/// Formats the interval between two times, such as `45 s`.
+pub(super) fn between(start: UtcTime, end: UtcTime) -> String {
+    age(end.seconds_since(start).max(0.0))
+}
+
+/// Appends `detail` after a colon, unless it is empty.
+pub(super) fn with_detail(text: &str, detail: &str) -> String {
+    match detail {
+        "" => text.to_owned(),
+        detail => format!("{text}: {detail}"),
+    }
+}
+
+/// Keeps each `compute-ha COMMAND ARGUMENT` on one line, so that it can be copied.
+fn make_commands_unbreakable(text: &str) -> String {
+    let tied = |rest: &str| rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
+    let mut parts = text.split("compute-ha ");
+    let first = parts.next().unwrap_or_default().to_owned();
+    parts.fold(first, |text, rest| {
+        format!("{text}compute-ha{NO_BREAK_SPACE}{}", tied(rest))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn text_wraps_beside_its_label_but_not_within_a_command() {
+        let mut page = Page::new(40);
+        page.field(
+            "Needs",
+            "then run compute-ha approve 12 or\x1b wait a while",
+        );
+        let expected = [
+            "Needs       then run\n",
+            "            compute-ha approve 12 or\u{fffd}\n",
+            "            wait a while\n",
+        ];
+        assert_eq!(page.finish(), expected.concat());
+    }
+}

@@ -1,0 +1,79 @@
+//! `compute-ha forget`: removes a decommissioned host's current state.
+
+use super::{log, unknown_host, with_database};
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::db::{Database, ForgetOptions, Forgetting};
+use crate::support::text::{age, printable};
+
+/// The arguments of `compute-ha forget`.
+#[derive(Debug, clap::Args)]
+pub struct ForgetArgs {
+    /// Host name, as shown by `compute-ha status`
+    host: String,
+
+    /// Remove the host even if it was seen in the last minute; it reappears with its next reading
+    #[arg(long)]
+    force: bool,
+
+    /// Report what would be removed, without removing it
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Removes the host. If the removal is refused, prints the reason and exits with code 1.
+pub fn run(config: &ConfigArgs, args: &ForgetArgs) -> Result<(), DaemonError> {
+    let (host, shown) = (&args.host, printable(&args.host));
+    let options = ForgetOptions {
+        force: args.force,
+        dry_run: args.dry_run,
+    };
+    let what = format!("removing host {shown}");
+    super::run(config, async |settings| {
+        let database = Database::open(&settings.database.connection);
+        let outcome = with_database(&what, database, async |database| {
+            database.forget(host, options).await
+        });
+        let forgotten = match outcome.await? {
+            Forgetting::Forgotten(forgotten) => forgotten,
+            Forgetting::HeardLately {
+                observer,
+                age_seconds,
+            } => {
+                let why = recently_seen_message(host, &observer, age_seconds);
+                return Err(DaemonError::failed(what, why));
+            }
+            Forgetting::Unknown { nearest } => return Err(unknown_host(what, &nearest)),
+        };
+        let summary = format!(
+            "{} states reported by it, {} reported by other hosts, {} delivery paths, {} polling rounds; \
+             last seen {} ago. History is kept",
+            forgotten.states,
+            forgotten.states_of_others,
+            forgotten.paths,
+            forgotten.rounds,
+            age(forgotten.last_heard_seconds)
+        );
+        if args.dry_run {
+            return output::print_line!("would remove {shown}: {summary}");
+        }
+        log(settings, || {
+            tracing::warn!(host, "host removed: {summary}");
+        })?;
+        output::print_line!("removed {shown}: {summary}")
+    })
+}
+
+fn recently_seen_message(host: &str, observer: &str, age_seconds: f64) -> String {
+    let age = age(age_seconds);
+    if observer == host {
+        return format!(
+            "it was last seen {age} ago and would reappear with its next reading; stop its agent first, \
+             or use --force"
+        );
+    }
+    let observer = printable(observer);
+    format!(
+        "{observer} reported on it {age} ago and would add it again; remove it from the hosts that \
+         {observer} probes first, or use --force"
+    )
+}

@@ -1,0 +1,155 @@
+//! `compute-ha samples`, `meters`, `resources` and `statistics`: history queries in the style of the Ceilometer client.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use super::with_database;
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::db::{Database, Resources, Samples, StoreError};
+use crate::status::query::{
+    self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row,
+};
+use crate::support::clock;
+
+/// The arguments common to all history queries.
+#[derive(Debug, clap::Args)]
+pub struct Question {
+    /// Filter of the form FIELD OP VALUE; separate conditions with semicolons, and all must match. Fields:
+    /// resource_id, user_id, project_id, source, message_id, meter (= and !=), timestamp (<, <=, >, >=) and
+    /// metadata.KEY (any operator for numbers). A value may have a type prefix, as in metadata.vcpus=integer::8;
+    /// otherwise its type is inferred as for a Python literal
+    #[arg(short, long, default_value = "", hide_default_value = true, value_parser = filter)]
+    query: Filter,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+fn filter(text: &str) -> Result<Filter, query::QueryError> {
+    Filter::parse_at(text, Some(clock::utc()))
+}
+
+/// The arguments of `compute-ha samples`.
+#[derive(Debug, clap::Args)]
+pub struct SamplesArgs {
+    #[command(flatten)]
+    question: Question,
+
+    /// Show only samples of this meter
+    #[arg(short, long)]
+    meter: Option<String>,
+
+    /// Maximum number of samples, newest first
+    #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: u64,
+}
+
+/// The arguments of `compute-ha meters` and `compute-ha resources`.
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    #[command(flatten)]
+    question: Question,
+
+    /// Maximum number of rows [default: all]
+    #[arg(short, long, value_parser = clap::value_parser!(u64).range(1..))]
+    limit: Option<u64>,
+}
+
+/// The arguments of `compute-ha statistics`.
+#[derive(Debug, clap::Args)]
+pub struct StatisticsArgs {
+    #[command(flatten)]
+    question: Question,
+
+    /// Meter name
+    #[arg(short, long)]
+    meter: String,
+
+    /// Length of each aggregation period; 0 aggregates all samples together
+    #[arg(short, long, value_name = "SECONDS", default_value_t = 0)]
+    period: u32,
+
+    /// Group by resource_id, user_id, project_id or source; repeatable
+    #[arg(short, long, value_name = "FIELD", value_parser = query::group)]
+    groupby: Vec<Field>,
+}
+
+/// Shows samples.
+pub fn samples(config: &ConfigArgs, args: SamplesArgs) -> Result<(), DaemonError> {
+    let (question, mut page) = (
+        args.question.for_meter(args.meter),
+        Samples::newest(args.limit),
+    );
+    question.show(config, query::SAMPLES, Some(args.limit), async |database| {
+        let rows = database.samples(&question.query, &mut page).await?;
+        Ok(Some(rows).filter(|rows| !rows.is_empty()))
+    })
+}
+
+/// Shows the meters of resources.
+pub fn meters(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
+    let (question, mut page) = (&args.question, Resources::default());
+    question.show(config, query::METERS, args.limit, async |database| {
+        database.meters(&question.query, &mut page).await
+    })
+}
+
+/// Shows resources.
+pub fn resources(config: &ConfigArgs, args: &ListArgs) -> Result<(), DaemonError> {
+    let (question, mut page) = (&args.question, Resources::default());
+    question.show(config, query::RESOURCES, args.limit, async |database| {
+        database.resources(&question.query, &mut page).await
+    })
+}
+
+/// Shows statistics of a meter.
+pub fn statistics(config: &ConfigArgs, args: StatisticsArgs) -> Result<(), DaemonError> {
+    let question = args.question.for_meter(Some(args.meter));
+    let period = (args.period > 0).then(|| Duration::from_secs(args.period.into()));
+    let mut is_done = false;
+    question.show(config, query::STATISTICS, None, async |database| {
+        if std::mem::replace(&mut is_done, true) {
+            return Ok(None);
+        }
+        let rows = database.statistics(&question.query, period, &args.groupby);
+        rows.await.map(Some)
+    })
+}
+
+impl Question {
+    /// Restricts the query to `meter`, if one is given.
+    fn for_meter(mut self, meter: Option<String>) -> Self {
+        let condition = meter.map(|meter| Condition::Text(Field::Meter, Comparison::Equal, meter));
+        self.query.conditions.extend(condition);
+        self
+    }
+
+    /// Prints result pages to stdout until they are exhausted or `limit` rows are printed.
+    fn show(
+        &self,
+        config: &ConfigArgs,
+        columns: &'static [Column],
+        limit: Option<u64>,
+        mut next_page: impl AsyncFnMut(&Database) -> Result<Option<Vec<Row>>, StoreError>,
+    ) -> Result<(), DaemonError> {
+        super::run(config, async |settings| {
+            let mut answer = Answer::new(self.format, columns, io::stdout().is_terminal());
+            let mut left = usize::try_from(limit.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+            let database = Database::open_read_only(&settings.database.connection);
+            let shown = with_database("reading history", database, async |database| {
+                while left > 0
+                    && let Some(mut rows) = next_page(database).await?
+                {
+                    rows.truncate(left);
+                    left -= rows.len();
+                    if let Err(error) = output::write(&answer.rows(&rows)) {
+                        return Ok(Err(error));
+                    }
+                }
+                Ok(output::write(&answer.end()))
+            });
+            shown.await?
+        })
+    }
+}

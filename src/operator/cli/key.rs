@@ -1,0 +1,252 @@
+//! `compute-ha key`: issues, rotates, retires and lists the keys that authenticate hosts.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use super::{log, with_database};
+use crate::app::format::{Format, print_result};
+use crate::app::{ConfigArgs, DaemonError, key_files, keys, output, secret};
+use crate::config::Settings;
+use crate::db::{Database, HostKeyUse, key_users};
+use crate::model::is_host_name;
+use crate::support::text::{age, printable};
+use crate::transport::wire::keys::{KeyRing, master_line, retired_line};
+
+/// The subcommands of `compute-ha key`.
+#[derive(Debug, clap::Subcommand)]
+pub enum Command {
+    /// Print a host's key, to be stored in its [publisher] host_key_file
+    Issue {
+        /// Host name, as set in its [DEFAULT] host option
+        host: String,
+
+        /// Write the key to this new file, with mode 0600
+        #[arg(long, value_name = "FILE")]
+        output: Option<PathBuf>,
+    },
+    /// Add a master key from which new host keys are derived; older keys stay valid
+    Rotate,
+    /// Stop accepting the keys with the given number
+    Retire {
+        /// Key number, as shown by `compute-ha key list`
+        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+        number: u32,
+
+        /// Retire only this host's key
+        #[arg(long, value_name = "HOST")]
+        host: Option<String>,
+    },
+    /// List key numbers and when each host last used them
+    List {
+        /// Output format
+        #[arg(long, value_enum, default_value_t = Format::Table)]
+        format: Format,
+    },
+}
+
+/// Runs a `compute-ha key` subcommand.
+pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
+    super::run(config, async |settings| {
+        let Some(path) = settings.collector.trust.host_keys_file.as_deref() else {
+            let why = "[collector] host_keys_file is not set; set it on the collector host";
+            return Err(DaemonError::failed("locating the host keys file", why));
+        };
+        match command {
+            Command::Issue { host, output } => issue(path, host, output.as_deref()),
+            Command::Rotate => rotate(settings, path),
+            Command::Retire { number, host } => {
+                retire(settings, path, *number, host.as_deref())?;
+                // This warning is best effort. If the database is unreadable, `compute-ha doctor` later reports any
+                // rejected readings.
+                let users = uses(settings).await.map(key_users).unwrap_or_default();
+                let mut users = users.get(number).cloned().unwrap_or_default();
+                users.retain(|user| host.as_ref().is_none_or(|host| host == user));
+                if users.is_empty() {
+                    return Ok(());
+                }
+                let users = users.join(", ");
+                output::print_line!(
+                    "issue new keys before reloading, or the collectors will reject readings from {users}"
+                )
+            }
+            Command::List { format } => {
+                let ring = keys::ring(path)?;
+                let listed = KeyListing::of(&ring, &uses(settings).await?);
+                print_result(*format, &listed, |_| listed.table())
+            }
+        }
+    })
+}
+
+/// Reads from the database which keys each host has used.
+async fn uses(settings: &Settings) -> Result<Vec<HostKeyUse>, DaemonError> {
+    let database = Database::open_read_only(&settings.database.connection);
+    let read = async |database: &Database| database.host_key_uses().await;
+    with_database("reading key usage", database, read).await
+}
+
+fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> {
+    let failed = |why| DaemonError::failed(format!("issuing a key for {}", printable(host)), why);
+    // Fields in the keys file are separated by spaces, and `#` starts a comment.
+    if host.starts_with('#') || host.contains(' ') || !is_host_name(host) {
+        return Err(failed("invalid host name"));
+    }
+    let ring = keys::ring(path)?;
+    let none = "the keys file has no active master key; add one with `compute-ha key rotate`";
+    let key = ring.newest(host).ok_or_else(|| failed(none))?;
+    let Some(file) = to else {
+        return output::write(&key.issued());
+    };
+    key_files::write_host_key(file, &key).map_err(|error| write_error(file, error))?;
+    let (number, host, file) = (key.number(), printable(host), file.display());
+    output::print_line!("wrote key {number} for {host} to {file}")
+}
+
+fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
+    let ring = match path.exists() {
+        true => keys::ring(path)?,
+        false => KeyRing::default(),
+    };
+    let none_left = || DaemonError::failed("adding a master key", "key numbers are exhausted");
+    let number = ring.next_number().ok_or_else(none_left)?;
+    let secret =
+        secret::random().map_err(|error| DaemonError::failed("reading random bytes", error))?;
+    key_files::append(path, &master_line(number, &secret))
+        .map_err(|error| write_error(path, error))?;
+    log(settings, || {
+        tracing::warn!("host keys changed: master key {number} added");
+    })?;
+    output::print_line!(
+        "added master key {number}; reload every collector, then issue a new key to each host"
+    )
+}
+
+fn retire(
+    settings: &Settings,
+    path: &Path,
+    number: u32,
+    host: Option<&str>,
+) -> Result<(), DaemonError> {
+    let of = host.map_or_else(String::new, |host| format!(" of {}", printable(host)));
+    let failed = |why| DaemonError::failed(format!("retiring key {number}{of}"), why);
+    let ring = keys::ring(path)?;
+    let is_match = |of: &str, known| known == number && host.is_none_or(|host| host == of);
+    let is_known = ring.masters().any(|(known, _)| known == number)
+        || ring.keys().any(|(of, known)| is_match(of, known));
+    if !is_known {
+        return Err(failed("the keys file has no key with that number"));
+    }
+    if ring.is_retired(host.unwrap_or_default(), number) {
+        return Err(failed("it is already retired"));
+    }
+    let mut others = ring
+        .masters()
+        .filter(|(other, is_retired)| *other != number && !is_retired);
+    if host.is_none() && ring.masters().next().is_some() && others.next().is_none() {
+        return Err(failed(
+            "it is the only active master key; first add another with `compute-ha key rotate`",
+        ));
+    }
+    key_files::append(path, &retired_line(number, host))
+        .map_err(|error| write_error(path, error))?;
+    log(settings, || {
+        tracing::warn!("host keys changed: key {number}{of} retired");
+    })?;
+    output::print_line!(
+        "retired key {number}{of}; it stays valid until every collector has reloaded"
+    )
+}
+
+fn write_error(path: &Path, error: io::Error) -> DaemonError {
+    DaemonError::failed(format!("writing {}", path.display()), error)
+}
+
+/// The output of `compute-ha key list`, without key material. The JSON field names are a stable interface.
+#[derive(Debug, Serialize)]
+struct KeyListing {
+    keys: Vec<ListedKey>,
+    hosts: Vec<ListedUse>,
+}
+
+/// A key number in the keys file.
+#[derive(Debug, Serialize)]
+struct ListedKey {
+    number: u32,
+    is_master: bool,
+    is_retired: bool,
+    /// Hosts with an individual key of this number in the keys file.
+    hosts: BTreeSet<String>,
+}
+
+/// A host's use of one key.
+#[derive(Debug, Serialize)]
+struct ListedUse {
+    host: String,
+    number: u32,
+    is_retired: bool,
+    first_used_seconds_ago: f64,
+    last_used_seconds_ago: f64,
+}
+
+impl KeyListing {
+    fn of(ring: &KeyRing, uses: &[HostKeyUse]) -> Self {
+        let mut keys: BTreeMap<u32, ListedKey> = BTreeMap::new();
+        let mut add = |number, is_master, is_retired, host: Option<&str>| {
+            let key = keys.entry(number).or_insert_with(|| ListedKey {
+                number,
+                is_master,
+                is_retired,
+                hosts: BTreeSet::new(),
+            });
+            key.hosts.extend(host.map(str::to_owned));
+        };
+        for (number, is_retired) in ring.masters() {
+            add(number, true, is_retired, None);
+        }
+        for (host, number) in ring.keys() {
+            add(number, false, ring.is_retired("", number), Some(host));
+        }
+        let uses = uses.iter().map(|one| ListedUse {
+            host: one.host.clone(),
+            number: one.number,
+            is_retired: ring.is_retired(&one.host, one.number),
+            first_used_seconds_ago: one.first_seconds_ago,
+            last_used_seconds_ago: one.last_seconds_ago,
+        });
+        KeyListing {
+            hosts: uses.collect(),
+            keys: keys.into_values().collect(),
+        }
+    }
+
+    fn table(&self) -> String {
+        let mut text = String::new();
+        for key in &self.keys {
+            let kind = if key.is_master {
+                "master"
+            } else {
+                "individual keys"
+            };
+            let retired = if key.is_retired { ", retired" } else { "" };
+            text += &format!("{:>4}  {kind}{retired}", key.number);
+            if !key.hosts.is_empty() {
+                let hosts = key.hosts.iter().map(|host| printable(host));
+                text += &format!("  hosts: {}", Vec::from_iter(hosts).join(", "));
+            }
+            text += "\n";
+        }
+        if self.hosts.is_empty() {
+            text += "no host has authenticated with a key yet\n";
+        }
+        for used in &self.hosts {
+            let (host, number) = (printable(&used.host), used.number);
+            let age = age(used.last_used_seconds_ago);
+            let retired = if used.is_retired { "  (retired)" } else { "" };
+            text += &format!("{host}  key {number}  last used {age} ago{retired}\n");
+        }
+        text
+    }
+}

@@ -1,0 +1,96 @@
+//! Listens to a broker topic through a temporary queue, so the collector still receives every message.
+
+use futures_util::StreamExt;
+use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
+use lapin::types::{AMQPValue, FieldTable};
+
+use super::{Listener, STOP_CHECK_INTERVAL};
+use crate::app::{DaemonError, files};
+use crate::config::Settings;
+use crate::support::clock;
+use crate::transport::broker::{Broker, BrokerError, Link, Queue};
+use crate::transport::wire::{Via, envelope};
+
+/// Maximum number of messages that the broker queues for a slow listener. Beyond it the oldest is dropped, which is
+/// acceptable for a diagnostic tool.
+const QUEUE_LENGTH_MAX: i32 = 10_000;
+
+/// Prints messages from the topic until the listener is done.
+pub(super) async fn listen(
+    settings: &Settings,
+    topic: &str,
+    listener: &mut Listener<'_>,
+) -> Result<(), DaemonError> {
+    let what = format!("listening to topic {topic}");
+    let failed = |error: BrokerError| DaemonError::failed(what.clone(), error);
+    let name = format!("listen on {}", settings.host);
+    let broker = Broker::new(files::usable_broker(settings)?, name);
+    let link = connect(&broker, settings).await.map_err(failed)?;
+    let queue = temporary_queue(settings, topic);
+    let name = queue.name.clone();
+    let declared = link.declare(&settings.broker.declared, &[queue]).await;
+    declared.map_err(failed)?;
+    let options = BasicConsumeOptions {
+        no_ack: true,
+        exclusive: true,
+        ..BasicConsumeOptions::default()
+    };
+    let consuming = link.consume(&name, 0, options).await;
+    let (_channel, mut consumer) = consuming.map_err(failed)?;
+    listener.ready(&format!("{topic}.sample at {}", link.member()));
+    while !listener.is_done() {
+        let Ok(next) = tokio::time::timeout(STOP_CHECK_INTERVAL, consumer.next()).await else {
+            continue;
+        };
+        let delivery = match next {
+            Some(Ok(delivery)) => delivery,
+            Some(Err(error)) => return Err(DaemonError::failed(what, error)),
+            None => {
+                return Err(DaemonError::failed(
+                    what,
+                    "the broker cancelled the consumer",
+                ));
+            }
+        };
+        let via = Via::Topic(topic);
+        match envelope::open(&delivery.data) {
+            Ok(opened) => {
+                for message in opened.messages() {
+                    listener.handle_message(message, via, link.member())?;
+                }
+            }
+            Err(refusal) => listener.handle_message::<String>(Err(refusal), via, link.member())?,
+        }
+    }
+    link.close().await;
+    Ok(())
+}
+
+/// Connects to the first cluster member that accepts the connection. If none does, returns the last error.
+async fn connect(broker: &Broker, settings: &Settings) -> Result<Link, BrokerError> {
+    let mut last = broker.connect().await;
+    for _ in settings.broker.members.iter().skip(1) {
+        if last.is_ok() {
+            break;
+        }
+        last = broker.connect().await;
+    }
+    last
+}
+
+/// Defines an exclusive, auto-deleted queue with a unique name.
+fn temporary_queue(settings: &Settings, topic: &str) -> Queue {
+    let mut arguments = FieldTable::default();
+    arguments.insert("x-max-length".into(), AMQPValue::LongInt(QUEUE_LENGTH_MAX));
+    let options = QueueDeclareOptions {
+        exclusive: true,
+        auto_delete: true,
+        ..QueueDeclareOptions::default()
+    };
+    let (host, pid) = (&settings.host, std::process::id());
+    Queue {
+        name: format!("{topic}.listen.{host}.{pid}.{}", clock::wall().as_micros()),
+        routing_key: Some(format!("{topic}.sample")),
+        own: Some((options, arguments)),
+    }
+}

@@ -1,0 +1,173 @@
+//! `compute-ha listen`: prints incoming messages and whether a collector would accept them.
+
+mod amqp;
+mod message;
+mod udp;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use self::message::{InspectedMessage, Tally};
+use crate::app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
+use crate::config::{Loaded, Purpose, RotationSettings, Settings};
+use crate::model::Value;
+use crate::support::clock;
+use crate::transport::wire::{KeyOwners, Policy, Refusal, Verifier, Via};
+
+/// Interval at which an idle listener checks whether it should stop.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The arguments of `compute-ha listen`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct ListenArgs {
+    #[command(flatten)]
+    source: Source,
+    /// Exit after this many messages
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    count: Option<u64>,
+    /// Exit after this many seconds
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    seconds: Option<u64>,
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Text)]
+    format: Format,
+}
+
+/// The transport to listen on.
+#[derive(Debug, Clone, clap::Args)]
+#[group(required = true, multiple = false)]
+struct Source {
+    /// Receive UDP on this local address, which must not be in use by a collector
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    udp: Option<SocketAddr>,
+    /// Subscribe to this broker topic through a temporary queue; collectors still receive every message
+    #[arg(long, value_name = "TOPIC")]
+    topic: Option<String>,
+}
+
+/// The output format.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Format {
+    /// One line of text per message.
+    Text,
+    /// One JSON object per line.
+    Json,
+}
+
+/// Verifies, prints and counts received messages until a stop condition is met.
+struct Listener<'a> {
+    args: &'a ListenArgs,
+    verifier: Verifier,
+    tally: Tally,
+    stop: Stop,
+}
+
+/// Listens until `--count` or `--seconds` is reached or a signal arrives. Succeeds only if at least one message arrived
+/// and a collector would accept them all.
+pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
+    let Loaded {
+        settings, texts, ..
+    } = files::load_settings(args, Purpose::Wire)?;
+    if args.check_config {
+        return output::print_line!("the configuration is valid");
+    }
+    let runtime = signals::runtime()?;
+    let stop = signals::stop_on_signal(&runtime)?;
+    if let Some(seconds) = listen.seconds {
+        let timer_stop = stop.clone();
+        runtime.spawn(async move {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            timer_stop.stop();
+        });
+    }
+    let secondary = RotationSettings::from_draft(&texts).secondary_secret;
+    let mut listener = Listener {
+        args: listen,
+        verifier: verifier(&settings)?.with_secondary(secondary, |_| {}),
+        tally: Tally::default(),
+        stop,
+    };
+    match (listen.source.udp, &listen.source.topic) {
+        (Some(address), _) => udp::listen(address, &mut listener)?,
+        (None, Some(topic)) => runtime.block_on(amqp::listen(&settings, topic, &mut listener))?,
+        (None, None) => {}
+    }
+    runtime.shutdown_background();
+    listener.conclude()
+}
+
+/// Builds a verifier that accepts what a collector with these settings would. It loads the collector's host keys,
+/// without which a host key MAC cannot be verified.
+fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
+    let mut policy = Policy::default();
+    if let Some(path) = &settings.collector.trust.host_keys_file {
+        policy.keys = keys::ring(path)?;
+    }
+    let owners = KeyOwners::default();
+    owners.load([]);
+    Ok(Verifier::with(
+        secret::known_secret(settings)?,
+        policy,
+        &owners,
+    ))
+}
+
+impl Listener<'_> {
+    /// Reports on stderr that the listener is ready to receive.
+    fn ready(&self, place: &str) {
+        output::print_to_stderr(format_args!("listening on {place}"));
+    }
+
+    /// Verifies a message and prints it.
+    fn handle_message<K: AsRef<str> + Clone>(
+        &mut self,
+        message: Result<Vec<(K, Value)>, Refusal>,
+        via: Via<'_>,
+        from: &str,
+    ) -> Result<(), DaemonError> {
+        let inspected =
+            InspectedMessage::verify(message, (&self.verifier, via), from, clock::utc());
+        self.print(&inspected)
+    }
+
+    /// Prints each reading of a compact frame.
+    fn handle_frame(
+        &mut self,
+        datagram: &[u8],
+        via: Via<'_>,
+        from: &str,
+    ) -> Result<(), DaemonError> {
+        let all = InspectedMessage::of_frame(datagram, (&self.verifier, via), from, clock::utc());
+        all.iter().try_for_each(|inspected| self.print(inspected))
+    }
+
+    fn print(&mut self, inspected: &InspectedMessage) -> Result<(), DaemonError> {
+        self.tally.add(inspected);
+        match self.args.format {
+            Format::Text => output::print_line!("{inspected}"),
+            Format::Json => {
+                let line = serde_json::to_string(inspected)
+                    .map_err(|error| DaemonError::failed("writing JSON", error))?;
+                output::print_line!("{line}")
+            }
+        }
+    }
+
+    /// Whether `--count` or `--seconds` is reached, or a signal has arrived.
+    fn is_done(&self) -> bool {
+        let is_reached = |count| self.tally.all() >= count;
+        self.stop.is_set() || self.args.count.is_some_and(is_reached)
+    }
+
+    fn conclude(self) -> Result<(), DaemonError> {
+        output::print_to_stderr(format_args!("{}", self.tally));
+        let why = match (self.tally.all(), self.tally.refused()) {
+            (0, _) => "no messages received".to_owned(),
+            (_, 0) => return Ok(()),
+            (all, refused) => format!("{refused} of {all} messages would be rejected"),
+        };
+        Err(DaemonError::failed("listening", why))
+    }
+}

@@ -1,0 +1,170 @@
+//! `compute-ha maintenance`: starts, ends or lists the maintenance of hosts.
+
+use nix::unistd::{User, getuid};
+use serde::Serialize;
+
+use super::{log, unknown_host, with_database};
+use crate::app::format::{self, Format};
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::config::Settings;
+use crate::db::{Database, MaintenanceChange};
+use crate::model::{Direction, Maintenance, UtcTime, parse_time};
+use crate::status::i18n::Language::English;
+use crate::status::identity::ambiguous_words;
+use crate::support::clock;
+use crate::support::text::printable;
+
+/// Maximum length of a reason, in characters: the size of its database column.
+const REASON_CHARS_MAX: usize = 255;
+
+/// Maximum maintenance period, in days, so that a mistyped year cannot mute a host indefinitely.
+const MAINTENANCE_DAYS_MAX: u32 = 366;
+
+/// The arguments of `compute-ha maintenance`.
+#[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("action").args(["until", "end"]).requires("host"))]
+pub struct MaintenanceArgs {
+    /// Host name; without one, lists the hosts in maintenance
+    #[arg(requires = "action")]
+    host: Option<String>,
+
+    /// When maintenance expires: a duration such as 2h, or a time such as "2026-03-01 06:00" (UTC unless it has an
+    /// offset). Replaces an earlier period
+    #[arg(long, value_name = "TIME", requires = "reason", allow_hyphen_values = true, value_parser = time)]
+    until: Option<String>,
+
+    /// Why the host is in maintenance
+    #[arg(long, requires = "until", conflicts_with = "end", value_parser = reason)]
+    reason: Option<String>,
+
+    /// End maintenance now
+    #[arg(long)]
+    end: bool,
+
+    /// Output format of the list
+    #[arg(long, value_enum, default_value_t = Format::Table, conflicts_with = "host")]
+    format: Format,
+}
+
+fn time(text: &str) -> Result<String, String> {
+    let parsed = parse_time(text, clock::utc(), Direction::Future);
+    parsed
+        .map(|_| text.to_owned())
+        .map_err(|error| error.to_string())
+}
+
+pub(super) fn reason(text: &str) -> Result<String, String> {
+    match text.trim().chars().count() {
+        1..=REASON_CHARS_MAX => Ok(text.trim().to_owned()),
+        _ => Err(format!("expected 1 to {REASON_CHARS_MAX} characters")),
+    }
+}
+
+/// Runs the command.
+pub fn run(config: &ConfigArgs, args: &MaintenanceArgs) -> Result<(), DaemonError> {
+    super::run(config, async |settings| match &args.host {
+        Some(host) => change(settings, host, args).await,
+        None => list(settings, args.format).await,
+    })
+}
+
+async fn change(
+    settings: &Settings,
+    name: &str,
+    args: &MaintenanceArgs,
+) -> Result<(), DaemonError> {
+    let what = format!("changing the maintenance of {}", printable(name));
+    let database = Database::open(&settings.database.connection);
+    let outcome = with_database(&what, database, async |database| {
+        let now = database.now().await?;
+        let window = match window(settings, args, now) {
+            Ok(window) => window,
+            Err(why) => return Ok(Err(why)),
+        };
+        let change = database.set_maintenance(name, window.as_ref()).await?;
+        Ok(Ok((change, window)))
+    });
+    let (change, window) = (outcome.await?).map_err(|why| DaemonError::failed(&what, why))?;
+    let host = match change {
+        MaintenanceChange::Done(host) => printable(&host),
+        MaintenanceChange::NotActive(host) => {
+            return output::print_line!("{} is not in maintenance", printable(&host));
+        }
+        MaintenanceChange::Ambiguous(hosts) => {
+            return Err(DaemonError::failed(what, ambiguous_words(name, &hosts)));
+        }
+        MaintenanceChange::Unknown(nearest) => return Err(unknown_host(what, &nearest)),
+    };
+    let message = match window {
+        Some(Maintenance { until, reason, .. }) => {
+            let (until, reason) = (until.to_second_text(), printable(&reason));
+            format!("{host} is in maintenance until {until} UTC: {reason}")
+        }
+        None => format!("{host} is no longer in maintenance"),
+    };
+    log(settings, || {
+        tracing::warn!(host, user = operator(settings), "{message}");
+    })?;
+    output::print_line!("{message}")
+}
+
+/// Returns the period to store, or `None` to end maintenance. `now` is the database's time, which determines expiry.
+fn window(
+    settings: &Settings,
+    args: &MaintenanceArgs,
+    now: UtcTime,
+) -> Result<Option<Maintenance>, String> {
+    let Some((until, reason)) = args.until.as_ref().zip(args.reason.clone()) else {
+        return Ok(None);
+    };
+    let until = parse_time(until, now, Direction::Future).map_err(|error| error.to_string())?;
+    let (days, shown) = (until.seconds_since(now) / 86_400.0, until.to_second_text());
+    if days <= 0.0 {
+        return Err(format!("--until {shown} UTC is not in the future"));
+    }
+    if days > f64::from(MAINTENANCE_DAYS_MAX) {
+        return Err(format!(
+            "--until {shown} UTC is more than {MAINTENANCE_DAYS_MAX} days away"
+        ));
+    }
+    Ok(Some(Maintenance {
+        until,
+        reason,
+        set_by: operator(settings),
+    }))
+}
+
+/// Returns the invoking user as `user@host`. Under sudo, this is the original user.
+pub(super) fn operator(settings: &Settings) -> String {
+    let account = || Some(User::from_uid(getuid()).ok()??.name);
+    let user = std::env::var("SUDO_USER").ok().or_else(account);
+    let user = user.unwrap_or_else(|| getuid().to_string());
+    let name = format!("{user}@{}", settings.host);
+    name.chars().take(REASON_CHARS_MAX).collect()
+}
+
+async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
+    #[derive(Serialize)]
+    struct Entry<'a> {
+        host: &'a str,
+        #[serde(flatten)]
+        maintenance: &'a Maintenance,
+    }
+
+    let status = super::status::fleet(&settings.database.connection).await?;
+    let hosts = || status.host_details.iter();
+    let entries = hosts().filter_map(|(host, details)| {
+        let maintenance = details.maintenance.as_ref()?;
+        Some(Entry { host, maintenance })
+    });
+    format::print_result(format, &Vec::from_iter(entries), |_| {
+        let lines = hosts().filter_map(|(host, details)| {
+            Some(format!("{host}: {}\n", details.maintenance_words(English)?))
+        });
+        let text = String::from_iter(lines);
+        match text.is_empty() {
+            true => "No host is in maintenance.\n".to_owned(),
+            false => text,
+        }
+    })
+}

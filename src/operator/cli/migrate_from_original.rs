@@ -1,0 +1,423 @@
+//! `compute-ha migrate-from-original`: converts the files of the patched Ceilometer that this project replaces.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::config_files::{self, CONFIGURATION, PIPELINE};
+use super::upstart_job::{Job, Source};
+use crate::app::{ConfigArgs, DaemonError, files, output, signals};
+use crate::config::pipeline::{self, Against, DEFAULT_UDP_PORT, KnownMeters, Pipeline, Publisher};
+use crate::config::{
+    self, ConfigText, DatabaseSettings, Loaded, Problem, Purpose, SetOption, Settings,
+};
+use crate::db::{Database, StoreError};
+use crate::model::Secret;
+use crate::support::log::Chain;
+
+const AGENT: &str = "ceilometer-polling-ha";
+const COLLECTOR: &str = "ceilometer-collector-ha";
+
+/// The original's hard-coded behaviour, applied unless its files override it.
+const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
+/// Ceilometer's default port, applied if the original collector configured none.
+const PORT: &str = "[collector]\nudp_port = 4952\n";
+/// Allows a publicly known secret, which must stay in use while unmigrated hosts share it.
+const ALLOW_WEAK_SECRET: &str = "[publisher]\nallow_weak_secret = true\n";
+/// Ceilometer's default secret, applied if the original's files set none.
+const SECRET: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
+
+/// Options that the migration adds, each with its explanation.
+const ADDED: &[(&str, &str)] = &[
+    (
+        "ping_ratio_meaning",
+        "The original compared ping_loss_ratio with the fraction of ANSWERED probes, despite its name.",
+    ),
+    (
+        "allow_weak_secret",
+        "This telemetry_secret is empty or publicly known. Remove this line when all hosts have a new one.",
+    ),
+];
+
+/// The polling interval of the shipped pipeline.
+const SHIPPED_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Advice for the operator when the original pipeline polls more slowly than the shipped one.
+const INTERVAL_ADVICE: &str = "With `interval: 1`, storage loss is detected within three seconds; then set [database] \
+     history_interval = 30 on the collectors, for HA tools that count samples";
+const EVERY_READING: &str = "[database] history_interval is not set, so a database taken over from Ceilometer \
+     keeps every reading. Set it to 30 to keep one sample per meter every 30 s";
+const NO_USER_METADATA: &str = "[DEFAULT] reserved_metadata_keys has no effect, because libvirt has no user \
+     metadata. If your HA tooling needs a node's cluster, set [compute] cluster";
+
+const DEFAULT_SECRET: &str = "[publisher] telemetry_secret was not set, so the new file has Ceilometer's \
+     default, with which the original signed. Replace it on all hosts after the migration";
+const EMPTY_SECRET: &str = "[publisher] telemetry_secret is empty, which turned signing off. Signing is now \
+     required: set the same secret on all hosts, old and new, or the new collector rejects every sample";
+const TOPIC: &str = "[publisher_notifier] metering_topic is not set. The original's default was metering and \
+     the new one is metering_ha; while old and new hosts share a broker, set the same topic on all of them";
+const NO_GATEWAYS: &str =
+    "[compute] storage_server_address is empty, so this node cannot detect a storage outage";
+const OTHER_PORT: &str = "a udp:// publisher sends to port 4952. If its URL has no port, the original used \
+     [collector] udp_port instead; add that port to the URL";
+const DEFAULT_PIPELINE: &str = "[DEFAULT] pipeline_cfg_file is not set. Ceilometer's default is pipeline.yaml; \
+     if the original used that file, pass it with --pipeline";
+
+/// The arguments of `compute-ha migrate-from-original`.
+#[derive(Debug, clap::Args)]
+pub struct MigrateArgs {
+    /// Original pipeline file. Default: pipeline_cfg_file of the original configuration
+    #[arg(long, value_name = "FILE")]
+    pipeline: Option<PathBuf>,
+
+    /// Original upstart job. Its configuration files are read instead of --config-file, and its other options are
+    /// converted
+    #[arg(long, value_name = "FILE")]
+    upstart_job: Option<PathBuf>,
+
+    /// Write ceilometer_ha.conf and pipeline_ha.yaml to this directory; never overwrites. Default: dry run
+    #[arg(long, value_name = "DIR")]
+    output: Option<PathBuf>,
+}
+
+/// Prints the migration plan and, with `--output`, writes the converted files.
+pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
+    let mut job = match &args.upstart_job {
+        Some(path) => Job::parse(&files::read(path)?.text),
+        None => Job::default(),
+    };
+    let texts = read_sources(config, args, &mut job)?;
+    // This pass only reads the options. Problems are reported below, once the daemon is identified.
+    let found = load(&texts, Purpose::Agent, false, "")?;
+    let has_gateways = !found.settings.compute.storage_server_address.is_empty();
+    let purpose = match has_gateways {
+        true => Purpose::Agent,
+        false => job.purpose.unwrap_or(Purpose::Collector),
+    };
+    let is_collector = purpose == Purpose::Collector
+        || job.purpose == Some(Purpose::Collector)
+        || option(&found, "connection").is_some_and(|option| !option.is_default);
+    let is_agent = purpose == Purpose::Agent && job.purpose != Some(Purpose::Collector);
+    let purpose = if is_agent {
+        purpose
+    } else {
+        Purpose::Collector
+    };
+    let secret = option(&found, "telemetry_secret");
+    let lacks_secret = secret.is_none() && option(&found, "telemetry_secret_file").is_none();
+    let defaults = [(is_collector, PORT), (lacks_secret, SECRET)];
+    let defaults: String = defaults.iter().filter(|it| it.0).map(|it| it.1).collect();
+    let mut old = load(&texts, purpose, config.strict, &defaults)?;
+    // The effective URL includes oslo.db's connection_parameters.
+    for option in old
+        .options
+        .iter_mut()
+        .filter(|it| it.spec.name == "connection")
+    {
+        option.value = Secret::new(old.settings.database.connection.expose());
+    }
+    let kept = kept(&old.options);
+    let (path, text) = (PathBuf::from(CONFIGURATION), configuration(&kept));
+    let mut written = vec![(CONFIGURATION, text.clone())];
+    let new = config::load(purpose, &[ConfigText { path, text }], &[], "", false)
+        .map_err(DaemonError::Config)?;
+    print_options(&kept, &old, &new)?;
+
+    let mut to_review = job.notes;
+    to_review.extend(new.warnings.iter().map(Problem::to_string));
+    to_review.extend(altered(&kept, &new));
+    if lacks_secret {
+        to_review.push(DEFAULT_SECRET.to_owned());
+    } else if secret.is_some_and(|secret| secret.is_default) {
+        to_review.push(EMPTY_SECRET.to_owned());
+    }
+    let mut daemons = Vec::new();
+    let has = |name| kept.iter().any(|option| option.spec.name == name);
+    let mut uses_broker = is_collector && old.settings.broker.is_chosen;
+    if is_collector {
+        daemons.push(COLLECTOR);
+        print_section("database", [check_database(&old.settings.database)?])?;
+        if !has("history_interval") {
+            to_review.push(EVERY_READING.to_owned());
+        }
+    }
+    if is_agent {
+        daemons.push(AGENT);
+        let (file, pipeline, warnings) = read_pipeline(&old.settings, args)?;
+        let verdict = match warnings.is_empty() {
+            true => "needs no changes",
+            false => "is copied unchanged, with the warnings below",
+        };
+        print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
+        written.push((PIPELINE, file.text));
+        to_review.extend(warnings.iter().map(Problem::to_string));
+        let mut publishers = pipeline.sinks.iter().flat_map(|sink| &sink.publishers);
+        uses_broker |= publishers
+            .clone()
+            .any(|it| matches!(it, Publisher::Notifier(_)));
+        let has_other_port = option(&found, "udp_port").is_some()
+            && found.settings.collector.udp_port != DEFAULT_UDP_PORT
+            && publishers.any(|it| matches!(it, Publisher::Udp(to) if to.port == DEFAULT_UDP_PORT));
+        let is_default_file =
+            args.pipeline.is_none() && option(&old, "pipeline_cfg_file").is_none();
+        let notes = [
+            (!has_gateways, NO_GATEWAYS),
+            (has_other_port, OTHER_PORT),
+            (is_default_file, DEFAULT_PIPELINE),
+        ];
+        to_review.extend(notes.iter().filter(|it| it.0).map(|it| it.1.to_owned()));
+        let intervals = pipeline.sources.iter().map(|source| source.interval);
+        let interval = intervals.min().unwrap_or_default();
+        let every = interval.as_secs_f64();
+        if interval > SHIPPED_INTERVAL {
+            to_review.push(format!(
+                "{PIPELINE} polls every {every} s. {INTERVAL_ADVICE}"
+            ));
+        }
+        if has("reserved_metadata_keys") {
+            to_review.push(NO_USER_METADATA.to_owned());
+        }
+    }
+    if uses_broker && option(&old, "metering_topic").is_none() {
+        to_review.push(TOPIC.to_owned());
+    }
+    print_section("to review", to_review)?;
+    match &args.output {
+        Some(directory) if !config.check_config => {
+            config_files::create(directory, &written)?;
+            print_next_steps(directory, &daemons, args)
+        }
+        _ => output::print_line!(
+            "nothing was written; use --output DIR to write the files and list the next steps"
+        ),
+    }
+}
+
+/// Prints which options are unchanged, added, and corrected or removed.
+fn print_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), DaemonError> {
+    let (added, same): (Vec<&SetOption>, Vec<&SetOption>) = kept
+        .iter()
+        .partition(|option| reason_added(option).is_some());
+    let shown = |option: &SetOption| format!("{} = {}", option.spec.title(), option.shown);
+    let explained = |option| {
+        format!(
+            "{}. {}",
+            shown(option),
+            reason_added(option).unwrap_or_default()
+        )
+    };
+    let is_resolved = |old: &&Problem| !new.warnings.iter().any(|new| new.message == old.message);
+    let corrected = old.warnings.iter().filter(is_resolved);
+    let title = "unchanged (defaults not shown)";
+    print_section(title, same.into_iter().map(shown))?;
+    print_section("added", added.into_iter().map(explained))?;
+    print_section("corrected or removed", corrected.map(Problem::to_string))
+}
+
+/// Reads the configuration in the original's order, with the job's command-line options last.
+fn read_sources(
+    config: &ConfigArgs,
+    args: &MigrateArgs,
+    job: &mut Job,
+) -> Result<Vec<ConfigText>, DaemonError> {
+    let read = |config_file: &[PathBuf], config_dir: &[PathBuf]| {
+        files::texts(&ConfigArgs {
+            config_file: config_file.to_vec(),
+            config_dir: config_dir.to_vec(),
+            ..config.clone()
+        })
+    };
+    let mut texts = Vec::new();
+    if !job.sources.iter().any(|it| matches!(it, Source::File(_))) {
+        texts = read(&config.config_file, &[])?;
+        let paths = Vec::from_iter(texts.iter().map(|it| it.path.display().to_string())).join(", ");
+        let note = format!(
+            "the job has no --config-file, so {paths} was read; check that the original used it"
+        );
+        job.notes.extend(args.upstart_job.is_some().then_some(note));
+    }
+    for source in &job.sources {
+        let (Source::File(path) | Source::Directory(path)) = source;
+        if path.to_string_lossy().contains(['$', '`']) {
+            let why = "it depends on the shell; omit --upstart-job and pass --config-file and --config-dir";
+            let what = format!("resolving {} in the upstart job", path.display());
+            return Err(DaemonError::failed(what, why));
+        }
+        texts.extend(match source {
+            Source::File(path) => vec![files::read(path)?],
+            Source::Directory(path) => read(&[], std::slice::from_ref(path))?,
+        });
+    }
+    texts.extend(read(&[], &config.config_dir)?);
+    texts.extend(args.upstart_job.iter().map(|path| ConfigText {
+        path: path.clone(),
+        text: job.overrides.clone(),
+    }));
+    Ok(texts)
+}
+
+fn option<'a>(loaded: &'a Loaded, name: &str) -> Option<&'a SetOption> {
+    loaded
+        .options
+        .iter()
+        .find(|option| option.spec.name == name)
+}
+
+/// Returns a warning for each option whose value changes when the new file is written and read back.
+fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
+    let is_same = |old: &SetOption, new: &SetOption| {
+        old.spec.title() == new.spec.title() && old.value.expose() == new.value.expose()
+    };
+    let lost = kept
+        .iter()
+        .filter(|old| !new.options.iter().any(|new| is_same(old, new)));
+    lost.map(|old| {
+        format!(
+            "{} has a different value in the new file; copy it by hand",
+            old.spec.title()
+        )
+    })
+    .collect()
+}
+
+/// Loads the original's files on top of `defaults`, the original's defaults that differ from this project's.
+fn load(
+    texts: &[ConfigText],
+    purpose: Purpose,
+    strict: bool,
+    defaults: &str,
+) -> Result<Loaded, DaemonError> {
+    let load_over = |text: String| {
+        // Relative paths are resolved against the first file's directory.
+        let path = texts.first().map(|first| first.path.clone());
+        let path = path.unwrap_or_default();
+        let files = [&[ConfigText { path, text }], texts].concat();
+        config::load(purpose, &files, &[], "", strict)
+    };
+    let meaning = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
+    load_over(meaning.clone())
+        .or_else(|_| load_over(meaning + ALLOW_WEAK_SECRET))
+        .map_err(DaemonError::Config)
+}
+
+/// Selects the options to write to the new file.
+fn kept(options: &[SetOption]) -> Vec<&SetOption> {
+    let has_ratio = options
+        .iter()
+        .any(|option| option.spec.name == "ping_loss_ratio" && !option.is_default);
+    let is_kept = |option: &&SetOption| match option.spec.name {
+        // The new pipeline is written next to the new configuration file, under its default name.
+        "pipeline_cfg_file" => false,
+        // At the default `ping_loss_ratio`, both meanings are equivalent.
+        "ping_ratio_meaning" => has_ratio,
+        // Setting any broker option enables the broker, even with the default value.
+        _ => !option.is_default || option.spec.group == "oslo_messaging_rabbit",
+    };
+    options.iter().filter(is_kept).collect()
+}
+
+fn reason_added(option: &SetOption) -> Option<&'static str> {
+    let added = ADDED.iter().find(|(name, _)| *name == option.spec.name);
+    added.map(|(_, why)| *why)
+}
+
+/// Renders the new configuration file.
+fn configuration(options: &[&SetOption]) -> String {
+    let mut text = "# Options not listed here use their defaults.\n".to_owned();
+    let mut group = "";
+    for option in options {
+        if option.spec.group != group {
+            group = option.spec.group;
+            text += &format!("\n[{group}]\n");
+        }
+        if let Some(why) = reason_added(option) {
+            text += &format!("# {why}\n");
+        }
+        let value = option.value.expose().replace('$', "$$");
+        // Leading and trailing spaces or quotes are preserved only if the value is quoted.
+        let is_bare = value.trim() == value && !value.starts_with(['"', '\'']);
+        let quote = if is_bare { "" } else { "\"" };
+        text += &format!("{} = {quote}{value}{quote}\n", option.spec.name);
+    }
+    text
+}
+
+/// Reads and parses the original's pipeline, and returns it with its warnings.
+fn read_pipeline(
+    settings: &Settings,
+    args: &MigrateArgs,
+) -> Result<(ConfigText, Pipeline, Vec<Problem>), DaemonError> {
+    let path = args.pipeline.as_ref();
+    let file = files::read(path.unwrap_or(&settings.pipeline_cfg_file))?;
+    let against = Against {
+        topic: settings.publisher_notifier.metering_topic.clone(),
+        collectors: settings.publisher.collectors.clone(),
+        // Only the agent knows its meters; its --check-config is one of the next steps.
+        meters: KnownMeters::any(),
+        ..Against::default()
+    };
+    let (pipeline, warnings) =
+        pipeline::parse(&file.path, &file.text, &against).map_err(DaemonError::Config)?;
+    Ok((file, pipeline, warnings))
+}
+
+/// Checks read-only whether the database can be taken over, and describes the result.
+fn check_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
+    let opened = signals::runtime()?.block_on(async {
+        let database = Database::open_read_only(&settings.connection).await?;
+        database.close().await;
+        Ok(())
+    });
+    let found = match opened {
+        Ok(()) => "already has the ceilometer-ha schema".to_owned(),
+        Err(StoreError::NoSchema(_)) => {
+            "reachable; dbsync will keep its data and add the ceilometer-ha tables".to_owned()
+        }
+        Err(error) => Chain(&error).to_string(),
+    };
+    Ok(format!("{}: {found}", settings.shown()))
+}
+
+/// Prints one section of the plan, unless it is empty.
+fn print_section(title: &str, lines: impl IntoIterator<Item = String>) -> Result<(), DaemonError> {
+    let lines: String = lines
+        .into_iter()
+        .map(|line| format!("  {line}\n"))
+        .collect();
+    match lines.is_empty() {
+        true => Ok(()),
+        false => output::write(&format!("{title}\n{lines}")),
+    }
+}
+
+/// Prints the remaining migration steps as commands.
+fn print_next_steps(
+    directory: &Path,
+    daemons: &[&str],
+    args: &MigrateArgs,
+) -> Result<(), DaemonError> {
+    for daemon in daemons {
+        let job = PathBuf::from(format!("/etc/init/{daemon}.conf"));
+        let job = args.upstart_job.as_ref().unwrap_or(&job);
+        let mut lines = vec![
+            format!(
+                "stop the original service and disable it: echo manual > {}",
+                job.with_extension("override").display()
+            ),
+            format!(
+                "install -b -g ceilometer-ha -m 640 {}/* /etc/ceilometer",
+                directory.display()
+            ),
+            format!("{daemon} --check-config"),
+        ];
+        if *daemon == COLLECTOR {
+            lines.push(format!("{daemon} dbsync"));
+            let why = "in a maintenance window: it copies the sample table, which can take hours";
+            lines.push(format!("{daemon} dbsync --widen, {why}"));
+        }
+        lines.push(format!(
+            "systemctl enable {daemon} && systemctl restart {daemon}"
+        ));
+        print_section(&format!("next steps on each {daemon} host"), lines)?;
+    }
+    Ok(())
+}

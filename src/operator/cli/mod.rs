@@ -1,0 +1,125 @@
+//! The `compute-ha` subcommands, one module each.
+
+mod config_files;
+pub mod events;
+#[doc(hidden)]
+pub mod failover;
+pub mod forget;
+pub mod history;
+pub mod init;
+pub mod key;
+pub mod listen;
+pub mod maintenance;
+pub mod migrate_from_original;
+pub mod quarantine;
+pub mod reset_identity;
+pub mod send_sample;
+pub mod simulate_fleet;
+pub mod status;
+mod upstart_job;
+
+use std::net::{Ipv4Addr, SocketAddr};
+
+use crate::app::sender::{CommandPublishers, Sent};
+use crate::app::{
+    ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
+};
+use crate::config::pipeline::Publisher;
+use crate::config::{Loaded, Purpose, Settings};
+use crate::db::{Database, StoreError};
+use crate::support::text::printable;
+use crate::transport::wire::Signing;
+
+/// Loads the configuration and runs a database command. With `--check-config`, prints the configuration instead.
+fn run(
+    config: &ConfigArgs,
+    command: impl AsyncFnOnce(&Settings) -> Result<(), DaemonError>,
+) -> Result<(), DaemonError> {
+    match check_config::load(config, Purpose::Operator)? {
+        Some(loaded) => signals::runtime()?.block_on(command(&loaded.settings)),
+        None => Ok(()),
+    }
+}
+
+/// Opens the database, runs `query` and closes it. `what` names the operation in errors.
+pub(crate) async fn with_database<T>(
+    what: &str,
+    database: impl Future<Output = Result<Database, StoreError>>,
+    query: impl AsyncFnOnce(&Database) -> Result<T, StoreError>,
+) -> Result<T, DaemonError> {
+    let failed = |error| DaemonError::failed(what, error);
+    let database = database.await.map_err(failed)?;
+    let answer = query(&database).await;
+    database.close().await;
+    answer.map_err(failed)
+}
+
+/// Sends readings to the publisher URLs, by default to the local UDP port of `[collector]`, and prints a summary. Fails
+/// if any reading was not sent or, with a broker, not confirmed.
+fn send(
+    config: &ConfigArgs,
+    (urls, default_options): (&[String], &str),
+    readings: impl FnOnce(
+        &Settings,
+        &Signing,
+        CommandPublishers,
+        &Stop,
+    ) -> Result<(String, Sent), DaemonError>,
+) -> Result<(), DaemonError> {
+    let Loaded { settings, .. } = files::load_settings(config, Purpose::Wire)?;
+    let local_url = || {
+        // A wildcard address is not a valid destination, so fall back to localhost.
+        let address = settings.collector.udp_address;
+        let address = address.filter(|address| !address.is_unspecified());
+        let address = address.unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let address = SocketAddr::new(address, settings.collector.udp_port);
+        format!("udp://{address}{default_options}")
+    };
+    let urls = match urls {
+        [] => vec![local_url()],
+        urls => urls.to_vec(),
+    };
+    let read = |url: &String| Publisher::read(url, &settings.publisher_notifier.metering_topic);
+    let publishers: Result<Vec<Publisher>, _> = urls.iter().map(read).collect();
+    let publishers =
+        publishers.map_err(|error| DaemonError::failed("parsing --publisher", error))?;
+    if config.check_config {
+        let paths = publishers.iter().map(Publisher::path);
+        return output::print_line!("sends to {}", Vec::from_iter(paths).join(" and "));
+    }
+    let runtime = signals::runtime()?;
+    let stop = signals::stop_on_signal(&runtime)?;
+    let signing = Signing::new(&settings.sample_source, secret::known_secret(&settings)?);
+    let sending = CommandPublishers::start(&publishers, &settings, signing.clone())?;
+    let sent = readings(&settings, &signing, sending, &stop);
+    runtime.shutdown_background();
+    let (what, outcome) = sent?;
+    output::print_line!("{what}")?;
+    match outcome.failed() {
+        0 => Ok(()),
+        failed => {
+            let why = outcome
+                .last_error
+                .unwrap_or("timed out waiting for confirmation".to_owned());
+            let what = format!("sending {failed} of {} readings", outcome.given);
+            Err(DaemonError::failed(what, why))
+        }
+    }
+}
+
+/// Logs an operator's change, if a log destination other than the terminal is configured.
+fn log(settings: &Settings, event: impl FnOnce()) -> Result<(), DaemonError> {
+    let _log = logging::start_for_command(&settings.log)?;
+    event();
+    Ok(())
+}
+
+/// Builds the error for an unknown host, suggesting the `nearest` names.
+fn unknown_host(what: String, nearest: &[String]) -> DaemonError {
+    let mut why = "unknown host".to_owned();
+    if !nearest.is_empty() {
+        let names = nearest.iter().map(|name| printable(name));
+        why += &format!("; did you mean {}?", Vec::from_iter(names).join(" or "));
+    }
+    DaemonError::failed(what, why)
+}

@@ -1,0 +1,200 @@
+//! `compute-ha send-sample`: publishes test readings under a name that no real host can have.
+
+use std::time::Duration;
+
+use crate::app::sender::{CommandPublishers, Sent};
+use crate::app::{ConfigArgs, DaemonError, Stop, output};
+use crate::config::Settings;
+use crate::config::pipeline::Emitter;
+use crate::model::{Metadata, Meter, MeterType, Sample, Volume};
+use crate::support::clock;
+use crate::transport::publisher::queue::Batch;
+
+/// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a node's.
+const OBSERVER: &str = "send-sample@";
+/// Maximum number of readings per batch. Further readings follow in later batches, so none is lost.
+const BATCH_MAX: u64 = 64;
+/// Interval between progress updates on a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum `--rate`, in readings per second. The agent's sender achieves about a third of it.
+const RATE_MAX: f64 = 1e6;
+
+/// The arguments of `compute-ha send-sample`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct SendArgs {
+    /// Publisher URL, as in pipeline_ha.yaml: udp://HOST:PORT or notifier://[?topic=TOPIC]. Default: the
+    /// UDP port of [collector] on this machine
+    #[arg(long, value_name = "URL")]
+    publisher: Option<String>,
+    /// Number of readings to send
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    count: u64,
+    /// Maximum readings per second
+    #[arg(long, value_name = "N", default_value_t = 100.0, value_parser = rate)]
+    rate: f64,
+    /// Meter name
+    #[arg(long, value_name = "NAME", default_value = "test.sample")]
+    meter: String,
+    /// Meter type
+    #[arg(long = "type", value_enum, default_value_t = MeterType::Gauge)]
+    kind: MeterType,
+    /// Meter unit
+    #[arg(long, default_value = "")]
+    unit: String,
+    /// Sample value
+    #[arg(long, value_name = "NUMBER", default_value = "1", allow_hyphen_values = true, value_parser = volume)]
+    volume: Volume,
+    /// Resource ID. Default: send-sample@HOST
+    #[arg(long, value_name = "ID")]
+    resource: Option<String>,
+    /// Resource metadata entry; repeatable
+    #[arg(long, value_name = "KEY=VALUE", value_parser = entry)]
+    metadata: Vec<(String, String)>,
+}
+
+/// Sends the readings and prints a summary. Succeeds if all were sent or, with a broker, confirmed.
+pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
+    super::send(
+        args,
+        (send.publisher.as_slice(), ""),
+        |settings, _, sending, stop| Ok(send_all(send, settings, sending, stop)),
+    )
+}
+
+/// Sends at the requested rate until done or interrupted. Returns a summary and the send statistics.
+fn send_all(
+    send: &SendArgs,
+    settings: &Settings,
+    mut sending: CommandPublishers,
+    stop: &Stop,
+) -> (String, Sent) {
+    let observer = format!("{OBSERVER}{}", settings.host);
+    let emitter = Emitter::new(&observer, clock::utc().unix_millis(), Metadata::new());
+    let started = clock::now();
+    let (mut given, mut last_progress) = (0, started);
+    while given < send.count {
+        let due = due(send.rate, clock::now() - started).clamp(given, send.count);
+        let now = (due - given).min(BATCH_MAX);
+        if now > 0 {
+            sending.send(&batch(send, &observer, &emitter, now), stop);
+            given += now;
+        }
+        if clock::now() - last_progress >= PROGRESS_INTERVAL {
+            last_progress = clock::now();
+            output::progress(&format!("{given} of {} readings", send.count));
+        }
+        let next = started + next_due(send.rate, given);
+        if stop.wait_until(next) {
+            break;
+        }
+    }
+    output::progress("");
+    let path = sending.path().to_owned();
+    let outcome = sending.finish();
+    let took = clock::now() - started;
+    let rate = outcome.sent as f64 / took.as_secs_f64().max(1e-6);
+    let Sent {
+        sent,
+        messages,
+        bytes,
+        ..
+    } = outcome;
+    let confirmed = match path.starts_with("udp") {
+        true => "sent (UDP does not confirm delivery)",
+        false => "confirmed by the broker",
+    };
+    let what = format!(
+        "{sent} of {given} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \
+         messages, {bytes} bytes, {rate:.0} readings per second",
+        send.meter,
+        emitter.epoch()
+    );
+    (what, outcome)
+}
+
+fn batch(send: &SendArgs, observer: &str, emitter: &Emitter, count: u64) -> Batch {
+    let sample = |_| {
+        let meter = Meter {
+            name: send.meter.clone().into(),
+            kind: send.kind,
+            unit: send.unit.clone().into(),
+        };
+        let resource = send.resource.as_deref().unwrap_or(observer);
+        let metadata = send.metadata.iter().cloned();
+        let metadata = metadata.map(|(key, value)| (key, value.into()));
+        let now = clock::utc();
+        Sample::new(meter, send.volume, resource, now, metadata.collect())
+    };
+    let mut batch = Batch::from([]);
+    let interval = Duration::from_secs_f64(1.0 / send.rate);
+    emitter.emit(interval, (0..count).map(sample).collect(), |readings| {
+        batch = readings.into();
+    });
+    batch
+}
+
+/// Returns how many readings are due after `elapsed`. The first is due immediately.
+fn due(rate: f64, elapsed: Duration) -> u64 {
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // The cast saturates.
+    let due = (elapsed.as_secs_f64() * rate) as u64;
+    due.saturating_add(1)
+}
+
+/// Returns when the next reading is due, relative to the start, after `given` readings were submitted.
+fn next_due(rate: f64, given: u64) -> Duration {
+    Duration::try_from_secs_f64(given as f64 / rate).unwrap_or(Duration::MAX / 4)
+}
+
+fn rate(text: &str) -> Result<f64, String> {
+    let rate: Option<f64> = text.parse().ok();
+    rate.filter(|rate| (1e-3..=RATE_MAX).contains(rate))
+        .ok_or_else(|| format!("expected 0.001 to {RATE_MAX} readings per second"))
+}
+
+fn volume(text: &str) -> Result<Volume, String> {
+    if let Ok(whole) = text.parse() {
+        return Ok(Volume::Int(whole));
+    }
+    let number = text.parse().ok().and_then(Volume::measured);
+    number.ok_or_else(|| "expected a number".to_owned())
+}
+
+fn entry(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err("expected KEY=VALUE".to_owned()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn readings_are_due_at_the_requested_rate() {
+        let ms = Duration::from_millis;
+        for (rate, elapsed, expected) in [
+            (10.0, ms(0), 1),
+            (10.0, ms(99), 1),
+            (10.0, ms(100), 2),
+            (0.5, ms(1999), 1),
+            (0.5, ms(2000), 2),
+            (RATE_MAX, ms(1000), 1_000_001),
+        ] {
+            assert_eq!(due(rate, elapsed), expected, "{rate} {elapsed:?}");
+            let next = next_due(rate, expected);
+            assert!(next > elapsed, "{rate} {elapsed:?}");
+            assert!(due(rate, next + ms(1)) > expected, "{rate} {elapsed:?}");
+        }
+    }
+
+    #[test]
+    fn volume_rate_and_metadata_arguments_are_validated() {
+        assert_eq!(volume("-3"), Ok(Volume::Int(-3)));
+        assert_eq!(volume("0.1234567"), Ok(Volume::Float(0.123_457)));
+        assert!(volume("NaN").is_err() && volume("inf").is_err() && volume("x").is_err());
+        assert!(rate("0").is_err() && rate("1e7").is_err() && rate("0.5") == Ok(0.5));
+        assert_eq!(entry("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
+        assert!(entry("=b").is_err() && entry("a").is_err());
+    }
+}

@@ -1,0 +1,118 @@
+//! Compares the stored history of `storage_connectivity` with what the simulated hosts sent.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use super::manifest::{HostState, Manifest};
+use crate::db::{Database, SMALL_FLEET, StoreError};
+use crate::model::meters;
+
+/// Number of samples read per query.
+const PAGE: usize = 10_000;
+
+/// Each host's samples: the time in Unix microseconds, and the value.
+pub(super) type Samples = HashMap<String, Vec<(i64, Option<f64>)>>;
+
+/// Reads the samples of the manifest's hosts from the time of its run.
+pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Samples, StoreError> {
+    let (first, last) = database.sample_range().await?;
+    let (mut after, mut all) = (first - 1, Samples::new());
+    loop {
+        let page = database.samples_between((after, last), PAGE).await?;
+        let Some(end) = page.last().map(|sample| sample.id) else {
+            return Ok(all);
+        };
+        after = end;
+        for sample in page {
+            if sample.meter == meters::STORAGE_CONNECTIVITY.name
+                && let Some(sent) = manifest.get(&sample.resource).and_then(|host| host.sent)
+                && let Some(at) = sample.taken_at.map(|at| at.unix_micros())
+                && (sent.first_at..=sent.last_at).contains(&at)
+            {
+                let samples = all.entry(sample.resource).or_default();
+                samples.push((at, sample.volume));
+            }
+        }
+    }
+}
+
+/// Returns the first discrepancy in one host's history, given the fleet size `hosts` and `[database] history_interval`.
+pub(super) fn difference(
+    reported: &HostState,
+    samples: &mut [(i64, Option<f64>)],
+    interval: Duration,
+    hosts: usize,
+) -> Option<String> {
+    let sent = reported.sent?;
+    samples.sort_by_key(|(at, _)| *at);
+    let expected = |at: i64| f64::from(reported.storage == 1 || at < reported.since);
+    if let Some((at, _)) = samples.iter().find(|(at, it)| *it != Some(expected(*at))) {
+        return Some(format!(
+            "history has a sample that is not {}",
+            expected(*at)
+        ));
+    }
+    if !samples.is_sorted_by(|a, b| a.0 < b.0) {
+        return Some("history has a sample twice".to_owned());
+    }
+    // In a large fleet, the collector staggers the hosts' first samples.
+    let may_begin_late = hosts > SMALL_FLEET && !interval.is_zero();
+    if samples.is_empty() && !may_begin_late {
+        return Some("history has no sample".to_owned());
+    }
+    // Any reading within an interval can become its sample, so two samples can be two intervals apart.
+    let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
+    let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
+    let start = (!may_begin_late).then_some(sent.first_at);
+    let times = start.into_iter().chain(samples.iter().map(|(at, _)| *at));
+    let times = Vec::from_iter(times.chain([sent.last_at]));
+    let gap = times.array_windows().map(|[a, b]| b - a).max()?;
+    (gap > gap_max).then(|| format!("history has no sample for {:.1} s", gap as f64 / 1e6))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::manifest::SentTimes;
+    use super::*;
+
+    const SECOND: i64 = 1_000_000;
+
+    /// Checks samples against a host that reported every second from 0 to 100 s and lost its storage at 50 s.
+    fn check(seconds: &[(i64, u8)], hosts: usize) -> Option<String> {
+        let reported = HostState {
+            since: 50 * SECOND,
+            sent: Some(SentTimes {
+                first_at: 0,
+                last_at: 100 * SECOND,
+                gap_max: SECOND,
+            }),
+            ..HostState::default()
+        };
+        let samples = seconds.iter();
+        let mut samples = Vec::from_iter(samples.map(|(at, it)| (at * SECOND, Some((*it).into()))));
+        difference(&reported, &mut samples, Duration::from_secs(20), hosts)
+    }
+
+    #[test]
+    fn finds_wrong_repeated_and_missing_samples() {
+        assert_eq!(check(&[(90, 0), (0, 1), (30, 1), (60, 0)], 10), None);
+        for (samples, expected) in [
+            (&[(0, 1), (30, 1), (60, 1), (90, 0)][..], "that is not 0"),
+            (&[(0, 1), (30, 1), (30, 1), (60, 0), (90, 0)], "twice"),
+            (&[(0, 1), (60, 0), (90, 0)], "no sample for 60.0 s"),
+            (&[(0, 1), (30, 1)], "no sample for 70.0 s"),
+            (&[(60, 0), (90, 0)], "no sample for 60.0 s"),
+            (&[], "no sample"),
+        ] {
+            let found = check(samples, 10).unwrap_or_default();
+            assert!(found.ends_with(expected), "{samples:?}: {found}");
+        }
+    }
+
+    #[test]
+    fn a_large_fleets_history_may_begin_late() {
+        assert_eq!(check(&[(60, 0), (90, 0)], 1000), None);
+        assert_eq!(check(&[], 1000), None);
+        assert!(check(&[(0, 1), (90, 0)], 1000).is_some());
+    }
+}

@@ -1,0 +1,215 @@
+//! Records the final state of the simulated hosts and compares a host's states with it.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+use crate::app::DaemonError;
+use crate::model::{Place, StateRow, UnknownReason, UtcTime, meters};
+
+/// Tolerance between the time at which a storage loss was sent and the time recorded for it.
+const LOSS_TIME_TOLERANCE_SECONDS: f64 = 1.0;
+/// Maximum age of a host's last reading for the duplicate agent check. The current state drops the conflict after a
+/// minute.
+const DOUBLE_SECONDS: f64 = 50.0;
+
+/// The expected database state, by host name.
+pub(super) type Manifest = BTreeMap<String, HostState>;
+
+/// A host's last reported state.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct HostState {
+    /// The epoch and sequence number of its last storage reading.
+    pub(super) epoch: u64,
+    pub(super) seq: u64,
+    /// The value of `storage_connectivity`: 1 or 0.
+    pub(super) storage: i64,
+    /// When the host first reported this value, in Unix microseconds.
+    pub(super) since: i64,
+    /// The instance count, or `None` if the host has not reported one.
+    pub(super) instances: Option<u32>,
+    /// Whether two agents use this host name, or `None` if that cannot be determined.
+    pub(super) is_double: Option<bool>,
+    /// The timestamps of its storage readings. `None` in manifests of earlier releases.
+    #[serde(default)]
+    pub(super) sent: Option<SentTimes>,
+}
+
+/// The timestamps of a host's readings, in microseconds by its own clock.
+#[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(super) struct SentTimes {
+    pub(super) first_at: i64,
+    pub(super) last_at: i64,
+    /// The longest gap between consecutive readings.
+    pub(super) gap_max: i64,
+}
+
+impl SentTimes {
+    /// Returns `before` updated with a reading taken at `at`.
+    pub(super) fn with(before: Option<Self>, at: i64) -> Self {
+        SentTimes {
+            first_at: before.map_or(at, |it| it.first_at),
+            last_at: at,
+            gap_max: before.map_or(0, |it| it.gap_max.max(at - it.last_at)),
+        }
+    }
+}
+
+/// Writes the manifest as JSON.
+pub(super) fn write(file: &Path, manifest: &Manifest) -> Result<(), DaemonError> {
+    let failed = |error| DaemonError::failed(format!("writing {}", file.display()), error);
+    let text = serde_json::to_string(manifest).map_err(|error| failed(error.into()))?;
+    fs::write(file, text).map_err(failed)
+}
+
+/// Derives a host's state from its database rows. Returns `None` without a storage reading.
+pub(super) fn stored(states: &[StateRow]) -> Option<HostState> {
+    let is_of_storage = |state: &&StateRow| state.meter == meters::STORAGE_CONNECTIVITY.name;
+    let storage = states.iter().find(is_of_storage)?;
+    let present = states.iter().filter(|it| it.place == Some(Place::There));
+    let is_double = storage.verdict.reason() == Some(UnknownReason::IdentityConflict);
+    Some(HostState {
+        epoch: storage.epoch,
+        seq: storage.seq,
+        storage: i64::from(storage.volume > 0.0),
+        since: storage.since.unix_micros(),
+        instances: present.count().try_into().ok(),
+        is_double: (storage.age_seconds < DOUBLE_SECONDS).then_some(is_double),
+        sent: None,
+    })
+}
+
+/// Describes the first difference between a host's reported and stored state.
+pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Option<String> {
+    let Some(stored) = stored else {
+        return Some("not in the database".to_owned());
+    };
+    if stored.storage != reported.storage {
+        return Some(format!(
+            "storage_connectivity is {}, expected {}",
+            stored.storage, reported.storage
+        ));
+    }
+    if stored.epoch != reported.epoch {
+        return Some(format!(
+            "epoch is {}, expected {}",
+            stored.epoch, reported.epoch
+        ));
+    }
+    if stored.seq != reported.seq {
+        return Some(format!(
+            "last sequence number is {}, expected {}",
+            stored.seq, reported.seq
+        ));
+    }
+    if let (Some(stored), Some(reported)) = (stored.instances, reported.instances)
+        && stored != reported
+    {
+        return Some(format!("found {stored} instances, expected {reported}"));
+    }
+    match (stored.is_double, reported.is_double) {
+        (Some(false), Some(true)) => return Some("found one agent, expected two".to_owned()),
+        (Some(true), Some(false)) => return Some("found two agents, expected one".to_owned()),
+        _ => {}
+    }
+    let late = UtcTime::from_unix_micros(stored.since)
+        .seconds_since(UtcTime::from_unix_micros(reported.since));
+    // A loss dated too early would make a client with a grace period act too soon.
+    if reported.storage == 0 && -late > LOSS_TIME_TOLERANCE_SECONDS {
+        return Some(format!("storage loss recorded {:.1} s too early", -late));
+    }
+    // Only a loss is checked: after a reporting gap, a healthy state may be dated later than it began.
+    (reported.storage == 0 && late > LOSS_TIME_TOLERANCE_SECONDS)
+        .then(|| format!("storage loss recorded {late:.1} s late"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn differences_from_the_manifest_are_described() {
+        let reported = HostState {
+            sent: None,
+            epoch: 7,
+            seq: 40,
+            storage: 0,
+            since: 5_000_000,
+            instances: Some(50),
+            is_double: Some(true),
+        };
+        let seen = HostState {
+            since: 5_900_000,
+            ..reported
+        };
+        assert_eq!(difference(reported, Some(&seen)), None);
+        let up = HostState {
+            storage: 1,
+            ..reported
+        };
+        let after_gap = HostState {
+            since: 90_000_000,
+            ..up
+        };
+        assert_eq!(difference(up, Some(&after_gap)), None);
+        for (stored, expected) in [
+            (None, "not in the database"),
+            (
+                Some(HostState {
+                    epoch: 8,
+                    ..reported
+                }),
+                "epoch is 8, expected 7",
+            ),
+            (
+                Some(HostState {
+                    since: 0,
+                    ..reported
+                }),
+                "storage loss recorded 5.0 s too early",
+            ),
+            (
+                Some(HostState {
+                    instances: Some(49),
+                    ..reported
+                }),
+                "found 49 instances, expected 50",
+            ),
+            (
+                Some(HostState {
+                    is_double: Some(false),
+                    ..reported
+                }),
+                "found one agent, expected two",
+            ),
+            (
+                Some(HostState {
+                    storage: 1,
+                    ..reported
+                }),
+                "storage_connectivity is 1, expected 0",
+            ),
+            (
+                Some(HostState {
+                    seq: 39,
+                    ..reported
+                }),
+                "last sequence number is 39, expected 40",
+            ),
+            (
+                Some(HostState {
+                    since: 6_500_000,
+                    ..reported
+                }),
+                "storage loss recorded 1.5 s late",
+            ),
+        ] {
+            assert_eq!(
+                difference(reported, stored.as_ref()).as_deref(),
+                Some(expected)
+            );
+        }
+    }
+}

@@ -1,0 +1,440 @@
+//! `compute-ha simulate-fleet`: load-tests a collector and its database with signed readings from simulated hosts.
+
+mod history;
+mod manifest;
+mod template;
+mod verify;
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use self::manifest::{HostState, SentTimes};
+use self::template::FrameTemplate;
+use crate::app::sender::{CommandPublishers, Sent};
+use crate::app::{ConfigArgs, DaemonError, Stop, output};
+use crate::config::pipeline::Emitter;
+use crate::model::{
+    GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
+};
+use crate::support::clock;
+use crate::transport::publisher::queue::Batch;
+use crate::transport::wire::Signing;
+
+/// Maximum number of simulated hosts.
+const HOSTS_MAX: u32 = 100_000;
+/// Instance polling interval, as in the shipped pipeline. A longer `--interval` takes precedence.
+const INSTANCES_EVERY: Duration = Duration::from_secs(30);
+/// Minimum sleep. Hosts whose poll is due within it are sent without sleeping.
+const SLEEP_MIN: Duration = Duration::from_millis(2);
+/// Interval between progress updates on a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// A lossy host loses one in this many polling rounds.
+const LOSS_EVERY: u32 = 3;
+/// Clock offset of a skewed host, in microseconds. It is within the default `clock_tolerance`.
+const SKEW_MICROS: i64 = 120_000_000;
+/// Time after which the collector must have detected a second agent. Until then, it may treat the first agent's
+/// readings as late arrivals.
+const DUPLICATE_DETECTION_TIME: Duration = Duration::from_millis(2500);
+
+/// The arguments of `compute-ha simulate-fleet`: the fleet's size and the faults to inject.
+#[derive(Debug, Clone, clap::Args)]
+pub struct FleetArgs {
+    /// Number of hosts, named simulated-00001 and so on
+    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=HOSTS_MAX.into()))]
+    hosts: u32,
+    /// Instances per host, reported every 30 s
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(..=1000))]
+    instances: u32,
+    /// Storage gateways per host
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=16))]
+    gateways: u32,
+    /// Polling interval of each host
+    #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
+    interval: Duration,
+    /// Duration of the simulation
+    #[arg(long = "for", value_name = "SECONDS", default_value = "60", value_parser = seconds)]
+    length: Duration,
+    /// Start the hosts one after another over this time instead of all at once; it is part of --for
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    ramp: Option<Duration>,
+    /// Number of hosts that lose their storage halfway through; each host gets at most one fault
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    cut: u32,
+    /// Number of hosts that stop reporting halfway through
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    silent: u32,
+    /// Number of hosts that restart their agent halfway through
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    restart: u32,
+    /// Number of hosts that get a second agent with the same name halfway through
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    double: u32,
+    /// Number of hosts that lose every third polling round in transit during the second half
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    lossy: u32,
+    /// Number of hosts whose clock is two minutes ahead or behind throughout
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    skewed: u32,
+    /// Publisher URL, as in pipeline_ha.yaml; repeat it for several collectors. Default: the UDP
+    /// port of [collector] on this machine, in the compact format
+    #[arg(long, value_name = "URL")]
+    publisher: Vec<String>,
+    /// Write the expected final state to this file, for --verify
+    #[arg(long, value_name = "FILE")]
+    manifest: Option<PathBuf>,
+    /// Compare the database with the manifest of an earlier run instead of sending
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["manifest", "publisher"])]
+    verify: Option<PathBuf>,
+}
+
+impl FleetArgs {
+    /// Returns the number of hosts per fault. Faults are assigned in this order to the hosts sorted by name.
+    fn faults(&self) -> [(u32, Fault); 6] {
+        [
+            (self.cut, Fault::Cut),
+            (self.silent, Fault::Silent),
+            (self.restart, Fault::Restart),
+            (self.double, Fault::Double),
+            (self.lossy, Fault::Lossy),
+            (self.skewed, Fault::Skewed),
+        ]
+    }
+}
+
+/// The fault injected into a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Fault {
+    None,
+    Cut,
+    Silent,
+    Restart,
+    Double,
+    Lossy,
+    Skewed,
+}
+
+/// The state of one simulated host.
+struct SimulatedHost {
+    name: String,
+    address: Ipv4Addr,
+    fault: Fault,
+    /// Clock offset in microseconds; positive if the clock is ahead.
+    skew: i64,
+    /// Start time relative to the first host.
+    start_delay: Duration,
+    emitter: Emitter,
+    /// A second agent that uses the same host name.
+    second_agent: Option<Emitter>,
+    signing: Signing,
+    reported: HostState,
+    /// Template of the host's health frame, used only while it has no fault.
+    template: Option<FrameTemplate>,
+}
+
+/// Base of the hosts' source addresses. Each host has its own, because the collector queues fairly per address.
+const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
+/// Number of hosts per cluster.
+const CLUSTER_HOSTS: u32 = 40;
+
+/// Simulates the fleet or, with `--verify`, checks the result of an earlier run. Fails if readings could not be sent or
+/// the database differs from the manifest.
+pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
+    if let Some(file) = &fleet.verify {
+        return super::run(args, async |settings| verify::verify(settings, file).await);
+    }
+    let faulty: u64 = fleet
+        .faults()
+        .iter()
+        .map(|(hosts, _)| u64::from(*hosts))
+        .sum();
+    if faulty > fleet.hosts.into() {
+        let what = format!("simulating {} hosts", fleet.hosts);
+        let why =
+            format!("{faulty} faults requested, but each host can have only one; increase --hosts");
+        return Err(DaemonError::failed(what, why));
+    }
+    let publishers = (fleet.publisher.as_slice(), crate::config::pipeline::COMPACT);
+    super::send(args, publishers, |_, signing, sending, stop| {
+        let mut hosts = hosts(fleet, signing);
+        let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
+        if let Some(file) = &fleet.manifest {
+            let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
+            let reported = reporting.map(|host| (host.name.clone(), host.reported));
+            manifest::write(file, &reported.collect())?;
+        }
+        let what = format!(
+            "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
+            sent.sent,
+            hosts.len(),
+            sent.messages,
+            sent.bytes,
+            late.as_secs_f64()
+        );
+        Ok((what, sent))
+    })
+}
+
+/// Creates the hosts in sending order. As in a real fleet, this is not name order; otherwise a batch's rows would share
+/// a few database pages and the database would appear faster than it is.
+fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
+    let epoch = clock::utc().unix_millis();
+    let faults = fleet.faults().into_iter();
+    let mut faults = faults.flat_map(|(hosts, fault)| (0..hosts).map(move |_| fault));
+    let host = |number: u32| {
+        let name = format!("simulated-{number:05}");
+        let fault = faults.next().unwrap_or(Fault::None);
+        let skew = match (fault, number % 2) {
+            (Fault::Skewed, 0) => SKEW_MICROS,
+            (Fault::Skewed, _) => -SKEW_MICROS,
+            _ => 0,
+        };
+        let cluster = format!("simulated-{}", number.div_ceil(CLUSTER_HOSTS));
+        SimulatedHost {
+            emitter: Emitter::new(&name, epoch, metadata([("cluster", cluster.into())])),
+            signing: signing.clone().ready_for(&name),
+            start_delay: fleet.ramp.unwrap_or_default() * (number - 1) / fleet.hosts,
+            second_agent: None,
+            template: None,
+            address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
+            fault,
+            skew,
+            name,
+            reported: HostState {
+                is_double: Some(false),
+                ..HostState::default()
+            },
+        }
+    };
+    let mut hosts: Vec<SimulatedHost> = (1..=fleet.hosts).map(host).collect();
+    hosts.sort_by_cached_key(|host| stable_hash(&host.name, 0));
+    hosts
+}
+
+/// Returns a deterministic pseudo-random value for a host and a number.
+fn stable_hash(host: &str, number: u32) -> u128 {
+    let sum = Sha256::new_with_prefix(host).chain_update(number.to_be_bytes());
+    u128::from_be_bytes(sum.finalize().first_chunk().copied().unwrap_or_default())
+}
+
+/// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
+fn send_all(
+    fleet: &FleetArgs,
+    hosts: &mut [SimulatedHost],
+    mut sending: CommandPublishers,
+    stop: &Stop,
+) -> (Sent, Duration) {
+    let started = clock::now();
+    let middle = started + fleet.length / 2;
+    let spacing = fleet.interval / fleet.hosts;
+    let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
+    let (mut late, mut last_progress) = (Duration::ZERO, started);
+    'all: for round in 0_u32.. {
+        let round_at = started + fleet.interval * round;
+        if round_at >= started + fleet.length {
+            break;
+        }
+        for (number, host) in (0..).zip(&mut *hosts) {
+            let due = round_at + spacing * number;
+            let now = clock::now();
+            if now + SLEEP_MIN < due && stop.wait_until(due) || stop.is_set() {
+                break 'all;
+            }
+            late = late.max(now.saturating_duration_since(due));
+            let has_failed = due >= middle;
+            let begins_at = started + host.start_delay;
+            if due < begins_at || (has_failed && host.fault == Fault::Silent) {
+                continue;
+            }
+            // Stagger the instance polls across rounds, like agents that started at different times.
+            let has_instances = (round + number) % instances_every == 0;
+            if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
+                host.health(fleet, has_failed, drop);
+                drop(has_instances.then(|| host.instance_poll(fleet)));
+                continue;
+            }
+            sending.pretend(&host.signing, host.address);
+            host.send_health(fleet, has_failed, &mut sending, stop);
+            if has_instances {
+                sending.send(&host.instance_poll(fleet), stop);
+                host.reported.instances = Some(fleet.instances);
+            }
+        }
+        let now = clock::now();
+        if now - last_progress >= PROGRESS_INTERVAL {
+            last_progress = now;
+            let seconds = (now - started).as_secs();
+            output::progress(&format!("{seconds} of {} s", fleet.length.as_secs()));
+        }
+    }
+    output::progress("");
+    (sending.finish(), late)
+}
+
+/// Returns the number of polling rounds in the period `every`, at least one.
+fn rounds_between(every: Duration, interval: Duration) -> u32 {
+    let rounds = every.as_millis() / interval.as_millis().max(1);
+    u32::try_from(rounds).unwrap_or(u32::MAX).max(1)
+}
+
+/// Produces one poll's samples for a given time.
+type Pollster<'p> = &'p dyn Fn(UtcTime) -> Vec<Sample>;
+
+impl SimulatedHost {
+    fn send_health(
+        &mut self,
+        fleet: &FleetArgs,
+        has_failed: bool,
+        sending: &mut CommandPublishers,
+        stop: &Stop,
+    ) {
+        let (now, template) = (clock::utc(), self.template.as_ref());
+        if let Some((frame, seq)) =
+            template.and_then(|it| it.next(&self.emitter, &self.signing, now))
+        {
+            self.reported.seq = seq;
+            self.reported.sent = Some(SentTimes::with(self.reported.sent, now.unix_micros()));
+            return sending.send_frame(frame);
+        }
+        let mut polls = Vec::new();
+        self.reported = self.health(fleet, has_failed, |poll| polls.push(poll));
+        sending.send_together(&polls, stop);
+        if self.fault == Fault::None {
+            let frame = sending.single_frame(&polls);
+            self.template = frame.map(|frame| FrameTemplate::new(frame, &polls));
+        }
+    }
+
+    /// Returns the time by the host's own, possibly skewed, clock.
+    fn now(&self) -> UtcTime {
+        UtcTime::from_unix_micros(clock::utc().unix_micros() + self.skew)
+    }
+
+    fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
+        let mut batch = Batch::from([]);
+        self.emitter.emit(interval, samples, |it| batch = it.into());
+        batch
+    }
+
+    fn instance_poll(&self, fleet: &FleetArgs) -> Batch {
+        let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
+        self.emit(interval, self.instances(fleet, self.now()))
+    }
+
+    /// Emits one interval's polls, one batch per pollster as an agent does. Returns the expected database state if they
+    /// arrive.
+    fn health(
+        &mut self,
+        fleet: &FleetArgs,
+        has_failed: bool,
+        mut send: impl FnMut(Batch),
+    ) -> HostState {
+        let mut reported = self.reported;
+        if has_failed && self.fault == Fault::Restart {
+            self.fault = Fault::None;
+            self.emitter.begin(clock::utc().unix_millis());
+        }
+        if has_failed && self.fault == Fault::Double {
+            let begin = || Emitter::new(&self.name, clock::utc().unix_millis(), Metadata::new());
+            let second_agent = self.second_agent.get_or_insert_with(begin);
+            let now = clock::utc();
+            let beat = Sample::of_host(meters::HEARTBEAT, 0, &self.name, now);
+            second_agent.emit(fleet.interval, vec![beat], |readings| {
+                send(readings.into());
+            });
+            let uptime =
+                Duration::from_millis(now.unix_millis().saturating_sub(second_agent.epoch()));
+            reported.is_double = (uptime > DUPLICATE_DETECTION_TIME).then_some(true);
+        }
+        let is_up = !(has_failed && self.fault == Fault::Cut);
+        let host = self.name.as_str();
+        let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
+        let pollsters: [Pollster<'_>; 3] = [
+            &|now| self.storage(fleet, is_up, now),
+            &|now| one(meters::HEARTBEAT, 0, now),
+            &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
+        ];
+        for (pollster, poll) in pollsters.iter().enumerate() {
+            // Each pollster gets its own timestamp.
+            let now = self.now();
+            let batch = self.emit(fleet.interval, poll(now));
+            if let (0, Some(first)) = (pollster, batch.first()) {
+                let storage = i64::from(is_up);
+                if reported.storage != storage || reported.since == 0 {
+                    (reported.storage, reported.since) = (storage, now.unix_micros() - self.skew);
+                }
+                (reported.epoch, reported.seq) = (first.identity.epoch, first.identity.seq);
+                reported.sent = Some(SentTimes::with(reported.sent, now.unix_micros()));
+            }
+            send(batch);
+        }
+        reported
+    }
+
+    fn storage(&self, fleet: &FleetArgs, is_up: bool, now: UtcTime) -> Vec<Sample> {
+        let host = self.name.as_str();
+        let mut samples = vec![Sample::of_host(
+            meters::STORAGE_CONNECTIVITY,
+            i64::from(is_up),
+            host,
+            now,
+        )];
+        for gateway in 1..=fleet.gateways {
+            let gateway = format!("192.0.2.{gateway}");
+            let of_gateway = |meter: Meter, volume| {
+                let about = metadata([("node", host.into()), ("gateway", gateway.as_str().into())]);
+                Sample::new(meter, volume, format!("{host}/{gateway}"), now, about)
+            };
+            let (status, loss) = match is_up {
+                true => (GatewayStatus::Answered, 0.0),
+                false => (GatewayStatus::Silent, 1.0),
+            };
+            samples.push(of_gateway(
+                meters::GATEWAY_STATUS,
+                Volume::Int(status.code()),
+            ));
+            samples.push(of_gateway(meters::GATEWAY_LOSS_RATIO, Volume::ratio(loss)));
+            if is_up {
+                samples.push(of_gateway(meters::GATEWAY_RTT, Volume::Int(rtt_at(now))));
+            }
+        }
+        samples
+    }
+
+    fn instances(&self, fleet: &FleetArgs, now: UtcTime) -> Vec<Sample> {
+        let host = self.name.as_str();
+        let instance = |instance: u32| {
+            let id = uuid(stable_hash(host, instance), 8);
+            let about = metadata([
+                ("host", host.into()),
+                (
+                    "name",
+                    Value::from(format!("instance-{instance:08x}").as_str()),
+                ),
+                ("project", "simulated".into()),
+                ("reason", "booted".into()),
+            ]);
+            Sample::new(meters::INSTANCE_STATE, Volume::Int(1), id, now, about)
+        };
+        let mut samples: Vec<Sample> = (0..fleet.instances).map(instance).collect();
+        let count = i64::from(fleet.instances);
+        samples.push(Sample::of_host(meters::INSTANCE_ROUND, count, host, now));
+        samples
+    }
+}
+
+/// A round-trip time in microseconds that varies from poll to poll.
+fn rtt_at(now: UtcTime) -> i64 {
+    150 + now.unix_micros() % 97
+}
+
+fn seconds(text: &str) -> Result<Duration, String> {
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|seconds| (0.05..=86_400.0).contains(seconds));
+    let seconds: f64 = seconds.ok_or("expected seconds from 0.05 to 86400")?;
+    Ok(Duration::from_secs_f64(seconds))
+}

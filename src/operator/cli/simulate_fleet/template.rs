@@ -1,0 +1,113 @@
+//! Derives a healthy host's next frame from an earlier one, by encoding only the measurements again.
+//!
+//! Building every reading would cost the simulation half as much CPU as the collector under test.
+//!
+//! Pure: no I/O and no clock.
+
+use super::rtt_at;
+use crate::config::pipeline::Emitter;
+use crate::model::{UtcTime, Volume, meters};
+use crate::transport::publisher::queue::Batch;
+use crate::transport::wire::{self, Datagram, Frame, Signing};
+
+/// What a reading reports in each poll.
+enum Reported {
+    Constant(Volume),
+    RoundTripTime,
+    SequenceNumber,
+}
+
+pub(super) struct FrameTemplate {
+    frame: Box<[u8]>,
+    /// Each reading, with its offset from the first in microseconds.
+    readings: Box<[(Reported, i64)]>,
+}
+
+impl FrameTemplate {
+    /// Creates a template from `frame`, which holds the readings of `polls` in order.
+    pub(super) fn new(frame: Datagram, polls: &[Batch]) -> Self {
+        let samples = polls
+            .iter()
+            .flat_map(|poll| poll.iter().map(|it| &it.sample));
+        let mut first_at = None;
+        let readings = samples.map(|sample| {
+            let reported = match &sample.meter {
+                meter if *meter == meters::GATEWAY_RTT => Reported::RoundTripTime,
+                meter if *meter == meters::HEARTBEAT => Reported::SequenceNumber,
+                _ => Reported::Constant(sample.volume),
+            };
+            let at = sample.timestamp.unix_micros();
+            (reported, at - *first_at.get_or_insert(at))
+        });
+        FrameTemplate {
+            frame: frame.bytes.into(),
+            readings: readings.collect(),
+        }
+    }
+
+    /// Returns the frame for polls that start at `now`, and its first sequence number.
+    pub(super) fn next(
+        &self,
+        emitter: &Emitter,
+        signing: &Signing,
+        now: UtcTime,
+    ) -> Option<(Datagram, u64)> {
+        let frame = Frame::open(&self.frame).ok()?;
+        let first = emitter.take_numbers(self.readings.len() as u64);
+        let measurements = (first..).zip(&self.readings);
+        let measurements = measurements.map(|(seq, (reported, offset))| {
+            let volume = match reported {
+                Reported::Constant(volume) => *volume,
+                Reported::RoundTripTime => Volume::Int(rtt_at(now)),
+                Reported::SequenceNumber => Volume::Int(seq.cast_signed()),
+            };
+            let at = UtcTime::from_unix_micros(now.unix_micros() + offset);
+            ((seq, at), volume)
+        });
+        Some((
+            wire::with_measurements(&frame, measurements, signing),
+            first,
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::{Metadata, Sample, Secret};
+
+    #[test]
+    fn derived_frames_equal_those_of_the_agents_encoder() {
+        let signing = Signing::new("openstack", Secret::new("secret"));
+        let [agent, simulated] = [(); 2].map(|()| Emitter::new("node-1", 7, Metadata::new()));
+        let encoded = |emitter: &Emitter, micros: i64| {
+            let at = |offset| UtcTime::from_unix_micros(micros + offset);
+            let sample = |meter, volume, at| Sample::of_host(meter, volume, "node-1", at);
+            let loss = Sample {
+                volume: Volume::ratio(0.0),
+                ..sample(meters::GATEWAY_LOSS_RATIO, 0, at(0))
+            };
+            let samples = vec![
+                sample(meters::STORAGE_CONNECTIVITY, 1, at(0)),
+                loss,
+                sample(meters::GATEWAY_RTT, rtt_at(at(0)), at(0)),
+                sample(meters::HEARTBEAT, 0, at(3)),
+            ];
+            let mut poll = Batch::from([]);
+            emitter.emit(Duration::from_secs(1), samples, |it| poll = it.into());
+            let frame = wire::frames(poll.iter(), "udp://test", &signing, 1200).remove(0);
+            (frame, poll)
+        };
+        encoded(&agent, 1_000_000);
+        let (frame, poll) = encoded(&simulated, 1_000_000);
+        let template = FrameTemplate::new(frame, &[poll]);
+        for micros in (2..50).map(|second| second * 1_000_013) {
+            let (expected, poll) = encoded(&agent, micros);
+            let now = UtcTime::from_unix_micros(micros);
+            let (frame, seq) = template.next(&simulated, &signing, now).unwrap();
+            assert_eq!((frame.bytes, seq), (expected.bytes, poll[0].identity.seq));
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! `compute-ha status`: shows current problems and the state of every host.
+
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::with_database;
+use crate::app::format::{self, Format};
+use crate::app::signals::ShutdownSignals;
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::db::Database;
+use crate::failover::core::Incident;
+use crate::failover::journal::Journal;
+use crate::model::Secret;
+use crate::status::FleetStatus;
+use crate::status::open_incidents::{FleetWithIncidents, stories};
+use crate::status::table::{render_problems_with, render_status};
+use crate::support::log::Chain;
+
+/// The arguments of `compute-ha status`.
+#[derive(Debug, clap::Args)]
+pub struct StatusArgs {
+    /// Show only problems; exit 3 if any is urgent, 0 if none is, and 1 if the status cannot be read
+    #[arg(long)]
+    problems: bool,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+
+    /// Refresh at this interval until Ctrl-C
+    #[arg(long, value_name = "SECONDS", num_args = 0..=1, default_missing_value = "1", value_parser = clap::value_parser!(u32).range(1..))]
+    watch: Option<u32>,
+}
+
+/// Prints the status once or, with `--watch`, repeatedly. With `--problems` and without `--watch`, an urgent problem
+/// gives exit code 3.
+pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
+    super::run(config, async |settings| {
+        let connection = &settings.database.connection;
+        if let Some(seconds) = args.watch {
+            let end = ShutdownSignals::here()?;
+            return tokio::select! {
+                () = end.wait() => Ok(()),
+                failed = watch(connection, args, seconds) => failed,
+            };
+        }
+        let view = fleet(connection).await?;
+        output::write(&text(&view, &open_incidents(connection).await, args)?)?;
+        let is_urgent = view.problems.iter().any(|problem| problem.urgent);
+        match args.problems && is_urgent {
+            true => Err(DaemonError::Unwell),
+            false => Ok(()),
+        }
+    })
+}
+
+async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(), DaemonError> {
+    let mut ticks = tokio::time::interval(Duration::from_secs(seconds.into()));
+    loop {
+        ticks.tick().await;
+        // Show a database error, for example during a restart, and retry at the next tick.
+        let text = match fleet(connection).await {
+            Ok(view) => text(&view, &open_incidents(connection).await, args)?,
+            Err(error) => format!("{}\n", Chain(&error)),
+        };
+        match io::stdout().is_terminal() && args.format == Format::Table {
+            true => output::write(&on_clear_screen(&text))?,
+            false => output::write(&text)?,
+        }
+    }
+}
+
+/// Reads the fleet's current status from the database.
+pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
+    let database = Database::open_read_only(connection);
+    let what = "reading host status";
+    with_database(what, database, async |database| database.status().await).await
+}
+
+/// Reads the open incidents, with those that need an operator first. Returns none if the journal cannot be read.
+async fn open_incidents(connection: &Secret) -> Vec<Incident> {
+    let Ok(journal) = Journal::new(connection) else {
+        return Vec::new();
+    };
+    let mut open = journal.open_incidents().await.unwrap_or_default();
+    journal.close().await;
+    open.sort_by_key(|incident| incident.needs.is_empty());
+    open
+}
+
+fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<String, DaemonError> {
+    let incidents = &stories(open, &fleet.problems);
+    if !args.problems {
+        let all = FleetWithIncidents { fleet, incidents };
+        return format::text(args.format, &all, |options| {
+            render_status(fleet, incidents, options)
+        });
+    }
+    let problems =
+        json!({ "now": fleet.now.to_string(), "problems": fleet.problems, "incidents": incidents });
+    format::text(args.format, &problems, |options| {
+        render_problems_with(fleet, &fleet.host_details, incidents, options)
+    })
+}
+
+/// Prefixes the text with the escape sequence that clears the terminal.
+pub(crate) fn on_clear_screen(text: &str) -> String {
+    format!("\x1b[H\x1b[2J{text}")
+}

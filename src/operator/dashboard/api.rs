@@ -1,0 +1,463 @@
+//! Implements the JSON API under `/v1` and generates its OpenAPI description.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Arc, LazyLock};
+
+use axum::extract::{Path, Query, State};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response, Sse, sse};
+use futures_util::Stream;
+use serde::{Deserialize, Serialize};
+use tokio::task::block_in_place;
+use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
+use utoipa::{Modify, OpenApi, ToSchema};
+
+use super::events::EventQuery;
+use super::failover::open_incidents;
+use super::fleet::Filter;
+use super::live;
+use super::snapshot::{FleetSnapshot, SnapshotCache};
+use crate::model::{UtcTime, parse_time_range};
+use crate::status::i18n::Language;
+use crate::status::open_incidents::{FleetWithIncidents, stories};
+use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView};
+use crate::support::text;
+
+/// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
+#[derive(OpenApi)]
+#[openapi(
+    paths(fleet, hosts, host, instances, events, follow_events, agents,
+        super::failover::api::deciders, super::failover::api::incidents, super::failover::api::incident,
+        super::coverage::api::coverage),
+    info(title = "compute-ha"),
+    security((), ("token" = [])),
+    modifiers(&Token)
+)]
+struct Api;
+
+/// Adds the bearer security scheme for `[dashboard] token` to the OpenAPI description.
+struct Token;
+
+impl Modify for Token {
+    fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
+        let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
+        let components = api.components.get_or_insert_default();
+        components.add_security_scheme("token", token);
+    }
+}
+
+/// The OpenAPI description as JSON, generated once.
+static DESCRIPTION: LazyLock<String> =
+    LazyLock::new(|| Api::openapi().to_json().unwrap_or_default());
+
+/// An error response (RFC 9457 problem details).
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ApiError {
+    /// HTTP reason phrase.
+    title: &'static str,
+    /// HTTP status code.
+    status: u16,
+    /// The cause of the error.
+    detail: String,
+}
+
+/// Get a snapshot of the fleet, as `compute-ha status --format json` prints it.
+#[utoipa::path(
+    get,
+    path = "/v1/fleet",
+    responses(
+        (status = 200, body = FleetWithIncidents),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn fleet(
+    State(cache): State<Arc<SnapshotCache>>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let (snapshot, failover) = tokio::join!(cache.latest(), cache.failover.latest_or_fallback());
+    let (snapshot, open) = (snapshot?, open_incidents(&failover));
+    let response = async {
+        let fleet = &cache.fleet(&snapshot).await?;
+        let incidents = &stories(open, &fleet.problems);
+        block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
+    };
+    let mut hasher = DefaultHasher::new();
+    (snapshot.full_fingerprint, open).hash(&mut hasher);
+    with_etag(hasher.finish(), &headers, response).await
+}
+
+/// Pagination parameters.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct Pagination {
+    /// Maximum number of results. Default: no limit.
+    limit: Option<u32>,
+    /// Pagination marker: the last name or UUID of the previous page.
+    after: String,
+}
+
+impl Pagination {
+    /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
+    pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
+        let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
+        let rest = all.get(begin..).unwrap_or_default();
+        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok());
+        let last = limit.and_then(|limit| rest.get(limit.checked_sub(1)?));
+        let end = match (limit, last) {
+            (Some(0), _) => 0,
+            (_, Some(last)) => rest.partition_point(|one| name(one) <= name(last)),
+            _ => rest.len(),
+        };
+        rest.get(..end).unwrap_or_default()
+    }
+}
+
+/// A host with its details.
+#[derive(Debug, Serialize, ToSchema)]
+struct DetailedHost<'a> {
+    #[serde(flatten)]
+    host: &'a HostView,
+    /// Null for a host without an agent.
+    details: Option<&'a HostDetails>,
+}
+
+impl<'a> DetailedHost<'a> {
+    fn of(status: &'a FleetStatus, host: &'a HostView) -> Self {
+        let details = status.host_details.get(&host.host);
+        DetailedHost { host, details }
+    }
+}
+
+/// List hosts, sorted by name.
+#[utoipa::path(
+    get,
+    path = "/v1/hosts",
+    params(Filter, Pagination),
+    responses(
+        (status = 200, body = Vec<DetailedHost>),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 400, description = "Invalid state or problem, or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn hosts(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(filter): Query<Filter>,
+    Query(page): Query<Pagination>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    if let Some(error) = filter.validation_error() {
+        return Err(ApiError::new(StatusCode::BAD_REQUEST, &error));
+    }
+    let snapshot = cache.latest().await?;
+    let response = async {
+        let hosts = filter.hosts(&snapshot.view, &snapshot.index).into_iter();
+        let mut names = Vec::from_iter(hosts.map(|host| host.host.as_str()));
+        names.sort_unstable();
+        let names = page.of(&names, |name| name).iter().copied().collect();
+        let status = cache.hosts(&snapshot, &names).await?;
+        let mut hosts = Vec::from_iter(status.hosts.iter().map(|it| DetailedHost::of(&status, it)));
+        hosts.sort_unstable_by_key(|it| &it.host.host);
+        block_in_place(|| json(&hosts))
+    };
+    with_etag(snapshot.full_fingerprint, &headers, response).await
+}
+
+/// Get one host.
+#[utoipa::path(
+    get,
+    path = "/v1/hosts/{host}",
+    params(("host" = String, Path, description = "The host's name")),
+    responses(
+        (status = 200, body = DetailedHost),
+        (status = 400, description = "The name is not valid UTF-8"),
+        (status = 404, description = "Host not found, or the name fits several", body = ApiError, content_type = "application/problem+json"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn host(
+    State(cache): State<Arc<SnapshotCache>>,
+    Path(host): Path<String>,
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
+    let name = snapshot.view.host_name(&host);
+    let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why))?;
+    let name = snapshot.host(name).ok_or_else(unknown)?.host.as_str();
+    let status = cache.hosts(&snapshot, &[name].into()).await?;
+    let host = status.hosts.first().ok_or_else(unknown)?;
+    json(&DetailedHost::of(&status, host))
+}
+
+/// Instance filters.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct InstanceFilter {
+    /// Only instances that are or were on this host.
+    host: Option<String>,
+    /// Only the instance with this UUID.
+    uuid: Option<String>,
+    /// Only instances that do, or do not, depend on storage that has failed.
+    affected: Option<bool>,
+}
+
+impl InstanceFilter {
+    /// Returns the hosts that must be read to list this page of instances.
+    fn hosts<'a>(
+        &'a self,
+        snapshot: &'a FleetSnapshot,
+        page: &Pagination,
+    ) -> Result<BTreeSet<&'a str>, ApiError> {
+        if let Some(name) = &self.host {
+            let host = snapshot.view.host_name(name);
+            return Ok([host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?].into());
+        }
+        if let Some(uuid) = &self.uuid {
+            return Ok(snapshot.index.hosts_of(uuid));
+        }
+        let details = snapshot.view.host_details.iter();
+        let affected =
+            details.map(|(host, it)| (host.as_str(), it.impact.affected_instances.len()));
+        let skipped = match self.affected {
+            Some(true) => return Ok(affected.filter(|it| it.1 > 0).map(|it| it.0).collect()),
+            Some(false) => affected.map(|it| it.1).sum(),
+            None => 0,
+        };
+        let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
+        // Twice the limit, in case instances were deleted since they were indexed.
+        let count = limit.map_or(usize::MAX, |it| {
+            it.saturating_mul(2).saturating_add(skipped)
+        });
+        Ok(snapshot.index.hosts_of_page(&page.after, count))
+    }
+}
+
+/// An instance on one host, with the state of its storage.
+#[derive(Debug, Serialize, ToSchema)]
+struct DetailedInstance<'a> {
+    #[serde(flatten)]
+    instance: &'a PlacedInstanceView,
+    /// Whether the instance depends on failed storage, and is thus among the host's `affected_instances`.
+    affected: bool,
+}
+
+/// List instances and the hosts that report them, sorted by UUID.
+#[utoipa::path(
+    get,
+    path = "/v1/instances",
+    params(InstanceFilter, Pagination),
+    responses(
+        (status = 200, body = Vec<DetailedInstance>),
+        (status = 304, description = "Not modified, apart from ages, since the ETag in If-None-Match"),
+        (status = 400, description = "Invalid limit or affected, ambiguous host name or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn instances(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(filter): Query<InstanceFilter>,
+    Query(page): Query<Pagination>,
+    headers: HeaderMap,
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let response = async {
+        let hosts = filter.hosts(&snapshot, &page)?;
+        let status = cache.hosts(&snapshot, &hosts).await?;
+        let InstanceFilter { uuid, affected, .. } = &filter;
+        let all = status.instances.iter();
+        let all = all.filter(|one| uuid.as_ref().is_none_or(|uuid| one.uuid == *uuid));
+        let detailed = all.map(|instance| {
+            let details = status.host_details.get(&instance.host);
+            let affected = details.is_some_and(|it| it.is_affected(&instance.uuid));
+            DetailedInstance { instance, affected }
+        });
+        let all = detailed.filter(|one| affected.is_none_or(|it| one.affected == it));
+        block_in_place(|| json(&page.of(&Vec::from_iter(all), |one| &one.instance.uuid)))
+    };
+    with_etag(snapshot.full_fingerprint, &headers, response).await
+}
+
+/// The time parameters of [`EventQuery`].
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct TimeRange {
+    since: String,
+    until: String,
+}
+
+/// List events, newest first, as `compute-ha events --format json` does.
+#[utoipa::path(
+    get,
+    path = "/v1/events",
+    params(EventQuery),
+    responses(
+        (status = 200, body = Vec<DetailedEvent>),
+        (status = 400, description = "Invalid time or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn events(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(query): Query<EventQuery>,
+    Query(TimeRange { since, until }): Query<TimeRange>,
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let times = parse_time_range(&since, &until, snapshot.view.now);
+    let times = times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+    json(
+        &cache
+            .events(Language::English, &snapshot, times, query.host())
+            .await?,
+    )
+}
+
+/// Stream new events as server-sent events, in the format of `/v1/events`.
+///
+/// An event is sent again when it ends. Reconnect with `Last-Event-ID` to receive missed events.
+#[utoipa::path(
+    get,
+    path = "/v1/events/stream",
+    responses(
+        (status = 200, body = String, content_type = "text/event-stream"),
+        (status = 503, description = "Too many open event streams", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn follow_events(
+    State(cache): State<Arc<SnapshotCache>>,
+    headers: HeaderMap,
+) -> Result<Sse<impl Stream<Item = Result<sse::Event, Infallible>>>, ApiError> {
+    let busy = |_| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many open event streams; retry later",
+        )
+    };
+    // An event's ID is the time at which it was sent, in Unix microseconds.
+    let last = headers.get("last-event-id").and_then(|id| id.to_str().ok());
+    let last = last.and_then(|id| id.parse().ok());
+    let last = last.map(UtcTime::from_unix_micros);
+    live::events(cache, last).await.map_err(busy)
+}
+
+/// An agent's metrics endpoint, in the format of Prometheus' `http_sd_configs`.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct AgentTargets {
+    /// The endpoint as `host:port`.
+    targets: [String; 1],
+    /// The labels `host` and, if it has one, `cluster`.
+    labels: BTreeMap<&'static str, String>,
+}
+
+/// The query parameter for the agents' metrics port.
+#[derive(Debug, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct AgentPort {
+    /// The port of the agents' `[agent] http_listen`. Default: 9180.
+    port: u16,
+}
+
+impl Default for AgentPort {
+    fn default() -> Self {
+        AgentPort { port: 9180 }
+    }
+}
+
+/// List agents as Prometheus scrape targets.
+#[utoipa::path(
+    get,
+    path = "/v1/agents",
+    params(AgentPort),
+    responses(
+        (status = 200, body = Vec<AgentTargets>),
+        (status = 400, description = "Invalid or duplicate port"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(super) async fn agents(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(AgentPort { port }): Query<AgentPort>,
+) -> Result<Response, ApiError> {
+    let snapshot = cache.latest().await?;
+    let hosts = snapshot.view.hosts.iter();
+    let hosts = hosts.filter(|host| host.heard_seconds.is_some());
+    let mut agents: Vec<AgentTargets> = hosts
+        .map(|host| {
+            let cluster = host.cluster.clone().map(|cluster| ("cluster", cluster));
+            AgentTargets {
+                targets: [format!("{}:{port}", host.host)],
+                labels: [("host", host.host.clone())]
+                    .into_iter()
+                    .chain(cluster)
+                    .collect(),
+            }
+        })
+        .collect();
+    agents.sort_unstable_by(|a, b| a.targets.cmp(&b.targets));
+    json(&agents)
+}
+
+/// Serves the OpenAPI description.
+pub(super) async fn description() -> Response {
+    ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str()).into_response()
+}
+
+/// Returns the response with `hash` as a weak ETag, or 304 if `If-None-Match` matches, which means that only ages have
+/// changed.
+async fn with_etag(
+    hash: u64,
+    headers: &HeaderMap,
+    response: impl Future<Output = Result<Response, ApiError>>,
+) -> Result<Response, ApiError> {
+    let etag = format!("W/\"{hash:016x}\"");
+    let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
+    let is_unchanged = known.is_some_and(|known| known.split(',').any(|one| one.trim() == etag));
+    let response = match is_unchanged {
+        true => StatusCode::NOT_MODIFIED.into_response(),
+        false => response.await?,
+    };
+    // `no-store` would prevent browsers from sending `If-None-Match`.
+    Ok((
+        [(ETAG, etag.as_str()), (CACHE_CONTROL, "no-cache")],
+        response,
+    )
+        .into_response())
+}
+
+pub(super) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
+    let text = text::json(value);
+    let text =
+        text.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
+    Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, detail: &str) -> Self {
+        ApiError {
+            title: status.canonical_reason().unwrap_or_default(),
+            status: status.as_u16(),
+            detail: detail.to_owned(),
+        }
+    }
+}
+
+/// Converts a database read error into a 503 response.
+impl From<Arc<str>> for ApiError {
+    fn from(why: Arc<str>) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, &why)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let kind = [(CONTENT_TYPE, "application/problem+json")];
+        (status, kind, text::json(&self).unwrap_or_default()).into_response()
+    }
+}

@@ -1,0 +1,171 @@
+//! Draws a gateway's loss ratio and round-trip time as SVG charts, which work without scripts.
+//!
+//! Pure: no I/O and no clock.
+
+use maud::{Markup, html};
+
+use super::axis::{TimeAxis, percent, tooltip};
+use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Period, Segment, segments};
+use crate::model::storage_probe::is_ping;
+use crate::status::i18n::{Language, tr};
+use crate::status::{gateway_status, probes};
+use crate::support::text::{age, printable};
+
+/// The loss and round-trip time charts of one gateway. A service or path has only a response time chart.
+pub(super) struct GatewayCharts<'a> {
+    pub(super) language: Language,
+    pub(super) axis: TimeAxis,
+    pub(super) name: &'a str,
+    pub(super) series: &'a GatewaySeries,
+    /// The periods in which the host was not reporting.
+    pub(super) no_data: &'a [Period],
+}
+
+/// A value axis that starts at zero.
+struct Scale {
+    top: f64,
+    label: fn(f64) -> String,
+}
+
+impl Scale {
+    const LOSS: Scale = Scale {
+        top: 1.0,
+        label: |ratio| format!("{} %", (ratio * 1000.0).round() / 10.0),
+    };
+
+    /// Returns the smallest scale with round tick values that fits `highest`, a round-trip time in microseconds.
+    fn rtt(highest: f64) -> Scale {
+        let mut tops =
+            (2..9).flat_map(|power| [1.0, 2.0, 4.0].map(|digit| digit * 10_f64.powi(power)));
+        Scale {
+            top: tops.find(|top| *top >= highest).unwrap_or(highest),
+            label: |micros| format!("{} ms", micros.round() / 1000.0),
+        }
+    }
+
+    /// The position of a value, in percent from the top.
+    fn y(&self, value: f64) -> f64 {
+        100.0 * (1.0 - value / self.top)
+    }
+
+    fn ticks(&self) -> Markup {
+        html! {
+            @for value in [0.0, 0.25, 0.5, 0.75, 1.0].map(|share| share * self.top) {
+                (self.rule("grid", value))
+                text .y x="-8" y=(percent(self.y(value))) dy="4" { ((self.label)(value)) }
+            }
+        }
+    }
+
+    fn rule(&self, class: &str, value: f64) -> Markup {
+        let y = percent(self.y(value));
+        html! { line .(class) x2="100%" y1=(y) y2=(y) {} }
+    }
+}
+
+impl GatewayCharts<'_> {
+    pub(super) fn render(&self) -> Markup {
+        let GatewaySeries {
+            loss,
+            rtt,
+            threshold,
+            ..
+        } = self.series;
+        let highest = rtt.iter().map(|(_, value)| *value).fold(0.0, f64::max);
+        let down = self.series.down_periods();
+        let [loss, rtt] =
+            [loss, rtt].map(|points| segments(points, &down, self.no_data, self.axis));
+        let threshold = match threshold {
+            Some(ratio) => ("legend-threshold", *ratio),
+            None => ("legend-default-threshold", DEFAULT_THRESHOLD),
+        };
+        html! {
+            div .charts {
+                @if is_ping(self.name) {
+                    (self.chart("chart-loss", &loss, &Scale::LOSS, Some(threshold)))
+                    (self.chart("chart-rtt", &rtt, &Scale::rtt(highest), None))
+                } @else {
+                    (self.chart("chart-response-time", &rtt, &Scale::rtt(highest), None))
+                }
+            }
+        }
+    }
+
+    fn chart(
+        &self,
+        title_key: &str,
+        line: &[Segment],
+        scale: &Scale,
+        threshold: Option<(&str, f64)>,
+    ) -> Markup {
+        let language = self.language;
+        let title = tr!(language, title_key, gateway = printable(self.name));
+        html! {
+            figure {
+                figcaption { (title) }
+                svg .plot role="img" aria-label=(title) {
+                    (self.backgrounds())
+                    (scale.ticks())
+                    (self.axis.ticks())
+                    @if let Some((_, value)) = threshold { (scale.rule("threshold", value)) }
+                    @for adjacent in line.chunk_by(|a, b| a.period.1 == b.period.0) { (self.line(adjacent, scale)) }
+                    @for segment in line { (self.markers(segment, scale)) }
+                    @if line.is_empty() { text .empty x="50%" y="40%" { (language.text("chart-empty")) } }
+                }
+                ul .legend {
+                    li .samples { (language.text("legend-samples")) }
+                    @if let Some((key, value)) = threshold { li .threshold { (tr!(language, key, value = (scale.label)(value))) } }
+                    li .outage { (language.text(if is_ping(self.name) { "legend-outage" } else { "legend-failed" })) }
+                    li .nodata { (language.text("legend-no-data")) }
+                }
+            }
+        }
+    }
+
+    fn backgrounds(&self) -> Markup {
+        let language = self.language;
+        html! {
+            @for period in self.no_data { (self.axis.period("nodata", *period, &language.text("legend-no-data"))) }
+            @for (period, status) in &self.series.outages {
+                @let status = probes::status_words(language, self.name, &gateway_status(*status));
+                @let key = if is_ping(self.name) { "chart-outage" } else { "chart-failure" };
+                @let text = tr!(language, key, status = status, age = age(period.1.seconds_since(period.0)));
+                (self.axis.period("outage", *period, &text))
+            }
+        }
+    }
+
+    /// One line through adjacent segments, with a vertical step from each to the next.
+    fn line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
+        let corners = adjacent.iter().flat_map(|Segment { period, points }| {
+            let start = points.first().map(|(_, value)| (period.0, *value));
+            let end = points.last().map(|(_, value)| (period.1, *value));
+            start.into_iter().chain(points.iter().copied()).chain(end)
+        });
+        let corners =
+            corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value)));
+        // A polyline does not accept percentages, hence the nested coordinate system.
+        html! { svg viewBox="0 0 100 100" preserveAspectRatio="none" { polyline points=(Vec::from_iter(corners).join(" ")) {} } }
+    }
+
+    /// A dot for each sample, with a hover area that reaches halfway to its neighbours.
+    fn markers(&self, segment: &Segment, scale: &Scale) -> Markup {
+        let Segment { period, points } = segment;
+        let x = |at| self.axis.x(at);
+        let middles = points
+            .iter()
+            .zip(points.iter().skip(1))
+            .map(|(a, b)| x(a.0).midpoint(x(b.0)));
+        let lefts = [x(period.0)].into_iter().chain(middles.clone());
+        let areas = lefts.zip(middles.chain([x(period.1)]));
+        html! {
+            @for ((at, value), (left, right)) in points.iter().zip(areas) {
+                g .sample {
+                    (tooltip(*at, &(scale.label)(*value)))
+                    rect x=(percent(left)) width=(percent(right - left)) height="100%" {}
+                    circle cx=(percent(x(*at))) cy=(percent(scale.y(*value))) r="2.5" {}
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,170 @@
+//! Implements `/v1/coverage`.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::filter::{CoverageFilter, Match};
+use crate::failover::core::coverage::{Counts, Finding, InstanceRow, Summary, UNCHECKED};
+use crate::operator::dashboard::api::{ApiError, Pagination, json};
+use crate::operator::dashboard::failover::api::Time;
+use crate::operator::dashboard::snapshot::SnapshotCache;
+
+/// Whether each instance would be recovered if its host failed.
+#[derive(Debug, Serialize, ToSchema)]
+struct CoverageReport<'a> {
+    /// When the leader last tried to make a report; null if it never has.
+    attempted_at: Option<Time>,
+    /// The error of that attempt, if it failed. The summary and the hosts then come from an earlier attempt.
+    error: Option<&'a str>,
+    summary: Option<CoverageSummary<'a>>,
+    /// Conditions that could prevent a recovery but are not checked.
+    unchecked: Vec<String>,
+    /// The matching hosts, sorted by name.
+    hosts: Vec<HostCoverage<'a>>,
+}
+
+/// The totals of a report, regardless of filters.
+#[derive(Debug, Serialize, ToSchema)]
+struct CoverageSummary<'a> {
+    /// When the report's input was collected.
+    at: Time,
+    hosts: ProtectionCounts,
+    instances: ProtectionCounts,
+    /// The number of instances that are on no host, such as shelved ones.
+    instances_without_host: usize,
+    /// Warnings about the whole report, such as observe mode.
+    findings: Vec<CoverageFinding<'a>>,
+}
+
+/// The number of hosts or instances at each protection level.
+#[derive(Debug, Serialize, ToSchema)]
+struct ProtectionCounts {
+    protected: usize,
+    unverified: usize,
+    needs_approval: usize,
+    unprotected: usize,
+}
+
+/// One compute host.
+#[derive(Debug, Serialize, ToSchema)]
+struct HostCoverage<'a> {
+    /// The agent's name, or Nova's if it has no agent.
+    host: &'a str,
+    cluster: &'a str,
+    /// In `observe` mode, the row shows what `auto` would do.
+    mode: &'a str,
+    /// For an instance without findings of its own: `protected`, `unverified`, `needs_approval` or `unprotected`.
+    protection: &'a str,
+    /// The host's findings, which apply to all its instances.
+    findings: Vec<CoverageFinding<'a>>,
+    /// Its matching instances, the least protected first.
+    instances: Vec<InstanceCoverage<'a>>,
+}
+
+/// One instance.
+#[derive(Debug, Serialize, ToSchema)]
+struct InstanceCoverage<'a> {
+    /// Instance UUID.
+    id: &'a str,
+    name: &'a str,
+    /// The worst effect of its own findings and its host's.
+    protection: &'a str,
+    findings: Vec<CoverageFinding<'a>>,
+}
+
+/// One gap or warning.
+#[derive(Debug, Serialize, ToSchema)]
+struct CoverageFinding<'a> {
+    /// A stable code, such as `local_disk`.
+    reason: &'a str,
+    /// The best protection level possible with this finding; `protected` marks a warning.
+    effect: &'a str,
+    message: &'a str,
+    /// How to fix it.
+    remedy: &'a str,
+}
+
+/// Get the latest coverage report of the leading decider.
+#[utoipa::path(
+    get,
+    path = "/v1/coverage",
+    tag = "decider",
+    params(CoverageFilter, Pagination),
+    responses(
+        (status = 200, body = CoverageReport),
+        (status = 400, description = "Invalid protection, reason or limit, or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(in crate::operator::dashboard) async fn coverage(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(filter): Query<CoverageFilter>,
+    Query(part): Query<Pagination>,
+) -> Result<Response, ApiError> {
+    let report = cache.coverage.latest(cache.failover.journal()?).await?;
+    tokio::task::block_in_place(|| {
+        let matches = filter.apply(&report.hosts);
+        let matches = matches.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+        json(&CoverageReport {
+            attempted_at: report.latest.as_ref().map(|it| it.attempted_at.into()),
+            error: report.error(),
+            summary: report.summary().map(summary),
+            unchecked: UNCHECKED.map(str::to_owned).into(),
+            hosts: part
+                .of(&matches, |it| &it.0.host)
+                .iter()
+                .map(host)
+                .collect(),
+        })
+    })
+}
+
+fn summary(summary: &Summary) -> CoverageSummary<'_> {
+    let counts = |counts: Counts| ProtectionCounts {
+        protected: counts.protected,
+        unverified: counts.unverified,
+        needs_approval: counts.needs_approval,
+        unprotected: counts.unprotected,
+    };
+    CoverageSummary {
+        at: summary.at.into(),
+        hosts: counts(summary.hosts),
+        instances: counts(summary.instances),
+        instances_without_host: summary.instances_without_host,
+        findings: summary.findings.iter().map(finding).collect(),
+    }
+}
+
+fn host<'r>((row, instances): &Match<'r>) -> HostCoverage<'r> {
+    HostCoverage {
+        host: &row.host,
+        cluster: &row.cluster,
+        mode: row.mode.as_str(),
+        protection: row.protection.as_str(),
+        findings: row.findings.iter().map(finding).collect(),
+        instances: instances.iter().copied().map(instance).collect(),
+    }
+}
+
+fn instance(row: &InstanceRow) -> InstanceCoverage<'_> {
+    InstanceCoverage {
+        id: &row.id,
+        name: &row.name,
+        protection: row.protection.as_str(),
+        findings: row.findings.iter().map(finding).collect(),
+    }
+}
+
+fn finding(finding: &Finding) -> CoverageFinding<'_> {
+    CoverageFinding {
+        reason: finding.reason.as_str(),
+        effect: finding.effect.as_str(),
+        message: &finding.message,
+        remedy: &finding.remedy,
+    }
+}

@@ -1,0 +1,72 @@
+//! Caches the published coverage report. Its rows take megabytes in a large cloud, so they are read only when the
+//! report or an incident changes.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Mutex;
+
+use crate::failover::core::coverage::{
+    HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest, Summary, add_incidents,
+};
+use crate::failover::journal::Journal;
+use crate::operator::dashboard::failover::or_empty;
+use crate::support::clock;
+
+/// Interval for checking the database for a newer report while there are clients.
+const CHECK_PERIOD: Duration = Duration::from_secs(1);
+
+/// The published report.
+#[derive(Debug, Default)]
+pub(super) struct Report {
+    /// The latest attempt to produce a report, or `None` if no leader has made one.
+    pub(super) latest: Option<Latest>,
+    /// Sorted by name.
+    pub(super) hosts: Vec<HostRow>,
+    /// The cache key: the published attempt, and the IDs and states of the open incidents.
+    basis: (Option<Latest>, Vec<(u64, &'static str)>),
+}
+
+/// The latest report, and when to check for a newer one.
+#[derive(Debug, Default)]
+pub(in crate::operator::dashboard) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
+
+impl CoverageCache {
+    pub(super) async fn latest(&self, journal: &Journal) -> Result<Arc<Report>, Arc<str>> {
+        let mut cached = self.0.lock().await;
+        let (report, due) = &mut *cached;
+        if due.is_none_or(|due| clock::now() >= due) {
+            let latest = or_empty(journal.published_one(LATEST_KIND, LATEST_NAME).await)?;
+            let mut latest = latest.map(|(_, latest)| latest);
+            let open = or_empty(journal.open_incidents().await)?;
+            let states = Vec::from_iter(open.iter().map(|it| (it.id, it.state())));
+            let basis = (latest.clone(), states);
+            if basis != report.basis {
+                let rows = or_empty(journal.published::<HostRow>(HOST_KIND).await)?;
+                let mut hosts = Vec::from_iter(rows.into_iter().map(|(_, _, row)| row));
+                hosts.sort_by(|a, b| a.host.cmp(&b.host));
+                if let Some(summary) = latest.as_mut().and_then(|it| it.summary.as_mut()) {
+                    add_incidents(summary, &mut hosts, &open);
+                }
+                *report = Arc::new(Report {
+                    latest,
+                    hosts,
+                    basis,
+                });
+            }
+            *due = Some(clock::now() + CHECK_PERIOD);
+        }
+        Ok(Arc::clone(report))
+    }
+}
+
+impl Report {
+    pub(super) fn summary(&self) -> Option<&Summary> {
+        self.latest.as_ref()?.summary.as_ref()
+    }
+
+    /// Why the latest attempt failed.
+    pub(super) fn error(&self) -> Option<&str> {
+        self.latest.as_ref()?.error.as_deref()
+    }
+}

@@ -1,0 +1,255 @@
+//! Renders the coverage page: totals, gaps by reason, and the least protected hosts and instances.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::cache::Report;
+use super::filter::{CoverageFilter, Match};
+use crate::failover::core::coverage::{
+    Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED,
+};
+use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::failover::{Failover, decider_status};
+use crate::operator::dashboard::fleet::choice;
+use crate::operator::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
+use crate::status::i18n::tr;
+use crate::support::text::{printable, sanitize};
+
+/// Maximum number of rows in the host table and in the instance table. Filters give access to the rest.
+const LISTED_MAX: usize = 200;
+
+pub(super) fn page(
+    cx: Context,
+    failover: &Failover,
+    report: &Report,
+    filter: &CoverageFilter,
+) -> Markup {
+    let main = html! {
+        h1 { (report.summary().map_or_else(|| cx.text("coverage-none"), |it| heading(cx, it))) }
+        (decider_status(cx, failover))
+        (notices(cx, report))
+        @if let Some(summary) = report.summary() {
+            p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
+            (counts(cx, summary.instances))
+            (gaps(cx, &report.hosts))
+            (form(cx, filter))
+            @match filter.apply(&report.hosts) {
+                Ok(matches) => { (instances(cx, filter, &matches)) (hosts(cx, &matches)) },
+                Err(error) => p .lost { (sanitize(&error)) },
+            }
+            p .faint { (tr!(cx.language, "coverage-unchecked", items = UNCHECKED.join("; "))) }
+        } @else {
+            p { (cx.text("coverage-none-advice")) }
+        }
+    };
+    let title = cx.text("page-coverage");
+    layout::page_at(cx, failover.now, Some("coverage"), &title, &main)
+}
+
+fn heading(cx: Context, summary: &Summary) -> String {
+    let mut reasons = summary.findings.iter().map(|finding| finding.reason);
+    let key = match reasons.any(|reason| reason == Reason::ObserveMode) {
+        true => "coverage-heading-observing",
+        false => "coverage-heading",
+    };
+    share(cx, key, summary.instances)
+}
+
+/// A message with the number of protected instances and the total.
+fn share(cx: Context, key: &str, counts: Counts) -> String {
+    let total: usize = Protection::ALL.map(|it| counts.get(it)).iter().sum();
+    tr!(cx.language, key, count = counts.protected, total = total)
+}
+
+/// Renders the errors and findings that apply to the whole report.
+fn notices(cx: Context, report: &Report) -> Markup {
+    let findings = report.summary().map_or(&[][..], |it| &it.findings);
+    html! {
+        @if report.error().is_some() || !findings.is_empty() {
+            ul .incidents aria-label=(cx.text("page-problems")) {
+                @if let Some(error) = report.error() {
+                    li .urgent { span { (tr!(cx.language, "coverage-failed", error = sanitize(error))) } }
+                }
+                @for finding in findings {
+                    li { span { (sanitize(&finding.message)) } p { (sanitize(&finding.remedy)) } }
+                }
+            }
+        }
+    }
+}
+
+fn counts(cx: Context, counts: Counts) -> Markup {
+    html! {
+        ul .counts aria-label=(cx.text("coverage-by-protection")) {
+            @for protection in Protection::ALL {
+                li { a href=(format!("?protection={protection}")) .(class(protection)) { strong { (counts.get(protection)) } " " (label(cx, protection)) } }
+            }
+        }
+    }
+}
+
+/// Renders one row per reason, so that the table's size does not grow with the cloud.
+fn gaps(cx: Context, hosts: &[HostRow]) -> Markup {
+    let mut totals: BTreeMap<Reason, (usize, usize)> = BTreeMap::new();
+    let mut examples: BTreeMap<Reason, &Finding> = BTreeMap::new();
+    for host in hosts {
+        for (reason, instances) in host.reasons() {
+            let total = totals.entry(reason).or_default();
+            *total = (total.0 + 1, total.1 + instances);
+        }
+        let own = host.instances.iter().flat_map(|it| &it.findings);
+        examples.extend(host.findings.iter().chain(own).map(|it| (it.reason, it)));
+    }
+    let rows = html! {
+        @for ((reason, (hosts, instances)), example) in totals.iter().zip(examples.values()) {
+            tr {
+                th scope="row" { a href=(format!("?reason={reason}")) translate="no" { (reason) } }
+                td {
+                    @if example.effect == Protection::Protected { span .badge.unknown { (cx.text("coverage-warning")) } }
+                    @else { (badge(cx, example.effect)) }
+                }
+                td { (hosts) }
+                td { (instances) }
+                td .wide { (sanitize(&example.remedy)) }
+            }
+        }
+    };
+    let columns = [
+        "column-reason",
+        "column-effect",
+        "column-hosts",
+        "column-instances",
+        "column-remedy",
+    ];
+    html! { @if !totals.is_empty() { div #gaps { (table(cx, &cx.text("coverage-gaps"), &columns, &rows)) } } }
+}
+
+fn form(cx: Context, filter: &CoverageFilter) -> Markup {
+    let protections = Protection::ALL.map(|it| (it.as_str(), label(cx, it)));
+    let reasons = Reason::ALL.map(|it| (it.as_str(), it.to_string()));
+    html! {
+        form role="search" {
+            label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
+            (choice(cx, "column-protection", "protection", protections.into_iter(), &filter.protection))
+            (choice(cx, "column-reason", "reason", reasons.into_iter(), &filter.reason))
+            button { (cx.text("page-apply")) }
+            @if *filter != CoverageFilter::default() { a href=(cx.url("coverage")) { (cx.text("fleet-clear")) } }
+        }
+    }
+}
+
+fn hosts(cx: Context, matches: &[Match<'_>]) -> Markup {
+    let mut hosts = Vec::from_iter(matches.iter().map(|(host, _)| *host));
+    hosts.sort_by_cached_key(|&host| {
+        (
+            Reverse((host.protection, host.worst())),
+            natural_key(&host.host),
+        )
+    });
+    let rows = html! {
+        @for host in hosts.iter().take(LISTED_MAX) {
+            tr {
+                th scope="row" { (host_filter(&host.host)) }
+                td { (badge(cx, host.protection)) }
+                td { (share(cx, "coverage-share", host.counts())) }
+                td .text { (findings(&host.findings)) }
+            }
+        }
+    };
+    let caption = match hosts.len() {
+        0 => cx.text("fleet-no-match"),
+        count @ ..=LISTED_MAX => tr!(cx.language, "fleet-hosts", count = count),
+        count => tr!(
+            cx.language,
+            "coverage-hosts-truncated",
+            shown = LISTED_MAX,
+            count = count
+        ),
+    };
+    let columns = [
+        "column-host",
+        "column-protection",
+        "column-protected",
+        "column-findings",
+    ];
+    table(cx, &caption, &columns, &rows)
+}
+
+/// Renders the matching instances. Without a filter, lists only instances that have findings of their own.
+fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Markup {
+    let is_filtered = *filter != CoverageFilter::default();
+    let mut instances = Vec::new();
+    for (host, matching) in matches {
+        let listed = matching
+            .iter()
+            .filter(|it| is_filtered || !it.findings.is_empty());
+        instances.extend(listed.map(|instance| (*host, *instance)));
+    }
+    instances.sort_by_key(|(_, instance)| Reverse(instance.protection));
+    let rows = html! {
+        @for (host, instance) in instances.iter().take(LISTED_MAX) {
+            tr {
+                th scope="row" translate="no" { (printable(&instance.name)) }
+                td { (badge(cx, instance.protection)) }
+                td { (host_filter(&host.host)) }
+                td .text {
+                    (findings(&instance.findings))
+                    @if instance.findings.is_empty() && !host.findings.is_empty() { span .faint { (cx.text("coverage-as-host")) } }
+                }
+                td { code { (printable(&instance.id)) } }
+            }
+        }
+    };
+    let key = if is_filtered {
+        "coverage-matching"
+    } else {
+        "coverage-instances"
+    };
+    let mut caption = tr!(cx.language, key, count = instances.len());
+    if instances.len() > LISTED_MAX {
+        caption = tr!(
+            cx.language,
+            "coverage-first",
+            caption = caption,
+            shown = LISTED_MAX
+        );
+    }
+    let columns = [
+        "column-name",
+        "column-protection",
+        "column-host",
+        "column-findings",
+        "column-uuid",
+    ];
+    html! { @if !instances.is_empty() { (table(cx, &caption, &columns, &rows)) } }
+}
+
+/// A link to this page for one host. A host without an agent has no page of its own.
+fn host_filter(host: &str) -> Markup {
+    html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
+}
+
+fn findings(findings: &[Finding]) -> Markup {
+    html! { @for finding in findings { p title=(finding.reason) { (sanitize(&finding.message)) } } }
+}
+
+fn badge(cx: Context, protection: Protection) -> Markup {
+    html! { span .badge.(class(protection)) { (label(cx, protection)) } }
+}
+
+fn label(cx: Context, protection: Protection) -> String {
+    cx.text(&format!("protection-{protection}"))
+}
+
+fn class(protection: Protection) -> &'static str {
+    match protection {
+        Protection::Protected => "reachable",
+        Protection::Unverified => "unknown",
+        Protection::NeedsApproval => "silent",
+        Protection::Unprotected => "lost",
+    }
+}

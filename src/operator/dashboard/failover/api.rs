@@ -1,0 +1,385 @@
+//! Implements the deciders' and incidents' routes under `/v1`.
+//!
+//! The stored records can change between releases, so the JSON has its own types. Times are by the database's clock.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+use serde::Serialize;
+use utoipa::ToSchema;
+
+use super::cache::Failover;
+use super::commands::{self, OperatorCommand};
+use super::details::{AffectedInstance, Details, IncidentQuery};
+use super::summary::grace_end;
+use crate::failover::core::{Assessment, GateReport, Incident, Need, Opener};
+use crate::failover::journal::{Entry, RunningDecider};
+use crate::model::UtcTime;
+use crate::operator::dashboard::api::{ApiError, json};
+use crate::operator::dashboard::snapshot::SnapshotCache;
+
+/// A time by the database clock (ISO 8601, UTC, no zone suffix).
+#[derive(Debug, Serialize, ToSchema)]
+pub(in crate::operator::dashboard) struct Time(String);
+
+impl From<UtcTime> for Time {
+    fn from(at: UtcTime) -> Self {
+        Time(at.to_string())
+    }
+}
+
+/// The running deciders.
+#[derive(Debug, Serialize, ToSchema)]
+struct DeciderList<'a> {
+    now: Time,
+    /// Whether a decider has ever used this database.
+    has_run: bool,
+    /// The deciders, with the leader first.
+    deciders: Vec<DeciderView<'a>>,
+}
+
+/// A decider that has announced itself within the last 10 seconds.
+#[derive(Debug, Serialize, ToSchema)]
+struct DeciderView<'a> {
+    host: &'a str,
+    version: &'a str,
+    seen_at: Time,
+    is_leader: bool,
+    /// Null if its version is too new for this server.
+    status: Option<DeciderStatusView<'a>>,
+}
+
+/// A decider's settings.
+#[derive(Debug, Serialize, ToSchema)]
+struct DeciderStatusView<'a> {
+    /// `observe`, `approve` or `auto`, for the clusters that `cluster_modes` does not list.
+    mode: &'a str,
+    cluster_modes: BTreeMap<String, String>,
+    /// Whether its stop file exists.
+    is_stopped: bool,
+    /// Inputs for which the decider has no data source.
+    missing: Vec<String>,
+    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    hosts_in_shared_outage: usize,
+    /// Conditions that would currently block a failover, with a description for each code. Only the leader reports
+    /// them.
+    blockers: BTreeMap<&'a str, &'a str>,
+}
+
+/// Open incidents and then closed ones, each newest first.
+#[derive(Debug, Serialize, ToSchema)]
+struct IncidentList<'a> {
+    now: Time,
+    incidents: Vec<IncidentSummary<'a>>,
+    /// Whether closed incidents beyond the newest 200 were left out.
+    is_truncated: bool,
+}
+
+/// One failure of one host.
+#[derive(Debug, Serialize, ToSchema)]
+struct IncidentSummary<'a> {
+    id: u64,
+    host: &'a str,
+    /// Empty if the host has no cluster.
+    cluster: &'a str,
+    /// `cancelled`, `recovered` or `abandoned` once closed; before that, `needs_operator` or the phase.
+    state: &'a str,
+    /// `failed`, `fencing`, `fenced`, `evacuating`, `evacuated`, `recovering` or `releasing`.
+    phase: &'a str,
+    /// `failed_storage`, `failed_powered_off`, `failed_dead`, `hung` or `drill`.
+    verdict: &'a str,
+    /// The first evidence of the failure.
+    failed_at: Time,
+    opened_at: Time,
+    /// When the grace period is expected to end; null unless a leader is counting it down.
+    grace_ends_at: Option<Time>,
+    /// In `observe` mode, when `auto` would have fenced the host.
+    would_fence_at: Option<Time>,
+    /// When the host was confirmed off.
+    fenced_at: Option<Time>,
+    /// When the host was healthy again without a fence.
+    returned_at: Option<Time>,
+    closed_at: Option<Time>,
+    /// How the incident ended; null while it is open.
+    outcome: Option<&'a str>,
+    approval: Option<ApprovalView<'a>>,
+    /// Issues that only an operator can resolve; empty once the incident is closed.
+    needs: Vec<NeedView<'a>>,
+    /// The commands that an operator can currently choose between.
+    commands: Vec<OperatorCommand>,
+    /// The number of instances in each state, once the evacuation is planned.
+    instance_counts: BTreeMap<&'static str, usize>,
+}
+
+/// An operator's permission to fence.
+#[derive(Debug, Serialize, ToSchema)]
+struct ApprovalView<'a> {
+    by: &'a str,
+    reason: &'a str,
+    at: Time,
+    until: Time,
+}
+
+/// An issue that only an operator can resolve.
+#[derive(Debug, Serialize, ToSchema)]
+struct NeedView<'a> {
+    /// The name of its runbook, such as `approval` or `fence_failed`.
+    code: &'a str,
+    message: &'a str,
+}
+
+/// An incident with its gates, instances and timeline.
+#[derive(Debug, Serialize, ToSchema)]
+struct IncidentDetails<'a> {
+    now: Time,
+    incident: IncidentSummary<'a>,
+    assessment: Option<AssessmentView<'a>>,
+    /// Sorted by name.
+    instances: &'a [AffectedInstance],
+    /// The number of instances left out of the list. A mass outage omits them until the evacuation is planned.
+    instances_omitted: usize,
+    /// The journal's entries, oldest first.
+    timeline: Vec<TimelineEntry<'a>>,
+}
+
+/// Why the host is or was fenced, or is not.
+#[derive(Debug, Serialize, ToSchema)]
+struct AssessmentView<'a> {
+    at: Time,
+    /// True for the leader's current view; false for the journal's record of the latest decision about the fence.
+    is_live: bool,
+    /// The mode of the host's cluster.
+    mode: &'a str,
+    verdict: &'a str,
+    evidence: &'a str,
+    /// Null unless the verdict is a failure.
+    grace: Option<GraceView<'a>>,
+    gates: Vec<GateView<'a>>,
+    /// Inputs for which the decider has no data source.
+    missing: Vec<String>,
+}
+
+/// The wait before a failed host is fenced.
+#[derive(Debug, Serialize, ToSchema)]
+struct GraceView<'a> {
+    seconds: u64,
+    /// The time left at the moment of the assessment, rounded up.
+    remaining_seconds: u64,
+    /// Why the grace period differs from the configured one; empty if it does not.
+    detail: &'a str,
+}
+
+/// One condition for fencing.
+#[derive(Debug, Serialize, ToSchema)]
+struct GateView<'a> {
+    /// The gate's name, such as `mass_failure`.
+    gate: &'a str,
+    is_open: bool,
+    /// The measured values and thresholds behind the gate's state.
+    detail: &'a str,
+    /// For a closed gate: `waiting`, `approval`, `operator` or `configuration`.
+    opened_by: Option<&'a str>,
+    /// How to open the gate; empty if it is open.
+    remedy: &'a str,
+}
+
+/// A journal entry.
+#[derive(Debug, Serialize, ToSchema)]
+struct TimelineEntry<'a> {
+    at: Time,
+    /// The entry's type, such as `opened`, `action`, `phase` or `instance`.
+    kind: &'a str,
+    message: &'a str,
+}
+
+/// List the running deciders and their modes.
+#[utoipa::path(
+    get,
+    path = "/v1/deciders",
+    tag = "decider",
+    responses(
+        (status = 200, body = DeciderList),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(in crate::operator::dashboard) async fn deciders(
+    State(cache): State<Arc<SnapshotCache>>,
+) -> Result<Response, ApiError> {
+    let failover = cache.failover.latest().await?;
+    json(&DeciderList {
+        now: failover.now.into(),
+        has_run: failover.has_run,
+        deciders: failover.deciders.iter().map(decider).collect(),
+    })
+}
+
+/// List all open incidents and the recently closed ones.
+#[utoipa::path(
+    get,
+    path = "/v1/incidents",
+    tag = "decider",
+    params(IncidentQuery),
+    responses(
+        (status = 200, body = IncidentList),
+        (status = 400, description = "Invalid time, ambiguous host name or duplicate parameter"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(in crate::operator::dashboard) async fn incidents(
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(query): Query<IncidentQuery>,
+) -> Result<Response, ApiError> {
+    let failover = cache.failover.latest().await?;
+    let listing = query.read(&cache, failover.now).await?;
+    let listing = listing.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+    let incidents = listing.incidents.iter();
+    json(&IncidentList {
+        now: failover.now.into(),
+        incidents: incidents.map(|it| summary(&failover, it)).collect(),
+        is_truncated: listing.is_truncated,
+    })
+}
+
+/// Get one incident with its gates, instances and timeline.
+#[utoipa::path(
+    get,
+    path = "/v1/incidents/{id}",
+    tag = "decider",
+    params(("id" = u64, Path, description = "The incident's ID")),
+    responses(
+        (status = 200, body = IncidentDetails),
+        (status = 400, description = "The ID is not a number"),
+        (status = 404, description = "Incident not found", body = ApiError, content_type = "application/problem+json"),
+        (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
+    )
+)]
+pub(in crate::operator::dashboard) async fn incident(
+    State(cache): State<Arc<SnapshotCache>>,
+    Path(id): Path<String>,
+) -> Result<Response, ApiError> {
+    let invalid = "invalid incident ID: expected a number";
+    let id = id
+        .parse()
+        .map_err(|_| ApiError::new(StatusCode::BAD_REQUEST, invalid))?;
+    let details = Details::read(&cache, cache.failover.latest().await?, id).await?;
+    let details =
+        details.ok_or_else(|| ApiError::new(StatusCode::NOT_FOUND, "incident not found"))?;
+    let is_live = details.failover.preview(&details.incident).is_some();
+    let assessed = details.assessment.as_ref();
+    json(&IncidentDetails {
+        now: details.failover.now.into(),
+        incident: summary(&details.failover, &details.incident),
+        assessment: assessed.map(|(at, it)| assessment(*at, is_live, it)),
+        instances: &details.instances,
+        instances_omitted: details.instances_omitted,
+        timeline: details.timeline.iter().map(entry).collect(),
+    })
+}
+
+fn decider(decider: &RunningDecider) -> DeciderView<'_> {
+    let status = decider.status.as_ref().map(|status| {
+        let modes = status.cluster_modes.iter();
+        DeciderStatusView {
+            mode: status.mode.as_str(),
+            cluster_modes: modes
+                .map(|(cluster, mode)| (cluster.clone(), mode.to_string()))
+                .collect(),
+            is_stopped: status.is_stopped,
+            hosts_in_shared_outage: status.hosts_in_shared_outage,
+            blockers: status
+                .blockers
+                .iter()
+                .map(|it| (&*it.code, &*it.message))
+                .collect(),
+            missing: status.missing.clone(),
+        }
+    });
+    DeciderView {
+        host: &decider.host,
+        version: &decider.version,
+        seen_at: decider.seen_at.into(),
+        is_leader: decider.is_leader,
+        status,
+    }
+}
+
+fn summary<'a>(failover: &Failover, incident: &'a Incident) -> IncidentSummary<'a> {
+    let mut instance_counts = BTreeMap::new();
+    for instance in incident.instances.values() {
+        *instance_counts.entry(instance.state.as_str()).or_default() += 1;
+    }
+    let (closed, preview) = (incident.closed.as_ref(), failover.preview(incident));
+    let needs = incident.needs.iter().filter(|_| closed.is_none());
+    IncidentSummary {
+        id: incident.id,
+        host: &incident.host,
+        cluster: &incident.cluster,
+        state: incident.state(),
+        phase: incident.phase.as_str(),
+        verdict: incident.verdict.as_str(),
+        failed_at: incident.failed_at.into(),
+        opened_at: incident.opened_at.into(),
+        grace_ends_at: preview
+            .and_then(|it| grace_end(&it.preview))
+            .map(Time::from),
+        would_fence_at: incident.would_fence_at.map(Time::from),
+        fenced_at: incident.fenced_at.map(Time::from),
+        returned_at: incident.returned_at.map(Time::from),
+        closed_at: closed.map(|closure| closure.at.into()),
+        outcome: closed.map(|closure| closure.message.as_str()),
+        approval: incident.approval.as_ref().map(|it| ApprovalView {
+            by: &it.by,
+            reason: &it.reason,
+            at: it.at.into(),
+            until: it.until.into(),
+        }),
+        needs: needs.map(need).collect(),
+        commands: commands::pending(incident),
+        instance_counts,
+    }
+}
+
+fn need(need: &Need) -> NeedView<'_> {
+    NeedView {
+        code: need.code.as_str(),
+        message: &need.message,
+    }
+}
+
+fn assessment(at: UtcTime, is_live: bool, assessment: &Assessment) -> AssessmentView<'_> {
+    AssessmentView {
+        at: at.into(),
+        is_live,
+        mode: assessment.mode.as_str(),
+        verdict: assessment.verdict.as_str(),
+        evidence: &assessment.evidence,
+        grace: assessment.grace.as_ref().map(|grace| GraceView {
+            seconds: grace.seconds,
+            remaining_seconds: grace.remaining_seconds,
+            detail: &grace.detail,
+        }),
+        gates: assessment.gates.iter().map(gate).collect(),
+        missing: assessment.missing.clone(),
+    }
+}
+
+fn gate(gate: &GateReport) -> GateView<'_> {
+    GateView {
+        gate: gate.gate.as_str(),
+        is_open: gate.is_open,
+        detail: &gate.detail,
+        opened_by: gate.opened_by.map(Opener::as_str),
+        remedy: &gate.remedy,
+    }
+}
+
+fn entry(entry: &Entry) -> TimelineEntry<'_> {
+    TimelineEntry {
+        at: entry.at.into(),
+        kind: &entry.kind,
+        message: &entry.message,
+    }
+}

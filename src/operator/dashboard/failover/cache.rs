@@ -1,0 +1,211 @@
+//! Polls the journal for the deciders and the open incidents while there are clients, who all share the result.
+//!
+//! This is separate from the fleet's snapshot, so that a missing or slow journal cannot break the other pages.
+
+use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Notify, watch};
+
+use crate::failover::core::{Incident, Phase};
+use crate::failover::daemon::live::{self, LivePreview};
+use crate::failover::journal::{
+    DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider,
+};
+use crate::model::{Secret, UtcTime};
+use crate::support::clock;
+use crate::support::log::Chain;
+
+/// Minimum pause between two reads.
+const PAUSE_MIN: Duration = Duration::from_millis(500);
+/// The pause is at least this many times as long as the read, so that a mass outage does not keep the database busy.
+const PAUSE_FACTOR: u32 = 4;
+/// The pause while no decider has ever run, or after a failed read, since a retry needs a new connection.
+const IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// How long the fleet and host pages wait for the journal.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// How long those pages may show an overdue result after that wait times out.
+const OVERDUE_MAX: Duration = Duration::from_secs(10);
+
+/// The decider's state at one moment.
+#[derive(Debug)]
+pub(in crate::operator::dashboard) struct Failover {
+    pub(in crate::operator::dashboard) now: UtcTime,
+    /// Whether any decider has ever held the lease.
+    pub(super) has_run: bool,
+    /// The running deciders, with the leader first.
+    pub(super) deciders: Vec<RunningDecider>,
+    /// The open incidents: those that need an operator first, then newest first.
+    pub(in crate::operator::dashboard) open: Vec<Incident>,
+    /// Live previews, only from a leader that is still publishing.
+    previews: Vec<LivePreview>,
+    last_entry: u64,
+}
+
+/// The decider's state, or why it could not be read.
+pub(in crate::operator::dashboard) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
+
+/// The result of one read.
+#[derive(Debug, Clone)]
+pub(in crate::operator::dashboard) struct Poll {
+    result: FailoverResult,
+    /// A hash of the state. It changes when open pages should be refreshed.
+    pub(in crate::operator::dashboard) fingerprint: u64,
+    /// When the next read begins, if there are clients.
+    next_at: Instant,
+}
+
+/// The latest [`Failover`].
+pub(in crate::operator::dashboard) struct FailoverCache {
+    /// The journal, or an error if the database URL is invalid.
+    journal: Result<Journal, Arc<str>>,
+    newest: watch::Sender<Option<Poll>>,
+    wanted: Notify,
+}
+
+impl FailoverCache {
+    pub(in crate::operator::dashboard) fn new(connection: &Secret) -> Self {
+        FailoverCache {
+            journal: Journal::new(connection).map_err(|error| Chain(&error).to_string().into()),
+            newest: watch::Sender::new(None),
+            wanted: Notify::new(),
+        }
+    }
+
+    /// Polls until the runtime ends.
+    pub(in crate::operator::dashboard) async fn read(&self) -> Infallible {
+        loop {
+            if self.newest.receiver_count() == 0 {
+                self.wanted.notified().await;
+            }
+            let began = clock::now();
+            let result = self.load().await;
+            let pause = match &result {
+                Ok(failover) if failover.has_run => PAUSE_MIN,
+                _ => IDLE_PAUSE,
+            };
+            let next_at = clock::now() + pause.max((clock::now() - began) * PAUSE_FACTOR);
+            self.newest.send_replace(Some(Poll {
+                fingerprint: result.as_ref().map_or(0, |failover| failover.fingerprint()),
+                result,
+                next_at,
+            }));
+            tokio::time::sleep_until(next_at.into()).await;
+        }
+    }
+
+    /// Returns the latest state if it is recent, or else waits for the next poll.
+    pub(in crate::operator::dashboard) async fn latest(&self) -> FailoverResult {
+        let mut newest = self.newest.subscribe();
+        let known = newest.borrow_and_update().clone();
+        if let Some(poll) = known.filter(|poll| clock::now() < poll.next_at) {
+            return poll.result;
+        }
+        self.wanted.notify_one();
+        // The sender outlives this call.
+        let _ = newest.changed().await;
+        let poll = newest.borrow().clone();
+        poll.map_or_else(|| Err("the server is shutting down".into()), |it| it.result)
+    }
+
+    /// Like [`Self::latest`], but waits at most `WAIT_MAX`. For pages that are useful without the decider's state.
+    pub(in crate::operator::dashboard) async fn latest_or_fallback(&self) -> FailoverResult {
+        if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
+            return latest;
+        }
+        let known = self.newest.borrow().clone();
+        let known = known.filter(|poll| clock::now() < poll.next_at + OVERDUE_MAX);
+        known.map_or_else(
+            || Err("the database has not answered yet".into()),
+            |it| it.result,
+        )
+    }
+
+    /// Subscribes to all further polls. Polling continues as long as the receiver exists.
+    pub(in crate::operator::dashboard) fn follow(&self) -> watch::Receiver<Option<Poll>> {
+        self.wanted.notify_one();
+        self.newest.subscribe()
+    }
+
+    pub(in crate::operator::dashboard) fn journal(&self) -> Result<&Journal, Arc<str>> {
+        self.journal.as_ref().map_err(Arc::clone)
+    }
+
+    async fn load(&self) -> FailoverResult {
+        let journal = self.journal()?;
+        let mut failover = Failover {
+            now: journal.now().await.map_err(|error| describe(&error))?,
+            has_run: false,
+            deciders: Vec::new(),
+            open: Vec::new(),
+            previews: Vec::new(),
+            last_entry: 0,
+        };
+        or_empty(failover.fill(journal).await)?;
+        Ok(Arc::new(failover))
+    }
+}
+
+impl Failover {
+    async fn fill(&mut self, journal: &Journal) -> Result<(), JournalError> {
+        self.deciders = journal.deciders().await?;
+        self.has_run = !self.deciders.is_empty() || journal.has_had_leader().await?;
+        if !self.has_run {
+            return Ok(());
+        }
+        self.last_entry = journal.last_entry_id().await?;
+        self.open = journal.open_incidents().await?;
+        self.open.sort_by_key(|incident| incident.needs.is_empty());
+        if self.leader().is_some() && self.open.iter().any(|it| it.phase == Phase::Failed) {
+            let (now, lifetime) = (self.now, LEASE_DURATION.as_secs_f64());
+            self.previews = live::read(journal).await?;
+            self.previews
+                .retain(|it| now.seconds_since(it.preview.at).abs() < lifetime);
+        }
+        Ok(())
+    }
+
+    pub(super) fn leader(&self) -> Option<&RunningDecider> {
+        self.deciders.first().filter(|decider| decider.is_leader)
+    }
+
+    pub(super) fn leader_status(&self) -> Option<&DeciderStatus> {
+        self.leader()?.status.as_ref()
+    }
+
+    /// The leader's current view of an incident that awaits its fence.
+    pub(super) fn preview(&self, incident: &Incident) -> Option<&LivePreview> {
+        let is_pending = incident.phase == Phase::Failed && incident.closed.is_none();
+        let mut previews = self.previews.iter();
+        previews.find(|it| is_pending && it.preview.incident == incident.id)
+    }
+
+    fn fingerprint(&self) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        let previews = live::outline(self.previews.iter().map(|it| &it.preview));
+        (self.has_run, self.last_entry, &self.open, previews).hash(&mut hasher);
+        for decider in &self.deciders {
+            let status = decider.status.as_ref();
+            let outage = status.map(|it| it.hosts_in_shared_outage);
+            let status = status.map(|it| (it.mode, &it.cluster_modes, it.is_stopped, &it.blockers));
+            (&decider.host, decider.is_leader, status, outage).hash(&mut hasher);
+        }
+        hasher.finish()
+    }
+}
+
+/// Converts a journal result, treating a database without the decider's tables as one with empty tables.
+pub(in crate::operator::dashboard) fn or_empty<T: Default>(
+    result: Result<T, JournalError>,
+) -> Result<T, Arc<str>> {
+    match result {
+        Err(JournalError::NotMigrated) => Ok(T::default()),
+        result => result.map_err(|error| describe(&error)),
+    }
+}
+
+fn describe(error: &JournalError) -> Arc<str> {
+    Chain(error).to_string().into()
+}

@@ -1,0 +1,266 @@
+//! Reads a list of incidents, or one incident with its gates, instances and timeline.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::cache::{Failover, or_empty};
+use crate::failover::core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
+use crate::failover::journal::{Entry, IncidentFilter};
+use crate::model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
+use crate::operator::dashboard::layout::natural_key;
+use crate::operator::dashboard::snapshot::SnapshotCache;
+use crate::status::identity::ambiguous_words;
+
+/// Maximum number of closed incidents in a list. The newest are kept.
+const CLOSED_MAX: u16 = 200;
+
+/// How long an incident request waits for the fleet snapshot, its fallback source of instances.
+const FLEET_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// The states of an instance before its evacuation is planned.
+pub(super) const EVACUABLE: &str = "evacuable";
+pub(super) const EXCLUDED: &str = "excluded";
+pub(super) const REPORTED: &str = "reported";
+
+/// Selects incidents.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(in crate::operator::dashboard) struct IncidentQuery {
+    /// Also list the incidents closed since this time in UTC, or within this age, such as `30d`. Default: `7d`.
+    pub(super) since: String,
+    /// Only list incidents of this host.
+    pub(super) host: String,
+}
+
+/// The open incidents, and then the closed ones.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) incidents: Vec<Incident>,
+    /// Whether older closed incidents were left out.
+    pub(super) is_truncated: bool,
+}
+
+/// All the data shown for one incident.
+#[derive(Debug)]
+pub(super) struct Details {
+    pub(super) failover: Arc<Failover>,
+    pub(super) incident: Incident,
+    /// The current assessment while a fence is pending, or else the journalled assessment behind the latest fence
+    /// decision.
+    pub(super) assessment: Option<(UtcTime, Assessment)>,
+    pub(super) instances: Vec<AffectedInstance>,
+    pub(super) instances_omitted: usize,
+    pub(super) timeline: Vec<Entry>,
+}
+
+/// An instance of the failed host.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct AffectedInstance {
+    /// Instance UUID.
+    pub(super) id: String,
+    pub(super) name: String,
+    /// Before the evacuation: `evacuable`, `excluded`, or `reported` if only the host's agent lists it. From then on:
+    /// `planned`, `requested`, `moving`, `moved`, `recovered`, `no_capacity`, `refused`, `unanswered`, `failed`,
+    /// `ineligible`, `disk_replaced`, `opted_out` or `deleted`.
+    pub(super) state: &'static str,
+    /// When the instance entered its state; null before the evacuation.
+    #[serde(serialize_with = "as_text")]
+    #[schema(value_type = Option<String>)]
+    pub(super) since: Option<UtcTime>,
+    /// The name of the destination host in Nova.
+    pub(super) destination: Option<String>,
+    /// The reason for the instance's state; may be empty.
+    pub(super) detail: String,
+}
+
+impl IncidentQuery {
+    /// Reads the selected incidents. The inner error describes an invalid parameter.
+    pub(super) async fn read(
+        &self,
+        cache: &SnapshotCache,
+        now: UtcTime,
+    ) -> Result<Result<Listing, String>, Arc<str>> {
+        let journal = cache.failover.journal()?;
+        let since = Some(self.since.trim()).filter(|since| !since.is_empty());
+        let closed_since = match parse_time(since.unwrap_or("7d"), now, Direction::Past) {
+            Ok(since) => since,
+            Err(error) => return Ok(Err(error.to_string())),
+        };
+        let name = Some(self.host.trim()).filter(|name| !name.is_empty());
+        let hosts = match name {
+            Some(_) => or_empty(journal.hosts().await)?,
+            None => Vec::new(),
+        };
+        let host = match name.map(|name| resolve(&hosts, name)).transpose() {
+            Ok(host) => host,
+            Err(error) => return Ok(Err(error)),
+        };
+        let filter = IncidentFilter {
+            host,
+            closed_since,
+            closed_max: u32::from(CLOSED_MAX) + 1,
+        };
+        let mut incidents = or_empty(journal.incidents(filter).await)?;
+        let closed = incidents.iter().filter(|it| it.closed.is_some());
+        let is_truncated = closed.count() > CLOSED_MAX.into();
+        incidents.truncate(incidents.len() - usize::from(is_truncated));
+        Ok(Ok(Listing {
+            incidents,
+            is_truncated,
+        }))
+    }
+}
+
+/// Resolves any spelling of a host name to the name that its agent reports.
+fn resolve<'h>(hosts: &'h [String], name: &'h str) -> Result<&'h str, String> {
+    match HostNames::from_iter(hosts.iter().map(String::as_str)).resolve(name) {
+        Resolved::Host(host) => Ok(host),
+        Resolved::Unknown => Ok(name),
+        Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts)),
+    }
+}
+
+impl Details {
+    /// Reads an incident's details. Returns `None` if the incident does not exist.
+    pub(super) async fn read(
+        cache: &SnapshotCache,
+        failover: Arc<Failover>,
+        id: u64,
+    ) -> Result<Option<Details>, Arc<str>> {
+        let journal = cache.failover.journal()?;
+        let Some(incident) = or_empty(journal.incident(id).await)? else {
+            return Ok(None);
+        };
+        let timeline = or_empty(journal.timeline(id).await)?;
+        let live = failover.preview(&incident);
+        let preview = live.map(|live| &live.preview);
+        let assessment = match (preview, decided_at(&timeline)) {
+            (Some(preview), _) => Some((preview.at, preview.assessment.clone())),
+            (None, Some(at)) => or_empty(journal.basis_at(&incident.host, at).await)?
+                .map(|basis| (basis.case.at, basis.assessment)),
+            (None, None) => None,
+        };
+        let mut instances = instances(cache, &incident, preview).await;
+        instances.sort_by(|a, b| natural_key(&a.name).cmp(&natural_key(&b.name)));
+        let instances_omitted = live.map_or(0, |live| live.omitted);
+        Ok(Some(Details {
+            failover,
+            incident,
+            assessment,
+            instances,
+            instances_omitted,
+            timeline,
+        }))
+    }
+}
+
+/// The time of the latest entry that records a decision for or against the fence.
+fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
+    let is = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
+    let enters = |entry: &Entry, phase: Phase| {
+        let entered = entry.message.split_once(':').map(|(phase, _)| phase);
+        is(entry, EventKind::Phase) && entered == Some(phase.as_str())
+    };
+    let (mut at, mut is_pending) = (None, true);
+    for entry in timeline {
+        let starts = is(entry, EventKind::Opened) || enters(entry, Phase::Failed);
+        let fences = enters(entry, Phase::Fencing) || enters(entry, Phase::Fenced);
+        let holds = is(entry, EventKind::Held) || is(entry, EventKind::WouldFence);
+        if starts || is_pending && (fences || holds) {
+            (at, is_pending) = (Some(entry.at), !fences);
+        }
+    }
+    at
+}
+
+/// Returns the evacuation's instances, falling back to the preview's and then to those that the host's agent last
+/// reported.
+async fn instances(
+    cache: &SnapshotCache,
+    incident: &Incident,
+    preview: Option<&Preview>,
+) -> Vec<AffectedInstance> {
+    let is_unplanned = [Phase::Failed, Phase::Fencing, Phase::Fenced].contains(&incident.phase);
+    if !incident.instances.is_empty() || incident.closed.is_some() || !is_unplanned {
+        return incident.instances.iter().map(planned).collect();
+    }
+    if let Some(preview) = preview.filter(|preview| !preview.instances.is_empty()) {
+        return preview.instances.iter().map(prospective).collect();
+    }
+    let Ok(Ok(fleet)) = tokio::time::timeout(FLEET_WAIT_MAX, cache.latest()).await else {
+        return Vec::new();
+    };
+    let Ok(host) = cache.hosts(&fleet, &[incident.host.as_str()].into()).await else {
+        return Vec::new();
+    };
+    let all = host.instances.iter();
+    all.filter(|it| it.place != Place::Gone)
+        .map(|it| unplanned(&it.uuid, it.name.as_deref().unwrap_or_default(), REPORTED))
+        .collect()
+}
+
+fn planned((id, instance): (&String, &Instance)) -> AffectedInstance {
+    AffectedInstance {
+        id: id.clone(),
+        name: instance.name.clone(),
+        state: instance.state.as_str(),
+        since: Some(instance.since),
+        destination: instance.destination.clone(),
+        detail: instance.detail.clone(),
+    }
+}
+
+fn prospective(prospect: &Prospect) -> AffectedInstance {
+    let state = prospect.exclusion.as_ref().map_or(EVACUABLE, |_| EXCLUDED);
+    AffectedInstance {
+        detail: prospect.exclusion.clone().unwrap_or_default(),
+        ..unplanned(&prospect.id, &prospect.name, state)
+    }
+}
+
+fn unplanned(id: &str, name: &str, state: &'static str) -> AffectedInstance {
+    AffectedInstance {
+        id: id.to_owned(),
+        name: name.to_owned(),
+        state,
+        since: None,
+        destination: None,
+        detail: String::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shown_gates_come_from_the_latest_fence_decision() {
+        let steps = [
+            ("opened", "failed_dead: silent", 0),
+            ("action", "disabling the Nova service", 0),
+            ("held", "not fencing", 2),
+            ("phase", "fencing: all gates are open", 3),
+            ("phase", "fenced: off", 3),
+            ("phase", "fencing: the fenced host is running", 3),
+            ("phase", "failed: the host has failed again", 6),
+            ("phase", "releasing: the host came back", 6),
+        ];
+        let mut timeline = Vec::new();
+        for (micros, (kind, message, expected)) in (0..).zip(steps) {
+            timeline.push(Entry {
+                id: 1,
+                at: UtcTime::from_unix_micros(micros),
+                host: String::new(),
+                incident: Some(1),
+                kind: kind.to_owned(),
+                message: message.to_owned(),
+            });
+            let at = decided_at(&timeline).map(UtcTime::unix_micros);
+            assert_eq!(at, Some(expected), "after {message}");
+        }
+    }
+}

@@ -1,0 +1,45 @@
+//! Handles requests for the incident pages.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Query, State};
+use axum::http::StatusCode;
+use axum::response::Response;
+
+use super::details::{Details, IncidentQuery};
+use super::{incident, list};
+use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::pages::respond;
+use crate::operator::dashboard::snapshot::SnapshotCache;
+
+pub(in crate::operator::dashboard) async fn incidents(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Query(query): Query<IncidentQuery>,
+) -> Response {
+    let page = async {
+        let failover = cache.failover.latest().await?;
+        let listing = query.read(&cache, failover.now).await?;
+        Ok(list::page(cx, &failover, &query, &listing))
+    };
+    respond(cx, page.await)
+}
+
+pub(in crate::operator::dashboard) async fn incident(
+    cx: Context,
+    State(cache): State<Arc<SnapshotCache>>,
+    Path(id): Path<String>,
+) -> Response {
+    let page = async {
+        let failover = cache.failover.latest().await?;
+        let details = match id.parse() {
+            Ok(id) => Details::read(&cache, Arc::clone(&failover), id).await?,
+            Err(_) => None,
+        };
+        Ok(match details {
+            Some(details) => (StatusCode::OK, incident::page(cx, &details)),
+            None => (StatusCode::NOT_FOUND, incident::unknown(cx, &failover, &id)),
+        })
+    };
+    respond(cx, page.await)
+}

@@ -1,0 +1,270 @@
+//! Renders the decider's status and the summary of an incident, which several pages show.
+//!
+//! Pure: no I/O and no clock.
+
+use maud::{Markup, html};
+
+use super::cache::{Failover, FailoverResult};
+use crate::failover::core::coverage::Reason;
+use crate::failover::core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
+use crate::failover::journal::DeciderStatus;
+use crate::model::UtcTime;
+use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::layout::{self, countdown, iso};
+use crate::status::i18n::tr;
+use crate::status::{HostView, Problem, open_incidents};
+use crate::support::text::{age, printable, sanitize};
+
+/// Maximum number of incidents on the fleet page. A link leads to the full list.
+const CARDS_MAX: usize = 5;
+
+/// The decider's status and the open incidents, of one host or of all, each with its symptoms among `problems`.
+pub(in crate::operator::dashboard) fn overview(
+    cx: Context,
+    failover: &FailoverResult,
+    problems: &[Problem],
+    host: Option<&str>,
+) -> Markup {
+    let failover = match failover {
+        Ok(failover) => failover,
+        Err(error) => {
+            return html! { p .decider.silent { (tr!(cx.language, "decider-unreadable", error = &**error)) } };
+        }
+    };
+    let open = failover.open.iter();
+    let open = Vec::from_iter(open.filter(|it| host.is_none_or(|host| it.host == host)));
+    html! {
+        @if host.is_none() || !open.is_empty() { (decider_status(cx, failover)) }
+        @if !open.is_empty() {
+            ul .failovers aria-label=(cx.text("incident-open")) {
+                @for incident in open.iter().take(CARDS_MAX) { (card(cx, failover, incident, problems)) }
+                @if open.len() > CARDS_MAX {
+                    li { a href=(cx.url("incidents")) { (tr!(cx.language, "incident-all-open", count = open.len())) } }
+                }
+            }
+        }
+    }
+}
+
+/// Returns the open incidents, or none if the journal could not be read.
+pub(in crate::operator::dashboard) fn open_incidents(failover: &FailoverResult) -> &[Incident] {
+    failover.as_ref().map_or(&[], |failover| &failover.open)
+}
+
+/// The hosts whose incidents the fleet page shows.
+pub(in crate::operator::dashboard) fn hosts_with_cards(
+    failover: &FailoverResult,
+) -> impl Iterator<Item = &str> {
+    open_incidents(failover)
+        .iter()
+        .take(CARDS_MAX)
+        .map(|it| it.host.as_str())
+}
+
+/// Whether the leader reports a condition that would block a failover.
+pub(in crate::operator::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
+    let status = failover.as_ref().ok().and_then(|it| it.leader_status());
+    status.is_some_and(|it| !it.blockers.is_empty())
+}
+
+/// A host's open incident.
+pub(in crate::operator::dashboard) fn incident_of<'a>(
+    failover: &'a FailoverResult,
+    host: &str,
+) -> Option<&'a Incident> {
+    open_incidents(failover).iter().find(|it| it.host == host)
+}
+
+/// Renders badges for a host's state and, as a link, for its open incident.
+pub(in crate::operator::dashboard) fn host_badges(
+    cx: Context,
+    failover: &FailoverResult,
+    host: &HostView,
+) -> Markup {
+    let incident = incident_of(failover, &host.host);
+    html! {
+        @if incident.is_some_and(open_incidents::is_powered_off) {
+            span .badge.unknown { (cx.text("host-powered-off")) }
+        } @else {
+            (layout::badge(cx, host))
+        }
+        @if let Some(incident) = incident { " " a href=(link(cx, incident)) { (badge(cx, incident)) } }
+    }
+}
+
+/// Renders the decider's mode and leader, or the reason why there is no leader.
+pub(in crate::operator::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
+    let Some(leader) = failover.leader() else {
+        return match (failover.has_run, failover.deciders.is_empty()) {
+            (false, _) => html! { p .decider.faint { (cx.text("decider-never")) } },
+            (true, true) => html! { p .decider.lost { strong { (cx.text("decider-none")) } } },
+            (true, false) => html! { p .decider.silent { (cx.text("decider-no-leader")) } },
+        };
+    };
+    let standbys = failover.deciders.iter().skip(1);
+    let standbys = cx.language.list(standbys.map(|it| printable(&it.host)));
+    html! {
+        ul .decider.facts {
+            @if let Some(status) = failover.leader_status() { (modes(cx, status)) }
+            li { (tr!(cx.language, "decider-leader", host = printable(&leader.host))) }
+            @if !standbys.is_empty() { li { (tr!(cx.language, "decider-standbys", hosts = standbys)) } }
+        }
+        @if let Some(status) = failover.leader_status() { (blockers(cx, status)) }
+        @if let Some(count @ 1..) = failover.leader_status().map(|it| it.hosts_in_shared_outage) {
+            ul .failovers { li .card.busy { (tr!(cx.language, "decider-shared-outage", count = count)) } }
+        }
+    }
+}
+
+/// Renders the conditions that block a failover, except the stop file, which is shown with the modes.
+fn blockers(cx: Context, status: &DeciderStatus) -> Markup {
+    let blockers = status
+        .blockers
+        .iter()
+        .filter(|it| it.code != Reason::StopFile.as_str());
+    html! {
+        @for blocker in blockers {
+            ul .failovers { li .card.urgent {
+                strong { (cx.text("decider-blocked")) }
+                p lang="en" { (sanitize(&blocker.message)) }
+                p .faint lang="en" { (sanitize(&blocker.remedy)) }
+            } }
+        }
+    }
+}
+
+fn modes(cx: Context, status: &DeciderStatus) -> Markup {
+    let meaning = |mode: Mode| label(cx, "mode", mode.as_str());
+    html! {
+        li { (cx.text("decider-mode")) " " strong { (status.mode) } " " span .faint { (meaning(status.mode)) } }
+        @for (cluster, mode) in &status.cluster_modes {
+            li { (tr!(cx.language, "decider-cluster-mode", cluster = printable(cluster))) " " strong title=(meaning(*mode)) { (mode) } }
+        }
+        @if status.is_stopped { li .lost { strong { (cx.text("decider-stopped")) } } }
+    }
+}
+
+fn card(cx: Context, failover: &Failover, incident: &Incident, problems: &[Problem]) -> Markup {
+    let symptoms = Vec::from_iter(
+        problems
+            .iter()
+            .filter(|it| it.symptom_of() == Some(&incident.host)),
+    );
+    html! {
+        li .card.(tone(incident)) {
+            a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
+            p { (situation(cx, failover, incident)) }
+            @if !symptoms.is_empty() && !open_incidents::is_powered_off(incident) {
+                ul .symptoms aria-label=(cx.text("incident-symptoms")) { @for symptom in symptoms { li { (symptom.words) } } }
+            }
+        }
+    }
+}
+
+pub(super) fn link(cx: Context, incident: &Incident) -> String {
+    cx.url(&format!("incidents/{}", incident.id))
+}
+
+pub(super) fn title(cx: Context, incident: &Incident) -> String {
+    open_incidents::title(cx.language, incident)
+}
+
+pub(super) fn cause(cx: Context, incident: &Incident) -> String {
+    label(cx, "verdict", incident.verdict.as_str())
+}
+
+/// The display name of one of the decider's codes.
+pub(super) fn label(cx: Context, group: &str, code: &str) -> String {
+    cx.language.code(group, code, code)
+}
+
+/// Returns the CSS class that colours an incident.
+pub(super) fn tone(incident: &Incident) -> &'static str {
+    match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
+        (Some(Ending::Recovered), _) => "good",
+        (Some(_), _) => "neutral",
+        _ if !incident.needs.is_empty() => "urgent",
+        (_, Phase::Failed) if incident.returned_at.is_none() => "urgent",
+        (_, Phase::Evacuated) => "good",
+        _ => "busy",
+    }
+}
+
+pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
+    let class = match tone(incident) {
+        "urgent" => "lost",
+        "busy" => "silent",
+        "good" => "reachable",
+        _ => "unknown",
+    };
+    html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
+}
+
+/// The time from the failure to a later moment, to the second for the first hour.
+pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
+    let seconds = at.seconds_since(incident.failed_at).max(0.0).round();
+    match seconds {
+        ..120.0 => format!("{seconds} s"),
+        ..3600.0 => format!("{} min {} s", (seconds / 60.0).floor(), seconds % 60.0),
+        _ => age(seconds),
+    }
+}
+
+/// Returns the end of the grace period, or `None` if it is not running.
+pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
+    let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
+    let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
+    let end = preview.at.unix_micros().checked_add(micros)?;
+    (remaining > 0).then(|| UtcTime::from_unix_micros(end))
+}
+
+/// Renders one sentence on the incident's progress, with a progress bar during the grace period.
+pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+    match incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
+        true => before_fence(cx, failover, incident),
+        false => html! { (open_incidents::situation(cx.language, incident)) },
+    }
+}
+
+fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
+    let after = |key, at| html! { (tr!(cx.language, key, age = elapsed(incident, at))) };
+    if let Some(at) = incident.returned_at {
+        return after("situation-returned", at);
+    }
+    let Some(preview) = failover.preview(incident).map(|live| &live.preview) else {
+        return html! { (cx.text("situation-unassessed")) };
+    };
+    let assessment = &preview.assessment;
+    let Some(grace) = &assessment.grace else {
+        return html! { (cx.text("situation-inconclusive")) };
+    };
+    if let Some(end) = grace_end(preview) {
+        let left = end.seconds_since(failover.now).max(0.0);
+        return html! {
+            (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
+            progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
+            @if assessment.mode != Mode::Observe {
+                span .prevent { (cx.text("situation-prevent")) " " code { "compute-ha abandon " (incident.id) " --reason TEXT" } }
+            }
+        };
+    }
+    let closed = assessment.closed_gates();
+    let closed = cx
+        .language
+        .list(closed.map(|it| label(cx, "gate", it.gate.as_str())));
+    match incident.would_fence_at {
+        Some(at) if assessment.mode == Mode::Observe => after("situation-would-fence", at),
+        _ if closed.is_empty() => html! { (cx.text("situation-due")) },
+        _ => html! { (tr!(cx.language, "situation-held", gates = closed)) },
+    }
+}
+
+/// Selects the countdown's message key. It announces a fence only if every closed gate opens by waiting.
+fn countdown_key(assessment: &Assessment) -> &'static str {
+    let mut openers = assessment.closed_gates().map(|gate| gate.opened_by);
+    match assessment.mode {
+        Mode::Observe => "situation-observing-in",
+        _ if openers.all(|opener| opener == Some(Opener::Waiting)) => "situation-fencing-in",
+        _ => "situation-held-in",
+    }
+}

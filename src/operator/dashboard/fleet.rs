@@ -1,0 +1,354 @@
+//! Renders the fleet page: incidents, a map of hosts by cluster, and the host table.
+//!
+//! Filters are query parameters, so a filtered view can be shared as a link.
+//!
+//! Pure: no I/O and no clock.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use maud::{Markup, html};
+use serde::Deserialize;
+
+use super::context::Context;
+use super::failover::{
+    FailoverResult, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
+    overview,
+};
+use super::layout::{
+    self, NaturalKey, class_of, host_link, host_path, live_duration, maintenance_badge,
+    natural_key, state_label, table, url_encode, with_code,
+};
+use super::snapshot::FleetSnapshot;
+use crate::status::i18n::{code_name, tr};
+use crate::status::open_incidents::unexplained;
+use crate::status::{
+    FleetView, HostState, HostView, Incident, InstanceIndex, Problem, ProblemKind, incidents_in,
+};
+
+/// Maximum number of hosts in the table. Filters give access to the rest.
+const LISTED_MAX: usize = 200;
+
+/// Minimum number of hosts for the cluster map. For fewer, the table is enough.
+const MAP_HOSTS_MIN: usize = 20;
+
+/// Maximum number of hosts for which every map cell has a name tooltip. In a larger fleet, only unhealthy hosts have
+/// one.
+const NAMED_MAX: usize = 1000;
+
+/// Host filters. An empty value matches all hosts.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct Filter {
+    /// Substring of a host or instance name, or a full instance UUID.
+    name: String,
+    /// Cluster name.
+    cluster: String,
+    /// `lost`, `silent`, `unknown` or `reachable`.
+    state: String,
+    /// Problem kind, such as `storage_lost`.
+    problem: String,
+}
+
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    filter: &Filter,
+) -> Markup {
+    let open = open_incidents(failover).len();
+    let (view, all) = (&snapshot.view, snapshot.problems(cx.language));
+    let (problems, grouped) = match open {
+        0 => (Cow::from(all), Cow::from(snapshot.incidents(cx.language))),
+        _ => {
+            let others = unexplained(all, hosts_with_cards(failover));
+            let grouped = incidents_in(cx.language, view, &others, &view.host_details);
+            (others.into(), grouped.into())
+        }
+    };
+    let urgent = grouped.iter().filter(|it| it.is_urgent(&problems)).count();
+    let shown = filter.hosts(view, &snapshot.index);
+    let main = html! {
+        h1 { (heading(cx, snapshot, failover, urgent)) }
+        @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
+        (overview(cx, failover, all, None))
+        (incidents(cx, view, &grouped, &problems))
+        @if view.hosts.is_empty() {
+            p { (cx.text("fleet-empty-advice")) }
+        } @else {
+            (counts(cx, &view.hosts))
+            @if view.hosts.len() >= MAP_HOSTS_MIN { (cluster_map(cx, &shown)) }
+            (form(cx, view, filter))
+            (hosts(cx, snapshot, failover, &shown))
+        }
+    };
+    // A background tab shows only the title, so it includes the count.
+    let title = match urgent {
+        0 if open > 0 => tr!(cx.language, "incident-count", count = open),
+        0 => cx.text("page-fleet"),
+        urgent => tr!(cx.language, "fleet-urgent-title", count = urgent),
+    };
+    layout::page(cx, snapshot, Some(""), &title, &main)
+}
+
+/// Returns the page heading, which summarizes the fleet's health. `count` is the number of urgent incidents.
+fn heading(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    count: usize,
+) -> String {
+    let hosts = tr!(
+        cx.language,
+        "fleet-hosts",
+        count = snapshot.view.hosts.len()
+    );
+    let open = open_incidents(failover).len();
+    let key = match (count, snapshot.view.problems.len()) {
+        (0, _) if open > 0 => {
+            return tr!(cx.language, "fleet-incidents", hosts = hosts, count = open);
+        }
+        (0, _) if is_blocked(failover) => "fleet-blocked",
+        (0, 0) if snapshot.view.hosts.is_empty() => "fleet-empty",
+        (0, _) if snapshot.is_partial => "fleet-loading",
+        (0, 0) => "fleet-healthy",
+        (0, _) => "fleet-warnings",
+        _ => "fleet-urgent",
+    };
+    tr!(cx.language, key, hosts = hosts, count = count)
+}
+
+fn incidents(
+    cx: Context,
+    view: &FleetView,
+    incidents: &[Incident],
+    problems: &[Problem],
+) -> Markup {
+    html! {
+        @if !incidents.is_empty() {
+            ul .incidents aria-label=(cx.text("page-problems")) {
+                @for incident in incidents {
+                    li .urgent[incident.is_urgent(problems)] {
+                        (incident_link(cx, incident))
+                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.incident_advice(cx.language, incident))) } }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Renders an incident's description as a link to the affected host or hosts.
+fn incident_link(cx: Context, incident: &Incident) -> Markup {
+    let path = match &incident.hosts[..] {
+        [] => return html! { span { (incident.words) } },
+        [host] => host_path(host),
+        _ => format!("?problem={}", code_name(incident.kind)),
+    };
+    html! { a href=(cx.url(&path)) { (incident.words) } }
+}
+
+fn counts(cx: Context, hosts: &[HostView]) -> Markup {
+    let counts = tally(hosts.iter());
+    html! {
+        ul .counts aria-label=(cx.text("fleet-by-state")) {
+            @for state in HostState::ALL {
+                @let count = counts.get(&Some(state)).copied().unwrap_or(0);
+                li { a href=(format!("?state={state}")) .(state.as_str()) { strong { (count) } " " (state_label(cx, Some(state))) } }
+            }
+        }
+    }
+}
+
+fn tally<'v>(hosts: impl Iterator<Item = &'v HostView>) -> BTreeMap<Option<HostState>, usize> {
+    let mut counts = BTreeMap::new();
+    for host in hosts {
+        *counts.entry(host.state()).or_default() += 1;
+    }
+    counts
+}
+
+/// Renders one cell per host, sorted by cluster and name so that a cell keeps its position when the host's state
+/// changes.
+fn cluster_map(cx: Context, hosts: &[&HostView]) -> Markup {
+    let has_names = hosts.len() <= NAMED_MAX;
+    let mut clusters: BTreeMap<(NaturalKey<'_>, &str), Vec<&HostView>> = BTreeMap::new();
+    for host in hosts {
+        let cluster = host.cluster.as_deref().unwrap_or_default();
+        let place = (natural_key(cluster), cluster);
+        clusters.entry(place).or_default().push(host);
+    }
+    for hosts in clusters.values_mut() {
+        hosts.sort_by_cached_key(|host| natural_key(&host.host));
+    }
+    html! {
+        section .clusters aria-label=(cx.text("fleet-by-cluster")) {
+            @for hosts in clusters.values() {
+                div {
+                    h2 {
+                        @match hosts.first().and_then(|host| host.cluster.as_deref()) {
+                            Some(cluster) => a translate="no" href=(format!("?cluster={}", url_encode(cluster))) { (cluster) },
+                            None => (cx.text("fleet-no-cluster")),
+                        }
+                    }
+                    p { (states(cx, hosts)) }
+                    p .cells aria-hidden="true" {
+                        @for host in hosts {
+                            @let class = class_of(host);
+                            i .(class) title=[(has_names || class != "reachable").then_some(&host.host)] {}
+                        }
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Describes how many hosts are in each state.
+fn states(cx: Context, hosts: &[&HostView]) -> String {
+    let counts = tally(hosts.iter().copied());
+    let counts = counts.iter().map(|(state, count)| {
+        tr!(
+            cx.language,
+            "state-count",
+            count = *count,
+            state = state_label(cx, *state)
+        )
+    });
+    cx.language.list(counts)
+}
+
+fn form(cx: Context, view: &FleetView, filter: &Filter) -> Markup {
+    let clusters = view.hosts.iter().filter_map(|host| host.cluster.as_deref());
+    let clusters: BTreeSet<&str> = clusters.collect();
+    let states = HostState::ALL.map(|state| (state.as_str(), state_label(cx, Some(state))));
+    let clusters = clusters.into_iter().map(|name| (name, name.to_owned()));
+    html! {
+        form role="search" {
+            label { (cx.text("fleet-search")) " " input type="search" name="name" value=(filter.name); }
+            (choice(cx, "column-cluster", "cluster", clusters, &filter.cluster))
+            (choice(cx, "column-state", "state", states.into_iter(), &filter.state))
+            button { (cx.text("page-apply")) }
+            @if *filter != Filter::default() { a href="./" { (cx.text("fleet-clear")) } }
+        }
+    }
+}
+
+/// A drop-down list of values with their labels.
+pub(super) fn choice<'o>(
+    cx: Context,
+    label_key: &str,
+    name: &str,
+    options: impl Iterator<Item = (&'o str, String)>,
+    chosen: &str,
+) -> Markup {
+    html! {
+        label {
+            (cx.text(label_key)) " "
+            select name=(name) {
+                option value="" { (cx.text("page-all")) }
+                @for (value, label) in options { option value=(value) selected[value == chosen] { (label) } }
+            }
+        }
+    }
+}
+
+fn hosts(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    shown: &[&HostView],
+) -> Markup {
+    let view = &snapshot.view;
+    let columns = [
+        "column-host",
+        "column-storage",
+        "column-duration",
+        "column-last-seen",
+        "column-gateways",
+        "column-instances",
+        "column-cluster",
+    ];
+    let rows = html! {
+        @for host in shown.iter().take(LISTED_MAX) {
+            tr {
+                th scope="row" { (host_link(cx, &host.host)) }
+                td { (host_badges(cx, failover, host)) (maintenance_badge(cx, snapshot.details(host))) }
+                td { (live_duration(view.now, host.storage.verdict_seconds)) }
+                td { (live_duration(view.now, host.heard_seconds)) }
+                td { (gateways(cx, host)) }
+                td { (host.instances.as_ref().filter(|it| !it.stale || incident_of(failover, &host.host).is_none()).map_or("–".to_owned(), |it| it.there.to_string())) }
+                td translate="no" { (host.cluster.as_deref().unwrap_or("–")) }
+            }
+        }
+    };
+    let caption = match shown.len() {
+        0 => cx.text("fleet-no-match"),
+        count @ ..=LISTED_MAX => tr!(cx.language, "fleet-hosts", count = count),
+        count => tr!(
+            cx.language,
+            "fleet-truncated",
+            shown = LISTED_MAX,
+            count = count
+        ),
+    };
+    table(cx, &caption, &columns, &rows)
+}
+
+/// Describes how many of a host's gateways respond.
+fn gateways(cx: Context, host: &HostView) -> String {
+    let current = host.gateways.iter().filter(|gateway| !gateway.stale);
+    let answering = current.clone().filter(|gateway| gateway.answers).count();
+    match current.count() {
+        0 => "–".to_owned(),
+        count => tr!(
+            cx.language,
+            "fleet-gateways",
+            count = answering,
+            total = count
+        ),
+    }
+}
+
+impl Filter {
+    /// Returns an error message if the state or problem filter is invalid.
+    pub(super) fn validation_error(&self) -> Option<String> {
+        let Filter { state, problem, .. } = self;
+        let is_state = HostState::ALL.iter().any(|it| it.as_str() == state);
+        let is_problem = ProblemKind::ALL.iter().any(|it| code_name(*it) == *problem);
+        if !state.is_empty() && !is_state && state != "no storage" {
+            return Some(format!(
+                "invalid state {state:?}: expected lost, silent, unknown or reachable"
+            ));
+        }
+        (!problem.is_empty() && !is_problem).then(|| {
+            format!("invalid problem {problem:?}: expected a problem kind such as storage_lost")
+        })
+    }
+
+    /// Returns the matching hosts in the view's order, which is by severity.
+    pub(super) fn hosts<'v>(
+        &self,
+        view: &'v FleetView,
+        index: &InstanceIndex,
+    ) -> Vec<&'v HostView> {
+        let name = self.name.trim().to_lowercase();
+        let has_name = |text: &str| text.to_lowercase().contains(&name);
+        let with_instance = index.search(&name);
+        let with_problem = view.problems.iter();
+        let with_problem = with_problem
+            .filter(|problem| !self.problem.is_empty() && code_name(problem.kind) == self.problem);
+        let with_problem: BTreeSet<&str> =
+            with_problem.filter_map(|one| one.host.as_deref()).collect();
+        let is_match = |host: &&HostView| {
+            let cluster = host.cluster.as_deref().unwrap_or_default();
+            (has_name(&host.host) || with_instance.contains(host.host.as_str()))
+                && (self.cluster.is_empty() || self.cluster == cluster)
+                && (self.state.is_empty()
+                    || self.state == host.state().map_or("no storage", HostState::as_str))
+                && (self.problem.is_empty() || with_problem.contains(host.host.as_str()))
+        };
+        view.hosts.iter().filter(is_match).collect()
+    }
+}

@@ -1,0 +1,264 @@
+//! Renders the host page: problems with advice, history, gateways, publishers, instances and raw readings.
+//!
+//! Pure: no I/O and no clock.
+
+use maud::{Markup, html};
+
+use super::context::Context;
+use super::failover::{FailoverResult, host_badges, incident_of, open_incidents, overview};
+use super::layout::{
+    self, host_link, live_duration, maintenance_badge, natural_key, table, with_code,
+};
+use super::snapshot::FleetSnapshot;
+use super::timeline::History;
+use crate::failover::core::{Incident, InstanceState};
+use crate::model::{Place, StateRow};
+use crate::status::i18n::tr;
+use crate::status::open_incidents::unexplained;
+use crate::status::{FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
+use crate::support::text::printable;
+
+/// Maximum number of instances, and of readings, on the page. The API returns all of them.
+const LISTED_MAX: usize = 500;
+
+/// Renders the host page. `host` comes from `current`, which was read after the snapshot and includes the host's
+/// instances.
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    failover: &FailoverResult,
+    current: &FleetStatus,
+    host: &HostView,
+    history: &History,
+) -> Markup {
+    let all = snapshot.problems(cx.language).iter();
+    let own: Vec<Problem> = all
+        .filter(|problem| problem.host.as_ref() == Some(&host.host))
+        .cloned()
+        .collect();
+    let problems = unexplained(&own, open_incidents(failover).iter().map(|it| &*it.host));
+    let details = current.host_details.get(&host.host);
+    let main = html! {
+        h1 { span translate="no" { (host.host) } " " (host_badges(cx, failover, host)) (maintenance_badge(cx, details)) }
+        ul .facts {
+            (storage(cx, current, host))
+            @if let Some(cluster) = &host.cluster { li { (tr!(cx.language, "host-cluster", cluster = cluster)) } }
+            @if host.quality.as_deref() == Some("legacy") { li .silent { (cx.text("host-legacy-agent")) } }
+            @if let Some(details) = details { (facts(cx, details)) }
+        }
+        (overview(cx, failover, &own, Some(&host.host)))
+        @if !problems.is_empty() {
+            ul .incidents aria-label=(cx.text("page-problems")) {
+                @for problem in &problems {
+                    li .urgent[problem.urgent] {
+                        span { (problem.words) }
+                        p { (with_code(&snapshot.view.advice(cx.language, problem))) }
+                    }
+                }
+            }
+        }
+        (history.render(cx, host))
+        (gateways(cx, current, host))
+        (sources(cx, current, host))
+        (instances(cx, current, host, incident_of(failover, &host.host)))
+        (readings(cx, current, &history.data.states))
+    };
+    layout::page_at(cx, current.now, None, &host.host, &main)
+}
+
+/// Renders the page for an unknown host.
+pub(super) fn unknown(cx: Context, snapshot: &FleetSnapshot, name: &str) -> Markup {
+    let title = tr!(cx.language, "host-not-found", host = printable(name));
+    let main = html! {
+        h1 { (title) }
+        p { (cx.text("host-not-found-detail")) " " a href=(cx.url("")) { (cx.text("host-list-all")) } }
+    };
+    layout::page(cx, snapshot, None, &title, &main)
+}
+
+fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let storage = &host.storage;
+    let words = match (host.why_unknown(cx.language), storage.value) {
+        (Some(reason), _) => tr!(cx.language, "host-storage-unknown", reason = reason),
+        (None, Some(0.0)) => cx.text("host-storage-lost"),
+        _ => cx.text("host-storage-reachable"),
+    };
+    html! {
+        li { (words) }
+        @if storage.verdict_seconds.is_some() { li { (cx.text("host-duration")) " " (live_duration(current.now, storage.verdict_seconds)) } }
+    }
+}
+
+/// List items for the host's maintenance, announced shutdown and identity.
+fn facts(cx: Context, details: &HostDetails) -> Markup {
+    html! {
+        @for notice in details.notices(cx.language) { li .silent { (notice) } }
+        @if !details.addresses.is_empty() { li { (tr!(cx.language, "host-addresses", addresses = details.addresses.join(", "))) } }
+        @if let Some(id) = &details.boot_id { li { (tr!(cx.language, "host-boot-id", id = id)) } }
+        @if let Some(id) = &details.system_uuid { li { (tr!(cx.language, "host-system-uuid", id = id)) } }
+    }
+}
+
+fn gateways(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let now = current.now;
+    let figure = |gateway: &GatewayView, value: Option<f64>, digits: usize, unit: &str| {
+        let value = value.filter(|_| !gateway.stale);
+        value.map_or("–".to_owned(), |value| format!("{value:.digits$} {unit}"))
+    };
+    let rows = html! {
+        @for gateway in &host.gateways {
+            tr {
+                th scope="row" translate="no" { (gateway.address) }
+                td {
+                    span class=(if gateway.answers { "reachable" } else if gateway.stale { "unknown" } else { "lost" }) {
+                        @let status = gateway.status_words(cx.language);
+                        @if gateway.stale { (tr!(cx.language, "host-stale", status = status)) } @else { (status) }
+                    }
+                    @if let Some(probed) = &gateway.probed { " (" (probed) ")" }
+                }
+                td { (live_duration(now, Some(gateway.held_seconds).filter(|_| !gateway.stale))) }
+                td { (figure(gateway, gateway.loss_ratio.map(|ratio| ratio * 100.0), 1, "%")) }
+                td { (figure(gateway, gateway.rtt_us.map(|rtt| rtt / 1000.0), 2, "ms")) }
+                td { (live_duration(now, Some(gateway.age_seconds))) }
+            }
+        }
+    };
+    let columns = [
+        "column-gateway",
+        "column-state",
+        "column-duration",
+        "column-loss",
+        "column-rtt",
+        "column-last-probed",
+    ];
+    table(cx, &cx.text("host-gateways"), &columns, &rows)
+}
+
+/// Renders the host's delivery paths and the results of external probes.
+fn sources(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
+    let now = current.now;
+    let rows = html! {
+        @for path in &host.paths {
+            tr {
+                th scope="row" translate="no" { (path.path) }
+                td { span class=(if path.fresh { "reachable" } else { "unknown" }) { (cx.text(if path.fresh { "host-publisher-active" } else { "host-publisher-stale" })) } }
+                td { (live_duration(now, Some(path.age_seconds))) }
+            }
+        }
+        @for view in &host.outside {
+            tr {
+                th scope="row" { (cx.text("host-probe-from")) " " (host_link(cx, &view.observer)) }
+                td {
+                    @match view.answers {
+                        Some(true) => span .reachable { (cx.text("state-reachable")) },
+                        Some(false) => span .lost { (cx.text("host-unreachable")) },
+                        None => span .unknown { (cx.text("state-unknown")) },
+                    }
+                }
+                td { (live_duration(now, Some(view.age_seconds))) }
+            }
+        }
+    };
+    table(
+        cx,
+        &cx.text("host-sources"),
+        &["column-source", "column-state", "column-last-seen"],
+        &rows,
+    )
+}
+
+fn instances(
+    cx: Context,
+    current: &FleetStatus,
+    host: &HostView,
+    incident: Option<&Incident>,
+) -> Markup {
+    let is_stale = host.instances.as_ref().is_some_and(|it| it.stale);
+    let state = |instance: &PlacedInstanceView| {
+        let tracked = incident.and_then(|it| it.instances.get(&instance.uuid));
+        let moved = tracked
+            .filter(|it| [InstanceState::Moved, InstanceState::Recovered].contains(&it.state));
+        let status = cx.language.reported("instance", &instance.state);
+        match moved.and_then(|it| it.destination.as_deref()) {
+            _ if !is_stale => status,
+            Some(target) => tr!(cx.language, "host-evacuated-to", host = printable(target)),
+            None => tr!(cx.language, "host-stale", status = status),
+        }
+    };
+    let all = current.instances.iter();
+    let is_here = |one: &&PlacedInstanceView| one.host == host.host && one.place != Place::Gone;
+    let mut here: Vec<&PlacedInstanceView> = all.filter(is_here).collect();
+    let details = current.host_details.get(&host.host);
+    let disks = |instance: &PlacedInstanceView| details?.disks.get(&instance.uuid);
+    let is_affected =
+        |one: &PlacedInstanceView| details.is_some_and(|it| it.is_affected(&one.uuid));
+    let is_possibly_affected = |one: &PlacedInstanceView| {
+        details.is_some_and(|it| it.impact.possibly_affected.contains(&one.uuid))
+    };
+    // Affected instances come first, and unnamed ones last, in UUID order.
+    here.sort_by_cached_key(|&one| {
+        (
+            !is_affected(one),
+            one.name.is_none(),
+            one.name.as_deref().map(natural_key),
+        )
+    });
+    let rows = html! {
+        @for instance in here.iter().take(LISTED_MAX) {
+            tr {
+                th scope="row" translate="no" { (instance.name.as_deref().unwrap_or("–")) }
+                td {
+                    (state(instance))
+                    @if instance.two_hosts { " " strong .lost { (cx.text("host-duplicate-instance")) } }
+                    @if is_affected(instance) { " " strong .lost { (cx.text("host-affected-instance")) } }
+                    @if is_possibly_affected(instance) { " " span .unknown { (cx.text("host-possibly-affected")) } }
+                }
+                td translate="no" { (instance.project.as_deref().unwrap_or("–")) }
+                td translate="no" { (disks(instance).map_or("–".to_owned(), |disks| disks.join(", "))) }
+                td { code { (instance.uuid) } }
+                td { (live_duration(current.now, Some(instance.age_seconds))) }
+            }
+        }
+    };
+    let columns = [
+        "column-name",
+        "column-state",
+        "column-project",
+        "column-disks",
+        "column-uuid",
+        "column-last-seen",
+    ];
+    table(
+        cx,
+        &tr!(cx.language, "host-instances", count = here.len()),
+        &columns,
+        &rows,
+    )
+}
+
+/// Renders the host's raw readings.
+fn readings(cx: Context, current: &FleetStatus, states: &[StateRow]) -> Markup {
+    let rows = states.iter().take(LISTED_MAX);
+    let now = current.now;
+    let rows = html! {
+        @for row in rows {
+            tr {
+                th scope="row" translate="no" { (printable(&row.meter)) }
+                td translate="no" { (printable(&row.resource_id)) }
+                td { (row.volume) }
+                td { (live_duration(now, Some(now.seconds_since(row.since)))) }
+                td { (live_duration(now, Some(row.age_seconds))) }
+                td translate="no" { (printable(&row.quality)) }
+            }
+        }
+    };
+    let columns = [
+        "column-meter",
+        "column-resource",
+        "column-value",
+        "column-duration",
+        "column-last-seen",
+        "column-authentication",
+    ];
+    html! { details { summary { (cx.text("host-all-readings")) } (table(cx, &cx.text("host-readings"), &columns, &rows)) } }
+}

@@ -1,0 +1,234 @@
+//! Renders the page layout and shared elements: navigation, times, badges, links and tables.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::sync::LazyLock;
+
+use maud::{DOCTYPE, Markup, html};
+
+use super::context::Context;
+use super::snapshot::FleetSnapshot;
+use crate::model::UtcTime;
+use crate::status::{HostDetails, HostState, HostView};
+use crate::support::text::age;
+
+pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
+pub(super) const SCRIPT: &str = include_str!("assets/live.js");
+
+/// Part of the assets' URLs, so that browsers don't use cached copies after an upgrade.
+static ASSET_VERSION: LazyLock<u64> =
+    LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
+
+/// The navigation entries: the path and the title's message key.
+const PAGES: [(&str, &str); 5] = [
+    ("", "page-fleet"),
+    ("incidents", "page-incidents"),
+    ("coverage", "page-coverage"),
+    ("events", "page-events"),
+    ("pipeline", "page-pipeline"),
+];
+
+/// Renders a page based on a snapshot. `path` identifies the current navigation entry, if any.
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    path: Option<&str>,
+    title: &str,
+    main: &Markup,
+) -> Markup {
+    page_at(cx, snapshot.view.now, path, title, main)
+}
+
+/// Renders a page whose data was read at `now`.
+pub(super) fn page_at(
+    cx: Context,
+    now: UtcTime,
+    path: Option<&str>,
+    title: &str,
+    main: &Markup,
+) -> Markup {
+    let clock =
+        html! { (cx.text("page-as-of")) " " time datetime=(iso(now)) data-clock { (clock(now)) } };
+    frame(cx, path, title, &clock, main)
+}
+
+/// Renders the error page that replaces all others while the database cannot be read.
+pub(super) fn no_database(cx: Context, why: &str) -> Markup {
+    let main = html! {
+        h1 { (cx.text("page-no-database")) }
+        p .lost { (why) }
+        p { (with_code(&cx.text("page-no-database-advice"))) }
+    };
+    frame(cx, None, &cx.text("page-no-database"), &html! {}, &main)
+}
+
+fn frame(cx: Context, path: Option<&str>, title: &str, clock: &Markup, main: &Markup) -> Markup {
+    let asset = |name| cx.url(&format!("{name}?v={:x}", *ASSET_VERSION));
+    html! {
+        (DOCTYPE)
+        html lang=(cx.language.tag()) {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                meta name="color-scheme" content="light dark";
+                title { (title) " · compute-ha" }
+                link rel="stylesheet" href=(asset("dashboard.css"));
+                link rel="icon" href="data:,";
+                noscript { meta http-equiv="refresh" content="10"; }
+                script src=(asset("live.js")) defer {}
+            }
+            body {
+                header {
+                    a .skip href="#main" { (cx.text("page-skip")) }
+                    a .name href=(cx.url("")) { "compute-ha" }
+                    nav {
+                        @for (link, name) in PAGES {
+                            a href=(cx.url(link)) aria-current=[(Some(link) == path).then_some("page")] { (cx.text(name)) }
+                        }
+                    }
+                    p #clock data-offline=(cx.text("page-offline")) data-paused=(cx.text("page-paused")) { (clock) }
+                }
+                (cx.banner())
+                main #main tabindex="-1" { (main) }
+            }
+        }
+    }
+}
+
+/// Formats a time as ISO 8601, for HTML attributes.
+pub(super) fn iso(at: UtcTime) -> String {
+    format!("{}Z", at.to_sql_text().replace(' ', "T"))
+}
+
+/// Formats a time for display, to the second.
+fn clock(at: UtcTime) -> String {
+    format!("{} UTC", at.to_second_text())
+}
+
+/// Renders a date and time as a `time` element.
+pub(super) fn timestamp(at: UtcTime) -> Markup {
+    html! { time datetime=(iso(at)) data-moment { (clock(at)) } }
+}
+
+/// Renders a time of day, without the date.
+pub(super) fn time_of_day(at: UtcTime) -> Markup {
+    let text = at.to_second_text();
+    let time = text.split_once(' ').map_or(&*text, |(_, time)| time);
+    html! { time datetime=(iso(at)) title=(clock(at)) data-time { (time) } }
+}
+
+/// Renders the whole seconds until `end`. The script keeps the countdown running.
+pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Markup {
+    let seconds = end.seconds_since(now).max(0.0).ceil();
+    html! { time datetime=(iso(end)) data-countdown { (format!("{seconds} s")) } }
+}
+
+/// Renders a duration, with its start time as a tooltip. The script keeps the duration up to date.
+pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Markup {
+    let Some(seconds) = seconds.filter(|seconds| seconds.is_finite()) else {
+        return html! { span .faint { "–" } };
+    };
+    let seconds = seconds.max(0.0);
+    let since = now.before(seconds);
+    html! { time datetime=(iso(since)) title=(clock(since)) data-age { (age(seconds)) } }
+}
+
+/// The display name of a host state.
+pub(super) fn state_label(cx: Context, state: Option<HostState>) -> String {
+    cx.text(match state {
+        Some(HostState::Lost) => "state-lost",
+        Some(HostState::Silent) => "state-silent",
+        Some(HostState::Unknown) => "state-unknown",
+        Some(HostState::Reachable) => "state-reachable",
+        None => "state-none",
+    })
+}
+
+/// Returns the CSS class for a host's state.
+pub(super) fn class_of(host: &HostView) -> &'static str {
+    host.state().map_or("none", HostState::as_str)
+}
+
+/// Renders a host's state as a badge.
+pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
+    html! { span class=(format!("badge {}", class_of(host))) { (state_label(cx, host.state())) } }
+}
+
+/// Marks a host in maintenance; empty for other hosts.
+pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Markup {
+    html! {
+        @if let Some(words) = details.and_then(|it| it.maintenance_words(cx.language)) {
+            " " span .badge.unknown title=(words) { (cx.text("state-maintenance")) }
+        }
+    }
+}
+
+/// A link to the page of a host.
+pub(super) fn host_link(cx: Context, host: &str) -> Markup {
+    html! { a href=(cx.url(&host_path(host))) translate="no" { (host) } }
+}
+
+/// Returns the path of a host's page.
+pub(super) fn host_path(host: &str) -> String {
+    format!("hosts/{}", url_encode(host))
+}
+
+/// Percent-encodes text for a URL path or query.
+pub(super) fn url_encode(text: &str) -> String {
+    percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
+}
+
+/// Renders a table that scrolls horizontally on narrow screens. `columns` are message keys.
+pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup) -> Markup {
+    html! {
+        div .table role="region" aria-label=(caption) tabindex="0" {
+            table {
+                caption { (caption) }
+                thead { tr { @for column in columns { th scope="col" { (cx.text(column)) } } } }
+                tbody { (rows) }
+            }
+        }
+    }
+}
+
+/// A message with the parts between backticks marked up as code.
+pub(super) fn with_code(text: &str) -> Markup {
+    html! {
+        @for (index, part) in text.split('`').enumerate() {
+            @if index % 2 == 1 { code { (part) } } @else { (part) }
+        }
+    }
+}
+
+/// A name split into pairs of a number and the text that follows it.
+pub(super) type NaturalKey<'n> = Vec<(u64, &'n str)>;
+
+/// Returns the key for natural sort order, in which `rack-2` precedes `rack-10`.
+pub(super) fn natural_key(name: &str) -> NaturalKey<'_> {
+    let is_digit = |c: char| c.is_ascii_digit();
+    let mut parts = Vec::new();
+    let mut rest = name;
+    while !rest.is_empty() {
+        let (number, after) = rest.split_at(rest.find(|c| !is_digit(c)).unwrap_or(rest.len()));
+        let (text, after) = after.split_at(after.find(is_digit).unwrap_or(after.len()));
+        parts.push((number.parse().unwrap_or(0), text));
+        rest = after;
+    }
+    parts
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_sort_in_natural_order() {
+        let mut names = ["rack-10", "rack-2b", "rack-2", "9", "rack", "10", ""];
+        names.sort_by_key(|name| natural_key(name));
+        assert_eq!(
+            names,
+            ["", "rack", "rack-2", "rack-2b", "rack-10", "9", "10"]
+        );
+    }
+}

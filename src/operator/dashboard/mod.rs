@@ -1,0 +1,61 @@
+//! Serves the read-only dashboard and its JSON API (`compute-ha serve`).
+//!
+//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). It
+//! reads only the hosts that have changed or are due ([`tracker`]); instances are read when a request needs them. Pages
+//! work without JavaScript; with it, they update when the state changes ([`live`]).
+
+mod access;
+mod api;
+mod axis;
+mod chart;
+mod context;
+mod coverage;
+mod events;
+mod failover;
+mod fleet;
+mod host;
+mod layout;
+mod live;
+mod pages;
+mod pipeline;
+mod series;
+mod server;
+mod snapshot;
+mod timeline;
+mod tls;
+mod tracker;
+
+use crate::app::signals::{Hangups, ShutdownSignals};
+use crate::app::systemd::Service;
+use crate::app::{ConfigArgs, DaemonError, check_config, process, signals};
+use crate::config::{Loaded, Purpose};
+
+pub(crate) use self::server::Dashboard;
+
+/// Serves the dashboard until a termination signal arrives.
+pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
+    let Some(Loaded { settings, .. }) = check_config::load(config, Purpose::Operator)? else {
+        return Ok(());
+    };
+    let Some(address) = settings.dashboard.http_listen else {
+        let why = "[dashboard] http_listen is empty; set it to an address such as 127.0.0.1:8780";
+        return Err(DaemonError::failed("serving the dashboard", why));
+    };
+    let runtime = signals::runtime()?;
+    let end = ShutdownSignals::listen(&runtime)?;
+    // Ignore SIGHUP, so that a reload request does not disconnect clients. Reloading is unsupported, since a restart
+    // takes only a second.
+    let _hangups = Hangups::listen(&runtime)?;
+    let _log = process::begin(&settings, None, &[])?;
+    runtime.block_on(async {
+        let dashboard = Dashboard::bind(&settings, address).await?;
+        let service = Service::ready(Vec::new());
+        tokio::select! {
+            () = end.wait() => service.stopping(),
+            never = dashboard.serve() => match never {},
+        }
+        Ok(())
+    })?;
+    runtime.shutdown_background();
+    Ok(())
+}

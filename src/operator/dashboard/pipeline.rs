@@ -1,0 +1,131 @@
+//! Renders the pipeline page: collector health, clock skew and superseded host keys.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+
+use super::context::Context;
+use super::layout::{self, host_link, live_duration, table, with_code};
+use super::snapshot::FleetSnapshot;
+use crate::status::i18n::tr;
+use crate::status::identity::CLOCK_OFF_SECONDS;
+use crate::status::{CollectorView, HostView, Problem, ProblemKind};
+use crate::support::text::age;
+
+/// The problem kinds that concern the pipeline rather than a host or its storage.
+const PIPELINE_PROBLEMS: [ProblemKind; 6] = [
+    ProblemKind::CollectorSilent,
+    ProblemKind::CollectorDeaf,
+    ProblemKind::CollectorGone,
+    ProblemKind::IdentityConflict,
+    ProblemKind::HostSilent,
+    ProblemKind::PublisherQuiet,
+];
+
+/// Maximum number of hosts listed per superseded key.
+const NAMED_MAX: usize = 20;
+
+/// Renders the pipeline page. `keys` maps each key number to the hosts that authenticate with it.
+pub(super) fn page(
+    cx: Context,
+    snapshot: &FleetSnapshot,
+    keys: &BTreeMap<u32, Vec<String>>,
+) -> Markup {
+    let problems = snapshot.problems(cx.language).iter();
+    let problems: Vec<&Problem> = problems
+        .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))
+        .collect();
+    let main = html! {
+        h1 {
+            @if problems.is_empty() { (cx.text("pipeline-healthy")) } @else { (cx.text("pipeline-degraded")) }
+        }
+        @if !problems.is_empty() {
+            ul .incidents aria-label=(cx.text("page-problems")) {
+                @for problem in problems { li .urgent[problem.urgent] { span { (problem.words) } } }
+            }
+        }
+        (collectors(cx, snapshot))
+        (clocks(cx, snapshot))
+        (old_keys(cx, keys))
+        p .faint { (with_code(&cx.text("pipeline-hint"))) }
+    };
+    layout::page(
+        cx,
+        snapshot,
+        Some("pipeline"),
+        &cx.text("page-pipeline"),
+        &main,
+    )
+}
+
+fn collectors(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+    let now = snapshot.view.now;
+    let state = |collector: &CollectorView| match collector.trouble {
+        Some(_) => {
+            html! { span .lost { (tr!(cx.language, "evidence-unknown-hosts", count = collector.unknown_hosts)) } }
+        }
+        None => html! { span .reachable { (cx.text("pipeline-listening")) } },
+    };
+    let rows = html! {
+        @for collector in &snapshot.view.collectors {
+            tr {
+                th scope="row" translate="no" { (collector.collector) }
+                td { (state(collector)) }
+                td { (collector.hosts) }
+                td { (live_duration(now, Some(collector.age_seconds))) }
+                td { (live_duration(now, collector.heard_seconds)) }
+                td { (age(collector.lag_seconds)) }
+                td .wide { @if collector.refused.is_empty() { "–" } @else { (collector.refusals()) } }
+            }
+        }
+    };
+    let columns = [
+        "column-collector",
+        "column-state",
+        "column-hosts",
+        "column-heartbeat",
+        "column-last-reading",
+        "column-lag",
+        "column-rejected",
+    ];
+    table(cx, &cx.text("pipeline-collectors"), &columns, &rows)
+}
+
+/// Renders the hosts with clock skew, largest first.
+fn clocks(cx: Context, snapshot: &FleetSnapshot) -> Markup {
+    let skew = |host: &HostView| host.clock_behind_seconds.map_or(0.0, f64::abs);
+    let hosts = snapshot.view.hosts.iter();
+    let mut hosts: Vec<&HostView> = hosts
+        .filter(|host| skew(host) > CLOCK_OFF_SECONDS)
+        .collect();
+    hosts.sort_by(|a, b| skew(b).total_cmp(&skew(a)));
+    let rows = html! {
+        @for host in &hosts {
+            tr {
+                th scope="row" { (host_link(cx, &host.host)) }
+                @let key = if host.clock_behind_seconds > Some(0.0) { "pipeline-behind" } else { "pipeline-ahead" };
+                td { (tr!(cx.language, key, age = age(skew(host)))) }
+            }
+        }
+    };
+    html! { @if !hosts.is_empty() { (table(cx, &cx.text("pipeline-clocks"), &["column-host", "column-offset"], &rows)) } }
+}
+
+/// Renders the superseded keys that are still in use. They can be retired once no host uses them.
+fn old_keys(cx: Context, users: &BTreeMap<u32, Vec<String>>) -> Markup {
+    let newest = users.last_key_value().map(|(number, _)| *number);
+    let old = || users.iter().filter(|(number, _)| Some(**number) != newest);
+    let rows = html! {
+        @for (number, hosts) in old() {
+            tr {
+                th scope="row" { (number) }
+                td { (hosts.len()) }
+                td .wide { @for host in hosts.iter().take(NAMED_MAX) { (host_link(cx, host)) " " } }
+            }
+        }
+    };
+    let columns = ["column-key", "column-hosts", "column-needs-key"];
+    html! { @if old().next().is_some() { (table(cx, &cx.text("pipeline-old-keys"), &columns, &rows)) } }
+}

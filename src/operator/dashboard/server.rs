@@ -1,0 +1,196 @@
+//! Accepts HTTP connections, limits their number and duration, and routes requests.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use axum::{Extension, Router, middleware};
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+use tower_http::compression::CompressionLayer;
+
+use super::access::{self, Access, Peer};
+use super::context::Banner;
+use super::snapshot::SnapshotCache;
+use super::{api, coverage, failover, layout, live, pages, tls};
+use crate::app::DaemonError;
+use crate::config::Settings;
+use crate::model::Secret;
+
+/// Maximum number of concurrent connections; each open page may hold one. Further clients wait. The value leaves room
+/// below the usual limit of 1,024 file descriptors.
+const CONNECTIONS_MAX: usize = 768;
+/// Timeout for the TLS handshake and for reading request headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum lifetime of a connection. A page with live updates reconnects automatically.
+const CONNECTION_LIMIT: Duration = Duration::from_secs(600);
+/// The pause after `accept` fails, for example when file descriptors run out.
+const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A dashboard server with a bound listening socket.
+pub(crate) struct Dashboard {
+    listener: TcpListener,
+    tls: Option<TlsAcceptor>,
+    access: Arc<Access>,
+    connection: Secret,
+    extra_routes: Router,
+    banner: Option<Banner>,
+}
+
+impl Dashboard {
+    /// Binds the listening socket and loads the TLS certificate, if one is configured.
+    pub(crate) async fn bind(
+        settings: &Settings,
+        address: SocketAddr,
+    ) -> Result<Self, DaemonError> {
+        let listener = TcpListener::bind(address).await.map_err(|error| {
+            DaemonError::failed(format!("listening at {address} for the dashboard"), error)
+        })?;
+        let tls = tls::acceptor(&settings.dashboard)?;
+        let is_secure = tls.is_some();
+        tracing::info!(%address, is_secure, "serving the dashboard");
+        Ok(Dashboard {
+            listener,
+            tls,
+            access: Access::new(&settings.dashboard),
+            connection: settings.database.connection.clone(),
+            extra_routes: Router::new(),
+            banner: None,
+        })
+    }
+
+    /// Adds routes, which get the same access checks, and a banner.
+    pub(crate) fn extended(self, extra_routes: Router, banner: Banner) -> Self {
+        Dashboard {
+            extra_routes,
+            banner: Some(banner),
+            ..self
+        }
+    }
+
+    /// Serves until the runtime ends.
+    pub(crate) async fn serve(self) -> Infallible {
+        let cache = Arc::new(SnapshotCache::new(&self.connection));
+        let routes = routes(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
+        tokio::select! {
+            never = cache.read() => never,
+            never = accept(&self.listener, self.tls.as_ref(), &routes) => never,
+        }
+    }
+}
+
+async fn accept(listener: &TcpListener, tls: Option<&TlsAcceptor>, routes: &Router) -> Infallible {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let permit = Arc::clone(&permits).acquire_owned().await;
+        let Ok((stream, peer)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_RETRY_PAUSE).await;
+            continue;
+        };
+        // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
+        let peer = Peer(peer.ip().to_canonical());
+        let (routes, tls) = (routes.clone(), tls.cloned());
+        tokio::spawn(async move {
+            let _permit = permit;
+            match tls {
+                None => handle_connection(stream, peer, routes).await,
+                Some(tls) => {
+                    if let Ok(Ok(stream)) = timeout(HEADER_TIMEOUT, tls.accept(stream)).await {
+                        handle_connection(stream, peer, routes).await;
+                    }
+                }
+            }
+        });
+    }
+}
+
+/// Serves the requests on one connection until it closes or exceeds `CONNECTION_LIMIT`.
+async fn handle_connection(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    peer: Peer,
+    routes: Router,
+) {
+    let routes = TowerToHyperService::new(routes);
+    let service = service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(peer);
+        routes.call(request)
+    });
+    let mut server = http1::Builder::new();
+    let serving = server
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADER_TIMEOUT)
+        .serve_connection(TokioIo::new(stream), service);
+    // Timeouts and disconnects concern only the client, so they are not logged.
+    let _ = timeout(CONNECTION_LIMIT, serving).await;
+}
+
+fn routes(cache: &Arc<SnapshotCache>, access: Arc<Access>, extra: Router) -> Router {
+    Router::new()
+        .route("/", get(pages::fleet))
+        .route("/hosts/{host}", get(pages::host))
+        .route("/incidents", get(failover::handlers::incidents))
+        .route("/incidents/{id}", get(failover::handlers::incident))
+        .route("/coverage", get(coverage::page))
+        .route("/events", get(pages::events))
+        .route("/pipeline", get(pages::pipeline))
+        .route("/live", get(live::changes))
+        .route("/v1/fleet", get(api::fleet))
+        .route("/v1/hosts", get(api::hosts))
+        .route("/v1/hosts/{host}", get(api::host))
+        .route("/v1/instances", get(api::instances))
+        .route("/v1/events", get(api::events))
+        .route("/v1/events/stream", get(api::follow_events))
+        .route("/v1/agents", get(api::agents))
+        .route("/v1/deciders", get(failover::api::deciders))
+        .route("/v1/incidents", get(failover::api::incidents))
+        .route("/v1/incidents/{id}", get(failover::api::incident))
+        .route("/v1/coverage", get(coverage::api::coverage))
+        .route("/v1/openapi.json", get(api::description))
+        .route("/readyz", get(ready))
+        .with_state(Arc::clone(cache))
+        .merge(extra)
+        .route(
+            "/dashboard.css",
+            get(async || asset("text/css", layout::STYLE)),
+        )
+        .route(
+            "/live.js",
+            get(async || asset("text/javascript", layout::SCRIPT)),
+        )
+        .layer(middleware::from_fn_with_state(access, access::guard))
+        .route("/healthz", get("ok\n"))
+        .layer(CompressionLayer::new())
+}
+
+/// Serves a static asset. Assets change only with the binary, so browsers may cache them for an hour.
+fn asset(kind: &'static str, text: &'static str) -> Response {
+    let kind = format!("{kind}; charset=utf-8");
+    let headers = [
+        (CONTENT_TYPE, kind),
+        (CACHE_CONTROL, "max-age=3600".to_owned()),
+    ];
+    (headers, text).into_response()
+}
+
+/// Serves `/readyz`, which succeeds if the database can be read.
+async fn ready(State(cache): State<Arc<SnapshotCache>>) -> Response {
+    match cache.latest().await {
+        Ok(_) => "ok\n".into_response(),
+        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+    }
+}

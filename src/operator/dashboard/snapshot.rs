@@ -1,0 +1,466 @@
+//! Polls the database for fleet snapshots and caches the latest one.
+//!
+//! All clients share the cache, so database load does not grow with their number. Polling stops when there are none.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{Mutex, Notify, OnceCell, watch};
+use tokio::task::block_in_place;
+use tokio::time::timeout;
+
+use super::coverage::CoverageCache;
+use super::failover::FailoverCache;
+use super::tracker::{CHUNK_HOSTS, Overview, Tracker};
+use crate::db::{Database, StoreError, key_users};
+use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
+use crate::status::i18n::Language;
+use crate::status::{
+    self, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails, HostView, Incident,
+    InstanceIndex, Problem, Selection,
+};
+use crate::support::clock;
+use crate::support::log::Chain;
+
+/// The pause between two polls for changes.
+const POLL_PAUSE: Duration = Duration::from_millis(250);
+/// The minimum pause after a failure, which is followed by a read of the whole fleet.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The pause after a failure is also at least this multiple of the failed attempt's duration.
+const RETRY_PAUSE_FACTOR: u32 = 4;
+/// How long after the last poll a snapshot is still served.
+const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(2);
+/// How long a partial snapshot is served.
+const PARTIAL_AGE_MAX: Duration = Duration::from_secs(1);
+/// Maximum number of samples read for a host's charts; beyond it, only every n-th is read. It is below the
+/// query's row limit, which would drop the newest samples.
+const SAMPLES_MAX: usize = 20_000;
+/// The possible sampling strides. They are primes, to avoid picking the same meter from every poll.
+const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
+/// How long the fleet page waits for a full snapshot before it falls back to a partial one.
+const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The fleet at one moment.
+#[derive(Debug, Clone)]
+pub(super) struct FleetSnapshot {
+    /// The fleet's status, without `instances` and the hosts' `disks`. [`SnapshotCache::hosts`] reads those.
+    pub(super) view: Arc<FleetStatus>,
+    pub(super) index: Arc<InstanceIndex>,
+    contested: Arc<Contested>,
+    /// Whether the snapshot has only the hosts' liveness and storage connectivity.
+    pub(super) is_partial: bool,
+    /// The problems grouped into incidents, described in English.
+    incidents: Arc<[Incident]>,
+    /// Problems and incidents in Chinese, formatted on first use.
+    chinese: Arc<OnceLock<(Vec<Problem>, Vec<Incident>)>>,
+    /// A hash of the problems and of the host, gateway and collector states.
+    pub(super) fingerprint: u64,
+    /// A hash that also covers the instances' states and placement.
+    pub(super) full_fingerprint: u64,
+    /// When the database was last polled for changes.
+    checked_at: Instant,
+}
+
+/// A snapshot, or the database error that prevented it.
+pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
+
+/// Caches the newest snapshot and runs the database queries of requests.
+pub(super) struct SnapshotCache {
+    pub(super) failover: FailoverCache,
+    pub(super) coverage: CoverageCache,
+    connection: Secret,
+    /// The connection for requests.
+    database: OnceCell<Database>,
+    /// The connection for polling, which must not wait for requests.
+    polled: OnceCell<Database>,
+    newest: watch::Sender<Option<SnapshotResult>>,
+    wanted: Notify,
+    /// Held while the instances of many hosts are read, which limits the memory that concurrent requests take.
+    bulk_read: Mutex<()>,
+    /// The newest partial snapshot.
+    partial_snapshot: Mutex<Option<Arc<FleetSnapshot>>>,
+}
+
+impl SnapshotCache {
+    /// Creates an empty cache. The database connection is opened on first use.
+    pub(super) fn new(connection: &Secret) -> Self {
+        SnapshotCache {
+            failover: FailoverCache::new(connection),
+            coverage: CoverageCache::default(),
+            connection: connection.clone(),
+            database: OnceCell::new(),
+            polled: OnceCell::new(),
+            newest: watch::Sender::new(None),
+            wanted: Notify::new(),
+            bulk_read: Mutex::new(()),
+            partial_snapshot: Mutex::new(None),
+        }
+    }
+
+    /// Polls the fleet and the journal until the runtime ends.
+    pub(super) async fn read(&self) -> Infallible {
+        tokio::select! {
+            never = self.poll() => never,
+            never = self.failover.read() => never,
+        }
+    }
+
+    async fn poll(&self) -> Infallible {
+        let mut tracker = Tracker::default();
+        loop {
+            if self.newest.receiver_count() == 0 {
+                self.wanted.notified().await;
+            }
+            let began = clock::now();
+            let step = async { tracker.step(self.open(&self.polled).await?, began).await };
+            let mut pause = POLL_PAUSE;
+            let found = match step.await {
+                Ok(Some(overview)) => Some(Ok(Arc::new(block_in_place(|| {
+                    FleetSnapshot::new(overview)
+                })))),
+                Ok(None) => self.known().map(|known| known.map(|it| it.confirmed())),
+                Err(error) => {
+                    tracker = Tracker::default();
+                    pause = RETRY_PAUSE.max((clock::now() - began) * RETRY_PAUSE_FACTOR);
+                    Some(Err(describe(&error)))
+                }
+            };
+            self.newest.send_replace(found);
+            if let Ok(mut partial) = self.partial_snapshot.try_lock() {
+                *partial = None;
+            }
+            tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Returns the newest snapshot. If a large fleet's full snapshot takes too long, returns a partial one with only
+    /// liveness and storage connectivity.
+    pub(super) async fn latest_or_fallback(&self) -> SnapshotResult {
+        let mut partial = self.partial_snapshot.lock().await;
+        let began = clock::now();
+        let known = partial.clone();
+        let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
+        // A recent partial snapshot means that another request has just timed out, so don't wait again.
+        let wait = known
+            .as_ref()
+            .map_or(FULL_SNAPSHOT_TIMEOUT, |_| Duration::ZERO);
+        if let Ok(found) = timeout(wait, self.latest()).await {
+            return found;
+        }
+        if let Some(snapshot) = known {
+            return Ok(snapshot);
+        }
+        *partial = None;
+        let read = async {
+            let database = self.database().await?;
+            Ok((database.fleet_in_brief().await?, database.liveness().await?))
+        };
+        let (fleet, liveness) = read.await.map_err(|error| describe(&error))?;
+        let make = move || {
+            FleetSnapshot::new(Overview {
+                status: FleetStatus::new(&fleet, liveness),
+                index: InstanceIndex::default(),
+                contested: Contested::default(),
+            })
+        };
+        let made = tokio::task::spawn_blocking(make).await;
+        let snapshot = Arc::new(FleetSnapshot {
+            is_partial: true,
+            ..made.map_err(|error| error.to_string())?
+        });
+        *partial = Some(Arc::clone(&snapshot));
+        Ok(snapshot)
+    }
+
+    fn known(&self) -> Option<SnapshotResult> {
+        self.newest.borrow().clone()
+    }
+
+    /// Returns the newest snapshot if it is recent enough, or else waits for the next one.
+    pub(super) async fn latest(&self) -> SnapshotResult {
+        let mut newest = self.newest.subscribe();
+        let known = newest.borrow_and_update().clone();
+        if let Some(Ok(snapshot)) = known
+            && clock::now() < snapshot.checked_at + SNAPSHOT_AGE_MAX
+        {
+            return Ok(snapshot);
+        }
+        self.wanted.notify_one();
+        // The sender outlives this call.
+        let _ = newest.changed().await;
+        let found = newest.borrow().clone();
+        found.unwrap_or_else(|| Err("the server is shutting down".into()))
+    }
+
+    /// Reads the current status of these hosts, with all their instances.
+    pub(super) async fn hosts(
+        &self,
+        snapshot: &FleetSnapshot,
+        names: &BTreeSet<&str>,
+    ) -> Result<FleetStatus, Arc<str>> {
+        let agents = snapshot.index.agents(|host| names.contains(host));
+        let finish = |read: Selection, liveness| read.into_hosts(names, &snapshot.view, liveness);
+        self.select(snapshot, &agents, finish).await
+    }
+
+    /// Reads the current status of the whole fleet, with all instances.
+    pub(super) async fn fleet(&self, snapshot: &FleetSnapshot) -> Result<FleetStatus, Arc<str>> {
+        let agents = snapshot.index.agents(|_| true);
+        self.select(snapshot, &agents, Selection::into_fleet).await
+    }
+
+    async fn select(
+        &self,
+        snapshot: &FleetSnapshot,
+        agents: &[String],
+        finish: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
+    ) -> Result<FleetStatus, Arc<str>> {
+        let _turn = match agents.len() > CHUNK_HOSTS {
+            true => Some(self.bulk_read.lock().await),
+            false => None,
+        };
+        let mut selection = Selection::new(snapshot.view.now);
+        let read = async {
+            let database = self.database().await?;
+            // Without agents, one empty chunk supplies the time and the collectors.
+            let empty = agents.is_empty().then_some(agents);
+            for names in agents.chunks(CHUNK_HOSTS).chain(empty) {
+                selection.add(&database.fleet_of(names).await?, &snapshot.contested);
+            }
+            database.liveness().await
+        };
+        let liveness = read.await.map_err(|error| describe(&error))?;
+        Ok(block_in_place(|| finish(selection, liveness)))
+    }
+
+    /// Returns the events in a time range, newest first, optionally for one host.
+    pub(super) async fn events(
+        &self,
+        language: Language,
+        snapshot: &FleetSnapshot,
+        range: (UtcTime, UtcTime),
+        host: Option<&str>,
+    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
+        let host = host.map(|name| snapshot.view.host_name(name).unwrap_or(name));
+        let changes = self.changes(range, host).await?;
+        self.events_of(language, snapshot, range, host, &changes)
+            .await
+    }
+
+    /// Like [`Self::events`], for changes that have already been read.
+    pub(super) async fn events_of(
+        &self,
+        language: Language,
+        snapshot: &FleetSnapshot,
+        range: (UtcTime, UtcTime),
+        host: Option<&str>,
+        changes: &[ChangeRow],
+    ) -> Result<Vec<DetailedEvent>, Arc<str>> {
+        let notifications = async { self.database().await?.notifications(range).await };
+        let notifications = notifications
+            .await
+            .map_err(|error| Chain(&error).to_string())?;
+        let events = status::events_in(
+            language,
+            &snapshot.view,
+            snapshot.problems(language),
+            range,
+            host,
+            changes,
+            &notifications,
+        );
+        let losses = events.iter().filter(|it| it.kind == EventKind::StorageLost);
+        let lost: BTreeSet<&str> = losses.flat_map(|it| &it.hosts).map(|it| &**it).collect();
+        let read = match lost.is_empty() {
+            true => None,
+            false => Some(self.hosts(snapshot, &lost).await?),
+        };
+        let hosts = read.as_ref().unwrap_or(&snapshot.view);
+        Ok(status::with_details(
+            language, hosts, events, changes, range.1,
+        ))
+    }
+
+    /// Reads the state changes in a time range, oldest first.
+    pub(super) async fn changes(
+        &self,
+        range: (UtcTime, UtcTime),
+        host: Option<&str>,
+    ) -> Result<Vec<ChangeRow>, Arc<str>> {
+        let changes = async { self.database().await?.changes(range, host).await };
+        Ok(changes.await.map_err(|error| Chain(&error).to_string())?)
+    }
+
+    /// Reads all current states that a host reports.
+    pub(super) async fn states_of(&self, host: &str) -> Result<Vec<StateRow>, Arc<str>> {
+        let states = async { self.database().await?.states_of(host).await };
+        Ok(states.await.map_err(|error| Chain(&error).to_string())?)
+    }
+
+    /// Returns the hosts that authenticate with each key, by key number.
+    pub(super) async fn key_users(&self) -> Result<BTreeMap<u32, Vec<String>>, Arc<str>> {
+        let uses = async { self.database().await?.host_key_uses().await };
+        let uses = uses.await.map_err(|error| Chain(&error).to_string())?;
+        Ok(key_users(uses))
+    }
+
+    /// Loss and round-trip samples of a host's gateways, thinned if the range holds too many.
+    pub(super) async fn figures(
+        &self,
+        host: &str,
+        range: (UtcTime, UtcTime),
+    ) -> Result<Vec<FigureRow>, Arc<str>> {
+        let figures = async {
+            let database = self.database().await?;
+            let all = database.gateway_figures(host, range, 1).await?;
+            let time = |index: usize| all.get(index).and_then(|row| row.at);
+            let Some((first, last)) = time(0).zip(time(SAMPLES_MAX)) else {
+                return Ok(all);
+            };
+            let excess = range.1.seconds_since(first) / last.seconds_since(first);
+            let [.., widest] = STRIDES;
+            let stride = STRIDES.into_iter().find(|n| f64::from(*n) >= excess);
+            database
+                .gateway_figures(host, range, stride.unwrap_or(widest).into())
+                .await
+        };
+        Ok(figures.await.map_err(|error| Chain(&error).to_string())?)
+    }
+
+    async fn database(&self) -> Result<&Database, StoreError> {
+        self.open(&self.database).await
+    }
+
+    async fn open<'d>(&self, database: &'d OnceCell<Database>) -> Result<&'d Database, StoreError> {
+        let open = || Database::open_read_only(&self.connection);
+        database.get_or_try_init(open).await
+    }
+
+    /// Subscribes to all further snapshots. Polling continues as long as the receiver exists.
+    pub(super) fn follow(&self) -> watch::Receiver<Option<SnapshotResult>> {
+        self.wanted.notify_one();
+        self.newest.subscribe()
+    }
+}
+
+fn describe(error: &StoreError) -> Arc<str> {
+    Chain(error).to_string().into()
+}
+
+impl FleetSnapshot {
+    fn new(overview: Overview) -> Self {
+        let Overview {
+            status: view,
+            index,
+            contested,
+        } = overview;
+        let mut hasher = DefaultHasher::new();
+        hash_status(&view, &mut hasher);
+        index.disks_digest().hash(&mut hasher);
+        let fingerprint = hasher.finish();
+        index.states_digest().hash(&mut hasher);
+        FleetSnapshot {
+            is_partial: false,
+            incidents: status::incidents_in(
+                Language::English,
+                &view,
+                &view.problems,
+                &view.host_details,
+            )
+            .into(),
+            chinese: Arc::default(),
+            fingerprint,
+            full_fingerprint: hasher.finish(),
+            checked_at: clock::now(),
+            view: Arc::new(view),
+            index: Arc::new(index),
+            contested: Arc::new(contested),
+        }
+    }
+
+    /// Returns a copy with a renewed check time, for a poll that found no changes.
+    fn confirmed(&self) -> Arc<Self> {
+        Arc::new(FleetSnapshot {
+            checked_at: clock::now(),
+            ..self.clone()
+        })
+    }
+
+    pub(super) fn problems(&self, language: Language) -> &[Problem] {
+        self.localized(language).0
+    }
+
+    pub(super) fn incidents(&self, language: Language) -> &[Incident] {
+        self.localized(language).1
+    }
+
+    fn localized(&self, language: Language) -> (&[Problem], &[Incident]) {
+        let cached = match language {
+            Language::English => return (&self.view.problems, &self.incidents),
+            Language::Chinese => &self.chinese,
+        };
+        let (problems, incidents) = cached.get_or_init(|| {
+            let problems = status::problems_in(language, &self.view);
+            let incidents =
+                status::incidents_in(language, &self.view, &problems, &self.view.host_details);
+            (problems, incidents)
+        });
+        (problems, incidents)
+    }
+
+    /// A host, by any unambiguous spelling of its name.
+    pub(super) fn host(&self, name: &str) -> Option<&HostView> {
+        let find = |name: &str| self.view.hosts.iter().find(|host| host.host == name);
+        find(name).or_else(|| match self.view.resolve(name) {
+            Resolved::Host(name) => find(name),
+            _ => None,
+        })
+    }
+
+    /// The details of a host that runs an agent.
+    pub(super) fn details(&self, host: &HostView) -> Option<&HostDetails> {
+        self.view.host_details.get(&host.host)
+    }
+}
+
+/// Hashes the problems and the state of each host, gateway and collector.
+fn hash_status(view: &FleetStatus, hasher: &mut DefaultHasher) {
+    for problem in &view.problems {
+        let name = (&problem.host, &problem.subject, &problem.evidence);
+        (problem.kind, problem.urgent, name).hash(hasher);
+    }
+    for host in &view.hosts {
+        let gateways = host.gateways.iter();
+        let gateways: Vec<(&str, bool)> = gateways
+            .map(|gateway| (gateway.address.as_str(), gateway.answers))
+            .collect();
+        (&host.host, &host.cluster, host.state(), gateways).hash(hasher);
+    }
+    for details in view.host_details.values() {
+        let identity = (&details.boot_id, &details.system_uuid, &details.addresses);
+        let notices = details.notices(Language::English);
+        (details.liveness, identity, notices, &details.impact).hash(hasher);
+    }
+    for collector in &view.collectors {
+        (&collector.collector, collector.trouble.is_some()).hash(hasher);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn first_page_does_not_wait_for_a_full_snapshot() {
+        let directory = tempfile::tempdir().unwrap();
+        let url = format!("sqlite:///{}/fleet.sqlite", directory.path().display());
+        let url = Secret::new(url);
+        Database::dbsync(&url).await.unwrap();
+        // No task polls this cache, so a full snapshot never arrives.
+        let cache = SnapshotCache::new(&url);
+        assert!(cache.latest_or_fallback().await.unwrap().is_partial);
+    }
+}

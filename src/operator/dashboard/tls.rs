@@ -1,0 +1,57 @@
+//! Loads the dashboard's TLS certificate and private key.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::pem::PemObject as _;
+use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+use crate::app::{DaemonError, files};
+use crate::config::DashboardSettings;
+
+/// Builds the TLS acceptor, if a certificate is configured.
+pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAcceptor>, DaemonError> {
+    let Some(file) = &settings.cert_file else {
+        return Ok(None);
+    };
+    let chain: Vec<CertificateDer<'static>> =
+        CertificateDer::pem_slice_iter(&read("certificate", file)?)
+            .collect::<Result<_, _>>()
+            .map_err(|error| unreadable("certificate", file, &error))?;
+    if chain.is_empty() {
+        return Err(unreadable(
+            "certificate",
+            file,
+            &"the file contains no PEM certificate",
+        ));
+    }
+    let key_file = settings.key_file.as_ref().unwrap_or(file);
+    let key = PrivateKeyDer::from_pem_slice(&read("private key", key_file)?)
+        .map_err(|error| unreadable("private key", key_file, &error))?;
+    let config = ServerConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| {
+            let builder_without_auth = builder.with_no_client_auth();
+            builder_without_auth.with_single_cert(chain, key)
+        })
+        .map_err(|error| unreadable("certificate", file, &error))?;
+    Ok(Some(TlsAcceptor::from(Arc::new(config))))
+}
+
+/// Reads a PEM file without its byte order mark, which would hide the first block.
+fn read(what: &str, file: &Path) -> Result<Vec<u8>, DaemonError> {
+    let bytes = std::fs::read(file).map_err(|error| unreadable(what, file, &error))?;
+    Ok(files::decode_text(bytes).into_bytes())
+}
+
+fn unreadable(what: &str, file: &Path, why: &dyn Display) -> DaemonError {
+    let file = file.display();
+    DaemonError::failed(
+        format!("reading the dashboard's {what} in {file}"),
+        why.to_string(),
+    )
+}

@@ -1,0 +1,204 @@
+//! Keeps a summary of the fleet up to date by reading only the hosts that have changed or are due.
+//!
+//! | step | when | finds |
+//! |---|---|---|
+//! | poll | every call | rows in `ha_change`, silence and name conflicts |
+//! | roster | every 1 to 10 s | added, removed and restarted agents, overdue readings, times last seen |
+//! | rolling refresh | with the roster | everything else |
+
+mod schedule;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use self::schedule::{Priority, REFRESH_PERIOD_MAX, Schedule};
+use crate::db::{ChangeFeed, Database, HEARTBEAT_AGE_MICROS_MAX, Roster, StoreError};
+use crate::model::CollectorRow;
+use crate::status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
+use crate::support::clock;
+
+/// Hosts per read transaction, which then takes about 50 ms and does not hold up SQLite's checkpoints.
+pub(super) const CHUNK_HOSTS: usize = 64;
+
+/// The pause between reads of the roster (the list of agents) grows with the fleet, which keeps their cost at about 2%
+/// of a core.
+const ROSTER_PAUSE_PER_HOST: Duration = Duration::from_millis(5);
+/// The roster pause for up to 200 hosts: the shortest interval at which agents usually report.
+const ROSTER_PAUSE_MIN: Duration = Duration::from_secs(1);
+/// The roster pause for 2,000 hosts or more. It bounds the staleness of the last-seen times on a page.
+const ROSTER_PAUSE_MAX: Duration = Duration::from_secs(10);
+
+/// How long changes that are not urgent are collected before the status is rebuilt, which takes 20 µs per host.
+const REBUILD_PAUSE_PER_HOST: Duration = Duration::from_micros(500);
+
+/// The status of the fleet without its healthy instances, and what is needed to read those.
+#[derive(Debug)]
+pub(super) struct Overview {
+    pub(super) status: FleetStatus,
+    pub(super) index: InstanceIndex,
+    pub(super) contested: Contested,
+}
+
+/// The incrementally updated state of the fleet. It must be recreated after an error.
+#[derive(Debug, Default)]
+pub(super) struct Tracker {
+    feed: ChangeFeed,
+    schedule: Schedule,
+    summary: FleetSummary,
+    silent_collectors: BTreeSet<String>,
+    /// Whether changed hosts were read since the last overview.
+    has_changes: bool,
+    /// The times of the last step, roster read and rebuild. `None` before the first step.
+    times: Option<Times>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Times {
+    stepped_at: Instant,
+    listed_at: Instant,
+    rebuilt_at: Instant,
+}
+
+impl Tracker {
+    /// Reads the hosts that have changed or are due at `now`. Returns a new overview, or `None` if the previous one is
+    /// still valid.
+    pub(super) async fn step(
+        &mut self,
+        database: &Database,
+        now: Instant,
+    ) -> Result<Option<Overview>, StoreError> {
+        let began = clock::now();
+        let times = self
+            .times
+            .filter(|it| now - it.stepped_at < REFRESH_PERIOD_MAX);
+        if times.is_none() {
+            *self = Tracker::default();
+        }
+        let changed = self.feed.poll(database).await?;
+        let (mut times, must_rebuild) = match times.filter(|_| !changed.is_reset) {
+            Some(mut times) => {
+                self.schedule.request(changed.urgent, Priority::Urgent);
+                self.schedule.request(changed.others, Priority::Changed);
+                let must_rebuild = self.update(database, now, &mut times).await?;
+                (times, must_rebuild)
+            }
+            None => (self.load(database, now).await?, true),
+        };
+        let mut overview = None;
+        if must_rebuild {
+            overview = Some(self.overview(database).await?);
+            times.rebuilt_at = now;
+        }
+        times.stepped_at = now + (clock::now() - began);
+        self.times = Some(times);
+        Ok(overview)
+    }
+
+    /// Reads every host.
+    async fn load(&mut self, database: &Database, now: Instant) -> Result<Times, StoreError> {
+        let roster = self.feed.roster(database).await?;
+        self.silent_collectors = silent_among(&roster.collectors);
+        let known = self.schedule.hosts().map(str::to_owned);
+        let agents = roster.agents.into_iter().map(|agent| agent.observer);
+        let all: BTreeSet<String> = agents.chain(known).collect();
+        self.read(database, all).await?;
+        Ok(Times {
+            stepped_at: now,
+            listed_at: now,
+            rebuilt_at: now,
+        })
+    }
+
+    /// Reads the hosts that the schedule chooses, and returns whether a new overview is due.
+    async fn update(
+        &mut self,
+        database: &Database,
+        now: Instant,
+        times: &mut Times,
+    ) -> Result<bool, StoreError> {
+        let hosts = u32::try_from(self.schedule.hosts().len()).unwrap_or(u32::MAX);
+        let roster_pause =
+            (ROSTER_PAUSE_PER_HOST * hosts).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
+        let (pause, since_roster) = (now - times.stepped_at, now - times.listed_at);
+        let mut wanted = self.schedule.waiting(Priority::Urgent, pause);
+        let is_urgent = !wanted.is_empty();
+        // An urgent change does not wait for the roster, unless that is long overdue.
+        let is_roster_due = since_roster >= roster_pause * if is_urgent { 2 } else { 1 };
+        if is_roster_due {
+            times.listed_at = now;
+            let roster = self.feed.roster(database).await?;
+            self.apply(roster);
+            let due = self.schedule.due(self.summary.unsettled(), since_roster);
+            self.schedule.request(due, Priority::Refresh);
+        }
+        wanted.extend(self.schedule.waiting(Priority::Changed, pause));
+        self.has_changes |= !wanted.is_empty();
+        wanted.extend(self.schedule.waiting(Priority::Refresh, pause));
+        self.read(database, wanted).await?;
+        let has_waited = now - times.rebuilt_at >= REBUILD_PAUSE_PER_HOST * hosts;
+        Ok(is_urgent || is_roster_due || self.has_changes && has_waited)
+    }
+
+    /// Schedules a read of each host that has changed according to the roster.
+    fn apply(&mut self, roster: Roster) {
+        let mut changed = roster.expired;
+        let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();
+        // The states of a silent collector's hosts are unknown.
+        let silent = silent_among(&roster.collectors);
+        let toggled = &silent ^ &self.silent_collectors;
+        self.silent_collectors = silent;
+        for agent in roster.agents {
+            let name = agent.observer.clone();
+            let is_stale = !unlisted.remove(&*name) || toggled.contains(&agent.collector);
+            if self.summary.update_contact(roster.now, agent) || is_stale {
+                changed.push(name);
+            }
+        }
+        changed.extend(unlisted.into_iter().map(str::to_owned));
+        self.schedule.request(changed, Priority::Changed);
+    }
+
+    async fn read(
+        &mut self,
+        database: &Database,
+        hosts: impl IntoIterator<Item = String>,
+    ) -> Result<(), StoreError> {
+        for names in Vec::from_iter(hosts).chunks(CHUNK_HOSTS) {
+            let fleet = database.fleet_of(names).await?;
+            self.summary.update(names, &fleet);
+            let mut rows: BTreeMap<&str, usize> = BTreeMap::new();
+            let states = fleet.states.iter().map(|row| &row.observer);
+            for name in states.chain(fleet.observers.iter().map(|row| &row.observer)) {
+                *rows.entry(name).or_default() += 1;
+            }
+            for name in names {
+                let rows = rows.get(name.as_str()).copied();
+                self.schedule.record(name, rows.unwrap_or(0));
+            }
+        }
+        Ok(())
+    }
+
+    async fn overview(&mut self, database: &Database) -> Result<Overview, StoreError> {
+        let affected = self.summary.compare_instances();
+        self.read(database, affected).await?;
+        self.has_changes = false;
+        let liveness = database.liveness().await?;
+        let current = database.fleet_of(&[]).await?;
+        let status = || (self.summary).status(current.now, &current.collectors, liveness);
+        Ok(Overview {
+            status: tokio::task::block_in_place(status),
+            index: self.summary.index(),
+            contested: self.summary.contested(),
+        })
+    }
+}
+
+fn silent_among(collectors: &[CollectorRow]) -> BTreeSet<String> {
+    let silent = collectors.iter();
+    let silent = silent.filter(|it| it.age_seconds * 1e6 > HEARTBEAT_AGE_MICROS_MAX as f64);
+    silent.map(|it| it.collector.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests;

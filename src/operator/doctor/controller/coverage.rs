@@ -1,0 +1,106 @@
+//! Reports the permission problems and gaps in the leader's latest coverage report. Only the leader has credentials to
+//! test them.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use crate::failover::core::Access;
+use crate::failover::core::coverage::{HostRow, Latest, Protection, Reason, Summary, blockers};
+use crate::model::UtcTime;
+use crate::operator::doctor::{Check, Finding};
+
+/// Gaps that an operator has chosen, or that other findings report.
+const EXPECTED: [Reason; 4] = [
+    Reason::OptedOut,
+    Reason::ApproveMode,
+    Reason::Excused,
+    Reason::OpenIncident,
+];
+
+const RERUN: &str = "`compute-ha coverage` checks again, and shows what to do";
+
+/// Derives findings from the coverage report. Problems fail the check only if the decider may act.
+pub(super) fn findings(
+    latest: Option<&Latest>,
+    hosts: &[HostRow],
+    may_act: bool,
+    now: UtcTime,
+) -> Vec<Finding> {
+    let about = Check::Host.about("coverage");
+    let Some(latest) = latest else {
+        let unseen = about.unseen("the decider has made no report yet", RERUN);
+        return Vec::from_iter(may_act.then_some(unseen));
+    };
+    match (&latest.error, &latest.summary) {
+        (None, Some(summary)) => {
+            let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
+            let mut findings = vec![rights(summary, &age, may_act), gaps(summary, hosts, &age)];
+            // Cloud-wide blockers are permission problems, which have their own finding.
+            let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
+            findings.extend(
+                of_hosts.map(|it| Check::Host.about("failover").fail(it.message, it.remedy)),
+            );
+            findings.extend(notes(summary));
+            findings
+        }
+        (error, _) => {
+            let error = error.as_deref().unwrap_or_default();
+            let found = format!("the decider cannot list the cloud, so it fences nothing: {error}");
+            Vec::from_iter(may_act.then(|| about.fail(found, RERUN)))
+        }
+    }
+}
+
+fn rights(summary: &Summary, age: &str, may_act: bool) -> Finding {
+    let about = Check::Host.about("rights");
+    let rights = || summary.rights.iter();
+    if rights().next().is_none() {
+        return about.unseen("the leader is too old to test them", "upgrade it");
+    }
+    if rights().all(|(_, access)| *access == Access::Granted) {
+        let verbs = Vec::from_iter(rights().map(|(right, _)| right.verb()));
+        return about.pass(format!("allowed to {} ({age})", verbs.join(", ")));
+    }
+    let problems = Vec::from_iter(rights().filter_map(|(right, it)| it.problem(*right)));
+    let found = format!("{} ({age})", problems.join("; "));
+    let advice = format!("see docs/guide/credentials.md; {RERUN}");
+    match may_act {
+        true => about.fail(found, advice),
+        false => about.warn(found, advice),
+    }
+}
+
+fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
+    let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
+    for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
+        if instances > 0 && reason.effect() != Protection::Protected && !EXPECTED.contains(&reason)
+        {
+            *gaps.entry(reason).or_default() += instances;
+        }
+    }
+    let total: usize = Protection::ALL
+        .map(|it| summary.instances.get(it))
+        .iter()
+        .sum();
+    let listed = gaps
+        .iter()
+        .map(|(reason, count)| format!("; {reason}: {count}"));
+    let (protected, listed) = (summary.instances.protected, String::from_iter(listed));
+    let found = format!("{protected} of {total} instances protected ({age}){listed}");
+    Check::Host
+        .about("coverage")
+        .warn_if(!gaps.is_empty(), found, RERUN)
+}
+
+/// Returns the cloud-wide warnings that no other finding reports.
+fn notes(summary: &Summary) -> impl Iterator<Item = Finding> {
+    let findings = summary.findings.iter();
+    let findings =
+        findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
+    findings.map(|it| {
+        Check::Host
+            .about(it.reason.as_str())
+            .warn(&it.message, &it.remedy)
+    })
+}

@@ -1,0 +1,98 @@
+//! Reports the stored results of the decider's device checks and identity verification.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use crate::failover::core::HostRecord;
+use crate::model::UtcTime;
+use crate::operator::doctor::{Check, Finding, some_of};
+use crate::support::text::counted;
+
+/// Maximum number of hosts named in one finding.
+const NAMED: usize = 5;
+
+/// Checks run hourly, so a result of this age means that two were missed.
+const STALE_SECONDS: f64 = 3.0 * 3600.0;
+
+const SUBJECT: &str = "fence devices";
+
+pub(super) fn findings(
+    records: &BTreeMap<String, HostRecord>,
+    has_devices: bool,
+    now: UtcTime,
+) -> Vec<Finding> {
+    // Records outlive their hosts and entries, so old results are left out.
+    let is_current = |at: UtcTime| now.seconds_since(at) < STALE_SECONDS;
+    let current = records
+        .iter()
+        .filter(|(_, record)| record.checked_at.is_some_and(is_current));
+    let current: Vec<_> = current.collect();
+    let mut findings: Vec<_> = current
+        .iter()
+        .flat_map(|(host, record)| problems(host, record))
+        .collect();
+    if findings.is_empty() && !current.is_empty() {
+        let found = format!(
+            "the latest checks of {} passed",
+            counted(current.len(), "host")
+        );
+        findings.push(Check::Host.about(SUBJECT).pass(found));
+    }
+    if current.is_empty() && has_devices {
+        let advice = "reload the deciders if the file is new; only healthy hosts are checked";
+        findings.push(
+            Check::Host
+                .about(SUBJECT)
+                .warn("none was checked in the last 3 hours", advice),
+        );
+    }
+    findings.extend(verification(&current));
+    findings
+}
+
+/// Reports a host's device problems: as a failure if the host cannot be fenced or a device controls another machine,
+/// otherwise as a warning.
+fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
+    let has_fallback = record
+        .verified
+        .keys()
+        .any(|level| !record.device_problems.contains_key(level));
+    let findings = record.device_problems.iter().map(|(level, problem)| {
+        let found = format!("{host}: {level}: {}", problem.message);
+        let advice = "check the device, its network and its credentials; the check is repeated every 5 minutes";
+        let finding = match (problem.is_wrong_device, has_fallback) {
+            (true, _) => Check::Identity.about(SUBJECT).fail(
+                found,
+                "correct the host's entry in the fence devices file, and reload the deciders",
+            ),
+            (false, true) => Check::Host.about(SUBJECT).warn(found, advice),
+            (false, false) => Check::Host.about(SUBJECT).fail(found, advice),
+        };
+        finding.of_hosts(&[host.to_owned()])
+    });
+    findings.collect()
+}
+
+fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
+    let about = Check::Identity.about(SUBJECT);
+    let unverified = checked.iter().filter(|(_, record)| {
+        // The list ends with the host's system UUID; only level IDs contain `#`.
+        let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
+        levels.any(|level| !record.verified.contains_key(level))
+    });
+    let hosts: Vec<_> = unverified.map(|(host, _)| (*host).clone()).collect();
+    if hosts.is_empty() {
+        let found = format!(
+            "all levels of {} are verified",
+            counted(checked.len(), "host")
+        );
+        return (!checked.is_empty()).then(|| about.pass(found));
+    }
+    let found = format!(
+        "unverified levels, which are never used, on {}",
+        some_of(&hosts, NAMED)
+    );
+    let advice = "make sure that the devices belong to the host, then run `compute-ha confirm-identity HOST`";
+    Some(about.warn(found, advice).of_hosts(&hosts))
+}

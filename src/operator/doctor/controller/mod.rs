@@ -1,0 +1,60 @@
+//! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
+//!
+//! It is read-only and safe to run beside a collector.
+
+mod broker;
+mod collector;
+mod coverage;
+mod database;
+mod decider;
+mod fence_checks;
+mod fence_file;
+mod keys;
+
+use tokio::runtime::Handle;
+
+use super::ntp::check_ntp;
+use super::runner::{Group, examine};
+use super::{Check, Subject};
+use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
+use crate::config::{Draft, Purpose, SetOption, Settings};
+use crate::support::clock;
+
+/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
+const GROUPS: &[Group<Controller>] = &[
+    (Check::Database, database::check),
+    (Check::Collector, collector::check),
+    (Check::Broker, broker::check),
+    (Check::Secret, keys::check),
+    (Check::Host, decider::check),
+    (Check::Host, fence_file::check),
+    (Check::Clock, |_| vec![check_ntp()]),
+];
+
+/// The context shared by the controller checks.
+struct Controller {
+    settings: Settings,
+    options: Vec<SetOption>,
+    texts: Draft,
+    runtime: Handle,
+}
+
+/// Runs all controller checks and prints the report.
+pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
+    let Some(loaded) = check_config::load(args, Purpose::Collector)? else {
+        return Ok(());
+    };
+    let started = clock::now();
+    let runtime = signals::runtime()?;
+    let host = loaded.settings.host.clone();
+    let controller = Controller {
+        settings: loaded.settings,
+        options: loaded.options,
+        texts: loaded.texts,
+        runtime: runtime.handle().clone(),
+    };
+    let subject = (Subject::Controller, host.as_str());
+    let outcome = examine(subject, GROUPS, controller, started, format);
+    runtime.shutdown_background();
+    outcome
+}

@@ -1,0 +1,552 @@
+//! Checks the fleet for silent hosts, failed paths, clock skew, duplicate names and missing keys.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Check, Finding, some_of};
+use crate::status::i18n::Language;
+use crate::status::identity::CLOCK_OFF_SECONDS;
+use crate::status::{FleetView, HostView, Incident, ProblemKind, incidents};
+use crate::support::text::{age, counted};
+
+/// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
+const NAMED: usize = 5;
+/// Maximum number of findings for publishers, and for gateways. A fleet usually has two or three, but each host could
+/// configure different names.
+const LINES_MAX: usize = 16;
+
+/// Minimum number of hosts with simultaneous partial loss to one gateway for the gateway to be suspected.
+const LOSING_HOSTS_MIN: usize = 10;
+/// Those hosts must also be at least one in this many of the hosts that probe the gateway.
+const LOSING_ONE_IN: usize = 10;
+/// Maximum spread, in seconds, of host clocks that count as agreeing with each other.
+const AGREE_SECONDS: f64 = 5.0;
+
+/// The inputs of the fleet checks besides the fleet view.
+#[derive(Debug, Clone, Default)]
+pub struct FleetContext {
+    /// Seconds by which each currently sending host's clock is behind the database's, according to the sample history.
+    pub clocks: BTreeMap<String, f64>,
+    /// Maximum accepted clock skew of a reading, or `None` for no limit.
+    pub tolerance: Option<Duration>,
+    /// Whether the collector has host keys, with which hosts can authenticate their readings.
+    pub has_keys: bool,
+    /// Whether readings without a host key MAC are rejected.
+    pub require_proof: bool,
+}
+
+/// Runs the fleet checks and returns all findings, including those that passed.
+pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
+    let hosts = view.hosts.iter();
+    let reporting = hosts
+        .clone()
+        .filter(|host| host.paths.iter().any(|path| path.fresh));
+    let reporting: Vec<&HostView> = reporting.collect();
+    let incidents = incidents(view);
+    let mut findings: Vec<Finding> = incidents
+        .iter()
+        .filter_map(|it| problem(it, view))
+        .collect();
+    let is_reported = |check| findings.iter().any(|finding| finding.check == check);
+    let (has_host_finding, has_conflict_finding) =
+        (is_reported(Check::Host), is_reported(Check::Identity));
+    if hosts.clone().all(|host| host.paths.is_empty()) {
+        findings.push(Check::Host.itself().warn(
+            "no host has reported yet",
+            "start ceilometer-polling-ha on the compute nodes with this collector's address and \
+             `telemetry_secret`; run it with `--check` to diagnose problems",
+        ));
+    } else if !has_host_finding && !reporting.is_empty() {
+        let reporting = counted(reporting.len(), "host");
+        findings.push(Check::Host.itself().pass(format!("{reporting} reporting")));
+    }
+    if !has_conflict_finding {
+        findings.push(Check::Identity.itself().pass("no duplicate host names"));
+    }
+    findings.extend(refusals(view));
+    findings.extend(publishers(&reporting));
+    findings.extend(rate_limited_gateways(&reporting));
+    findings.extend(clocks(&reporting, context));
+    findings.extend(host_key_usage(&reporting, context));
+    findings.extend(legacy_agents(&reporting));
+    findings
+}
+
+/// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
+fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
+    let legacy = hosts
+        .iter()
+        .filter(|host| host.quality.as_deref() == Some("legacy"));
+    let legacy: Vec<String> = legacy.map(|host| host.host.clone()).collect();
+    if legacy.is_empty() {
+        return None;
+    }
+    let (count, names) = (counted(legacy.len(), "host"), some_of(&legacy, NAMED));
+    let found = format!(
+        "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
+    );
+    let advice = "upgrade these agents (docs/guide/upgrade.md)";
+    Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
+}
+
+/// Warns about rejected messages, which may come from hosts that are not known yet.
+fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
+    let refusing = view.collectors.iter().filter(|one| !one.refused.is_empty());
+    refusing.map(|collector| {
+        let (name, refused) = (&collector.collector, collector.refusals());
+        Check::Collector.itself().warn(
+            format!("collector {name} has rejected messages since it started: {refused}"),
+            "find the senders in the collector's log and the reasons in docs/reference/wire.md",
+        )
+    })
+}
+
+/// Converts an incident of `compute-ha status` into a finding with advice. Quiet publishers are reported fleet-wide by
+/// [`publishers`].
+fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
+    let check = match incident.kind {
+        ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
+            Check::Collector
+        }
+        ProblemKind::IdentityConflict => Check::Identity,
+        ProblemKind::PublisherQuiet => return None,
+        _ => Check::Host,
+    };
+    let (about, advice) = (
+        check.itself(),
+        view.incident_advice(Language::English, incident),
+    );
+    let finding = match incident.is_urgent(&view.problems) {
+        true => about.fail(&incident.words, advice),
+        false => about.warn(&incident.words, advice),
+    };
+    Some(finding.of_hosts(&incident.hosts))
+}
+
+/// Groups by publisher or gateway name. Returns the number of hosts that use each, and the hosts for which it has a
+/// problem.
+fn group_by_name<'v>(
+    parts: impl Iterator<Item = (&'v HostView, &'v str, bool)>,
+) -> Vec<(&'v str, (usize, Vec<String>))> {
+    let mut names: BTreeMap<&str, (usize, Vec<String>)> = BTreeMap::new();
+    for (host, name, has_problem) in parts {
+        let (count, hosts) = names.entry(name).or_default();
+        *count += 1;
+        hosts.extend(has_problem.then(|| host.host.clone()));
+    }
+    names.into_iter().collect()
+}
+
+/// Returns one finding per publisher, the most widely used first.
+fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
+    let paths = reporting.iter().flat_map(|host| {
+        let paths = host.paths.iter();
+        paths.map(|path| (*host, path.path.as_str(), !path.fresh))
+    });
+    let mut publishers = group_by_name(paths);
+    publishers.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
+    let publishers = publishers.into_iter().take(LINES_MAX);
+    let finding = |(path, (count, quiet)): (&str, (usize, Vec<String>))| {
+        let about = Check::Ways.about(path);
+        let all = counted(count, "host");
+        let affected = match quiet.len() {
+            0 => return about.pass(format!("delivers readings from {all}")),
+            some if some == count => format!("any of its {all}"),
+            some => format!("{some} of its {all}"),
+        };
+        let some = some_of(&quiet, NAMED);
+        let found =
+            format!("delivers no readings from {affected}, although another path does: {some}");
+        let advice = "check for a firewall or network failure with `ceilometer-polling-ha \
+            --check` on an affected host; a path removed from the pipeline stays listed until \
+            `compute-ha forget HOST`";
+        about.warn(found, advice).of_hosts(&quiet)
+    };
+    publishers.map(finding).collect()
+}
+
+/// Finds gateways to which many hosts see partial loss at once. A dead gateway answers no host and a bad cable affects
+/// only one, so this indicates ICMP rate limiting or a bad link next to the gateway.
+fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
+    let gateways = reporting.iter().flat_map(|host| {
+        let gateways = host.gateways.iter().filter(|gateway| !gateway.stale);
+        gateways.map(|gateway| {
+            let loss = gateway.loss_ratio.unwrap_or(0.0);
+            (*host, gateway.address.as_str(), loss > 0.0 && loss < 1.0)
+        })
+    });
+    let mut gateways = group_by_name(gateways);
+    gateways.retain(|(_, (probing, losing))| {
+        losing.len() >= LOSING_HOSTS_MIN && losing.len() * LOSING_ONE_IN >= *probing
+    });
+    let finding = |(gateway, (probing, losing)): (&str, (usize, Vec<String>))| {
+        let found = format!(
+            "{} of {} see partial packet loss at the same time: the gateway may be rate-limiting \
+             ICMP",
+            losing.len(),
+            counted(probing, "host")
+        );
+        let advice = "raise its ICMP rate limit (FreeBSD-based systems: `sysctl \
+            net.inet.icmp.icmplim`, 200 per second in total by default) or the agents' polling \
+            interval; otherwise check its links for errors and drops";
+        let about = Check::Gateway.about(gateway);
+        about.warn(found, advice).of_hosts(&losing)
+    };
+    gateways.into_iter().take(LINES_MAX).map(finding).collect()
+}
+
+/// A host name and the seconds by which its clock is behind.
+type HostSkew = (String, f64);
+
+fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
+    let shown = reporting.iter();
+    let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
+    // A host whose clock is off by minutes keeps sending, but appears silent or unknown, so take its skew from history.
+    let known: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
+    let of_history = context.clocks.clone().into_iter();
+    let mut skewed: Vec<HostSkew> = shown
+        .chain(of_history.filter(|(host, _)| !known.contains(host)))
+        .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
+        .collect();
+    skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
+    let about = Check::Clock.about("the hosts");
+    if skewed.is_empty() {
+        let pass = || about.pass("no clock is off by more than a second");
+        return (!reporting.is_empty()).then(pass).into_iter().collect();
+    }
+    if let Some(finding) = local_clock_finding(&known, &skewed) {
+        return vec![finding];
+    }
+    let limit = context.tolerance.unwrap_or(Duration::MAX).as_secs_f64();
+    let is_within_tolerance = |(_, behind): &HostSkew| behind.abs() <= limit;
+    let finding = |skewed: &[HostSkew]| {
+        let words = skewed.iter().map(|(host, behind)| {
+            let direction = if *behind < 0.0 { "ahead" } else { "behind" };
+            format!("{host} {} {direction}", age(behind.abs()))
+        });
+        let some = some_of(&Vec::from_iter(words), NAMED);
+        let found = |by| format!("clock skew {by}: {some}");
+        let advice = "correct their clocks and enable NTP; queueing or network delay can also appear as \
+             skew";
+        let finding = match skewed.iter().all(is_within_tolerance) {
+            true => about.warn(found("above one second"), advice),
+            false => about.fail(
+                found("above clock_tolerance, so readings do not update current state"),
+                advice,
+            ),
+        };
+        finding.of_hosts(&Vec::from_iter(skewed.iter().map(|(host, _)| host.clone())))
+    };
+    // Split the hosts, sorted by descending skew, into those beyond and those within the tolerance.
+    let groups = skewed.chunk_by(|a, b| is_within_tolerance(a) == is_within_tolerance(b));
+    groups.map(finding).collect()
+}
+
+/// Blames the database's or the local clock if several hosts agree with each other and none agrees with the database.
+fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Finding> {
+    let behind = skewed.iter().map(|(_, behind)| *behind);
+    let (lowest, highest) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
+    let is_skewed = |host: &&String| skewed.iter().any(|(name, _)| name == *host);
+    if skewed.len() < 2 || highest - lowest > AGREE_SECONDS || !reporting.iter().all(is_skewed) {
+        return None;
+    }
+    let direction = if highest < 0.0 { "behind" } else { "ahead of" };
+    let found = format!(
+        "its clock is {} {direction} the clocks of all {}, which agree with each other",
+        age(highest.abs()),
+        counted(skewed.len(), "host")
+    );
+    let about = Check::Clock.about("the database server or this machine");
+    Some(about.fail(
+        found,
+        "correct its clock and enable NTP; the hosts' clocks need no change",
+    ))
+}
+
+/// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured.
+fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Finding> {
+    if !context.has_keys || reporting.is_empty() {
+        return None;
+    }
+    let about = Check::Key.about("the hosts");
+    let uses_host_key = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
+    let without_key = reporting.iter().filter(|host| !uses_host_key(host));
+    let without_key: Vec<String> = without_key.map(|host| host.host.clone()).collect();
+    let all = reporting.len();
+    if without_key.is_empty() {
+        let is = if context.require_proof {
+            "is"
+        } else {
+            "is not"
+        };
+        return Some(about.pass(format!(
+            "all reporting hosts ({all}) authenticate with host keys; require_proof {is} set"
+        )));
+    }
+    let found = format!(
+        "{} of {all} hosts use no host key, so anyone with the shared secret can impersonate \
+         them: {}",
+        without_key.len(),
+        some_of(&without_key, NAMED)
+    );
+    let advice = "run `compute-ha key issue HOST` and set `[publisher] host_key_file` on each host \
+         (docs/guide/security.md)";
+    Some(about.warn(found, advice).of_hosts(&without_key))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::Verdict;
+    use super::*;
+    use crate::model::{
+        Fleet, ObserverRow, PathRow, Rival, StateRow, UnknownReason, UtcTime,
+        Verdict as RowVerdict, meters,
+    };
+    use crate::status;
+
+    /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since it was last seen
+    /// on each of two paths, and the seconds by which its clock is behind.
+    fn fleet_of(hosts: &[(&str, u32, u32, i32)]) -> Fleet {
+        let mut fleet = Fleet {
+            now: UtcTime::from_unix_micros(0),
+            states: Vec::new(),
+            paths: Vec::new(),
+            rounds: Vec::new(),
+            observers: Vec::new(),
+            collectors: Vec::new(),
+        };
+        for (host, by_a, by_b, behind) in hosts {
+            let last = f64::from(*by_a.min(by_b));
+            let is_fresh = |age: f64| age < 3.0;
+            let host_states =
+                [meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY].map(|meter| StateRow {
+                    observer: (*host).into(),
+                    meter: meter.name.to_string(),
+                    resource_id: (*host).into(),
+                    epoch: 1,
+                    seq: 1,
+                    volume: 1.0,
+                    since: UtcTime::from_unix_micros(0),
+                    rounds: 1,
+                    age_seconds: last,
+                    verdict: match is_fresh(last) {
+                        true if *host == "lost" && meter == meters::STORAGE_CONNECTIVITY => {
+                            RowVerdict::Down
+                        }
+                        true => RowVerdict::Up,
+                        false => RowVerdict::Unknown(UnknownReason::Silent),
+                    },
+                    place: None,
+                    cluster: None,
+                    quality: if *host == "a" {
+                        "host_key"
+                    } else {
+                        "shared_secret"
+                    }
+                    .into(),
+                    observed_at: UtcTime::from_unix_micros(0),
+                    metadata: [].into(),
+                    paths: [].into(),
+                    confirmed_age_seconds: None,
+                });
+            fleet.states.extend(host_states);
+            for (path, age) in [("udp://a", by_a), ("udp://b", by_b)] {
+                fleet.paths.push(PathRow {
+                    observer: (*host).into(),
+                    path: path.into(),
+                    age_seconds: f64::from(*age),
+                    is_fresh: is_fresh(f64::from(*age)),
+                });
+            }
+            fleet.observers.push(ObserverRow {
+                observer: (*host).into(),
+                epoch: 1,
+                seq: 1,
+                age_seconds: last,
+                clock_behind_seconds: f64::from(*behind),
+                rival: (*host == "twin").then_some(Rival {
+                    epoch: 0,
+                    age_seconds: last,
+                }),
+                collector: String::new(),
+            });
+        }
+        fleet
+    }
+
+    fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(Verdict, String)> {
+        let findings = check_fleet(&status::view(rows), context).into_iter();
+        let matching = findings.filter(|finding| finding.check == check);
+        matching
+            .map(|finding| (finding.verdict, finding.found))
+            .collect()
+    }
+
+    #[track_caller]
+    fn expect(found: &[(Verdict, String)], verdict: Verdict, words: &str) {
+        let is_match = |(is, text): &(Verdict, String)| *is == verdict && text.contains(words);
+        assert!(
+            found.iter().any(is_match),
+            "no {verdict:?} {words:?}: {found:#?}"
+        );
+    }
+
+    #[test]
+    fn lost_and_silent_hosts_fail_and_healthy_ones_are_counted() {
+        let context = FleetContext::default();
+        for (hosts, verdict, words) in [
+            (&[][..], Verdict::Warn, "no host has reported yet"),
+            (
+                &[("a", 1, 1, 0), ("b", 1, 900, 0)],
+                Verdict::Pass,
+                "2 hosts reporting",
+            ),
+            (
+                &[("a", 1, 1, 0), ("b", 900, 900, 0)],
+                Verdict::Fail,
+                "b has not reported for 15 min",
+            ),
+            (
+                &[("a", 1, 1, 0), ("lost", 1, 1, 0)],
+                Verdict::Fail,
+                "lost has had no storage connectivity",
+            ),
+        ] {
+            expect(
+                &found(&fleet_of(hosts), &context, Check::Host),
+                verdict,
+                words,
+            );
+        }
+    }
+
+    #[test]
+    fn dead_path_is_reported_while_another_path_delivers() {
+        let none = fleet_of(&[("a", 1, 900, 0), ("b", 1, 900, 0), ("c", 900, 900, 0)]);
+        let paths = found(&none, &FleetContext::default(), Check::Ways);
+        expect(&paths, Verdict::Pass, "delivers readings from 2 hosts");
+        expect(
+            &paths,
+            Verdict::Warn,
+            "delivers no readings from any of its 2 hosts, although another path does: a, b",
+        );
+        let some = fleet_of(&[("a", 1, 900, 0), ("b", 1, 1, 0)]);
+        let paths = found(&some, &FleetContext::default(), Check::Ways);
+        expect(&paths, Verdict::Warn, "no readings from 1 of its 2 hosts");
+    }
+
+    #[test]
+    fn partial_loss_on_many_hosts_suggests_gateway_rate_limiting() {
+        let names: Vec<String> = (0..100).map(|number| format!("n{number}")).collect();
+        let hosts: Vec<_> = names.iter().map(|name| (name.as_str(), 1, 1, 0)).collect();
+        for (what, losing, loss, is_reported) in [
+            ("no loss", 100, 0.0, false),
+            ("the gateway is down", 100, 1.0, false),
+            ("some hosts have bad cables", 9, 0.5, false),
+            ("the gateway limits its rate", 10, 0.5, true),
+        ] {
+            let mut rows = fleet_of(&hosts);
+            for (number, name) in names.iter().enumerate() {
+                let of_host = |row: &&StateRow| row.observer == *name;
+                let mut row = rows.states.iter().find(of_host).unwrap().clone();
+                row.meter = meters::GATEWAY_LOSS_RATIO.name.to_string();
+                row.resource_id = format!("{name}/10.0.0.9");
+                row.volume = if number < losing { loss } else { 0.0 };
+                rows.states.push(row);
+            }
+            let findings = found(&rows, &FleetContext::default(), Check::Gateway);
+            assert_eq!(!findings.is_empty(), is_reported, "{what}");
+            if is_reported {
+                expect(
+                    &findings,
+                    Verdict::Warn,
+                    "10 of 100 hosts see partial packet loss",
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn clock_skew_is_sorted_descending_and_fails_beyond_the_tolerance() {
+        let context = FleetContext {
+            clocks: [("gone".to_owned(), 3600.0), ("dead".to_owned(), 0.1)].into(),
+            tolerance: Some(Duration::from_secs(300)),
+            ..FleetContext::default()
+        };
+        let hosts = [
+            ("a", 1, 1, 0),
+            ("b", 1, 1, 2),
+            ("c", 1, 1, -20),
+            ("gone", 900, 900, 0),
+            ("dead", 900, 900, 0),
+        ];
+        let clocks = found(&fleet_of(&hosts), &context, Check::Clock);
+        expect(
+            &clocks,
+            Verdict::Fail,
+            "above clock_tolerance, so readings do not update current state: gone 60 min behind",
+        );
+        expect(
+            &clocks,
+            Verdict::Warn,
+            "clock skew above one second: c 20 s ahead, b 2.0 s behind",
+        );
+        let clocks = found(
+            &fleet_of(&hosts[..1]),
+            &FleetContext::default(),
+            Check::Clock,
+        );
+        expect(&clocks, Verdict::Pass, "no clock is off");
+    }
+
+    #[test]
+    fn duplicate_names_and_hosts_without_keys_are_reported() {
+        let twins = fleet_of(&[("a", 1, 1, 0), ("twin", 1, 1, 0)]);
+        let context = FleetContext {
+            has_keys: true,
+            ..FleetContext::default()
+        };
+        expect(
+            &found(&twins, &context, Check::Identity),
+            Verdict::Fail,
+            "the host name twin",
+        );
+        expect(
+            &found(&twins, &context, Check::Key),
+            Verdict::Warn,
+            "1 of 2 hosts use no host key",
+        );
+        assert_eq!(
+            found(&twins, &FleetContext::default(), Check::Key),
+            [],
+            "no finding without host keys"
+        );
+    }
+
+    #[test]
+    fn legacy_agents_are_reported_even_without_host_keys() {
+        let mut fleet = fleet_of(&[("a", 1, 1, 0), ("old", 1, 1, 0)]);
+        for row in fleet.states.iter_mut().filter(|row| row.observer == "old") {
+            row.quality = "legacy".into();
+        }
+        let findings = found(&fleet, &FleetContext::default(), Check::Key);
+        let expected =
+            "1 host with an outdated agent are weakly authenticated and unfit for fencing: old";
+        expect(&findings, Verdict::Warn, expected);
+    }
+
+    #[test]
+    fn report_for_ten_thousand_hosts_stays_small() {
+        let names: Vec<String> = (0..10_000).map(|number| format!("n{number}")).collect();
+        let hosts: Vec<_> = names
+            .iter()
+            .map(|name| (name.as_str(), 1, 900, 9))
+            .collect();
+        let findings = check_fleet(&status::view(&fleet_of(&hosts)), &FleetContext::default());
+        assert!(findings.len() < 8, "{findings:?}");
+        let bytes = serde_json::to_string(&findings).unwrap().len();
+        assert!(bytes < 10_000, "{bytes} bytes");
+    }
+}

@@ -1,0 +1,57 @@
+//! Checks NTP synchronization and the clock offset between this node and a collector.
+//!
+//! Ordering does not depend on clocks, but readings that are minutes off do not update the current state.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
+
+use super::Node;
+use crate::agent::pollsters::ping::remote_clock;
+use crate::config::pipeline::Publisher;
+use crate::operator::doctor::ntp::check_ntp;
+use crate::operator::doctor::runner::resolve;
+use crate::operator::doctor::{Check, Finding};
+
+/// Timeout for an ICMP timestamp reply from a collector's host.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of collector hosts queried. A fleet usually has two or three.
+const HOSTS_MAX: usize = 8;
+
+/// Runs the clock checks.
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let mut findings = vec![check_ntp()];
+    let about = Check::Clock.about("this machine");
+    let tolerance = node.settings().collector.trust.clock_tolerance;
+    let hosts = collectors(node);
+    for host in &hosts {
+        if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) {
+            // The offset is at most half a day, 43 million milliseconds, so it fits an `i32`.
+            let behind = f64::from(i32::try_from(behind_ms).unwrap_or(i32::MAX)) / 1000.0;
+            let reference = format!("the collector's at {host}");
+            findings.push(about.clock(behind, &reference, "ICMP timestamps", tolerance));
+        }
+    }
+    if findings.len() == 1 && !hosts.is_empty() {
+        findings.push(about.unseen(
+            "no collector host answered an ICMP timestamp request (sending one needs CAP_NET_RAW)",
+            "run `compute-ha status` on a controller; it lists hosts whose clock is off by more than a second",
+        ));
+    }
+    findings
+}
+
+/// Returns the IPv4 addresses of the UDP destinations, except loopback. ICMPv6 has no timestamp request.
+fn collectors(node: &Node) -> BTreeSet<Ipv4Addr> {
+    let addresses = node.publishers().into_iter().filter_map(|publisher| {
+        let Publisher::Udp(target) = publisher else {
+            return None;
+        };
+        let found = resolve(&target.host, target.port).ok()?;
+        found.iter().find_map(|address| match address.ip() {
+            IpAddr::V4(address) if !address.is_loopback() => Some(address),
+            _ => None,
+        })
+    });
+    addresses.take(HOSTS_MAX).collect()
+}

@@ -1,0 +1,105 @@
+//! Implements `ceilometer-polling-ha --check`, the diagnostics for a compute node.
+//!
+//! The checks reuse the agent's code and write nothing, so they can run beside a live agent.
+
+mod agent;
+mod clock;
+mod gateways;
+mod libvirt;
+mod mtu;
+mod pings;
+mod probes;
+mod publishers;
+mod routes;
+mod secrets;
+mod state;
+mod suggestions;
+mod user;
+
+use tokio::runtime::Handle;
+
+use self::user::AgentUser;
+use super::runner::{Group, examine};
+use super::{About, Check, Finding, Subject};
+use crate::agent::pollsters::storage::SharedMemory;
+use crate::agent::{once, plan, wanted};
+use crate::app::reload::Reader;
+use crate::app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
+use crate::config::pipeline::{Publisher, Source};
+use crate::config::{Purpose, Settings};
+
+/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
+const GROUPS: &[Group<Node>] = &[
+    (Check::Agent, agent::check),
+    (Check::Gateway, gateways::check),
+    (Check::Mtu, mtu::check),
+    (Check::Libvirt, libvirt::check),
+    (Check::Clock, clock::check),
+    (Check::Publisher, publishers::check),
+    (Check::Secret, secrets::check),
+    (Check::State, state::check),
+];
+
+/// The context shared by the node checks.
+struct Node {
+    configuration: Configuration,
+    /// A copy of the agent's saved state for gateways, libvirt and DNS names. Changes are discarded.
+    memory: SharedMemory,
+    stop: Stop,
+    /// The user whose permissions are checked, or the reason why it could not be determined.
+    user: Result<AgentUser, String>,
+    runtime: Handle,
+}
+
+/// Runs all node checks and prints the report.
+pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
+    let configuration = Reader::new(args, Purpose::Agent).read()?;
+    let settings = configuration.settings.clone();
+    if args.check_config {
+        return plan::print(&settings, &configuration.pipeline, &configuration.options);
+    }
+    let started = crate::support::clock::now();
+    let runtime = signals::runtime()?;
+    let memory = crate::agent::state::peek(&settings.state_path);
+    once::resolve(&settings, &memory);
+    let node = Node {
+        user: AgentUser::find(&settings),
+        configuration,
+        memory,
+        stop: Stop::default(),
+        runtime: runtime.handle().clone(),
+    };
+    let subject = (Subject::Node, settings.host.as_str());
+    let outcome = examine(subject, GROUPS, node, started, format);
+    runtime.shutdown_background();
+    outcome
+}
+
+impl Node {
+    fn settings(&self) -> &Settings {
+        &self.configuration.settings
+    }
+
+    /// Returns the agent's user or, if it is unknown, the finding for a check that depends on it.
+    fn user(&self, about: About<'_>) -> Result<&AgentUser, Finding> {
+        let user = self.user.as_ref();
+        user.map_err(|why| about.unseen(why, "run the check as root"))
+    }
+
+    /// Returns the pipeline source with the shortest interval that runs one of these pollsters.
+    fn source_of(&self, pollsters: &[&str]) -> Option<&Source> {
+        wanted(&self.configuration)
+            .filter(|(_, pollster)| pollsters.contains(&pollster.name()))
+            .map(|(source, _)| source)
+            .min_by_key(|source| source.interval)
+    }
+
+    /// Returns the pipeline's publishers, deduplicated by path.
+    fn publishers(&self) -> Vec<&Publisher> {
+        let sinks = self.configuration.pipeline.sinks.iter();
+        let mut publishers: Vec<&Publisher> = sinks.flat_map(|sink| &sink.publishers).collect();
+        publishers.sort_by_key(|publisher| publisher.path());
+        publishers.dedup_by_key(|publisher| publisher.path());
+        publishers
+    }
+}

@@ -1,0 +1,173 @@
+//! Detects MTU mismatches by sending full-size pings.
+//!
+//! A switch port left at 1500 bytes silently drops jumbo frames: small pings succeed while storage I/O hangs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::publishers::path_to;
+use super::{Node, gateways, pings};
+use crate::agent::pollsters::ping::mtu::{AT_ONCE, PACKET_BYTES_MAX, answers};
+use crate::agent::pollsters::ping::path::LocalPath;
+use crate::agent::pollsters::ping::round::ProbeTarget;
+use crate::agent::pollsters::ping::routes::{LOOPBACK, interface_name};
+use crate::config::pipeline::Publisher;
+use crate::operator::doctor::runner::resolve;
+use crate::operator::doctor::{Check, Finding};
+
+/// Packet sizes to try if the full MTU does not get through: common MTUs, with and without tunnel overhead.
+const COMMON_MTUS: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
+
+/// A host to which the MTU is tested.
+struct Target {
+    name: String,
+    address: IpAddr,
+    /// The index and name of the outgoing interface.
+    interface: (u32, String),
+    mtu: u32,
+}
+
+/// Checks the MTU of the routes to all remote gateways, collectors and brokers.
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let targets = targets(node);
+    let answering = match pings::answering(probe_targets(&targets)) {
+        Ok(answering) => answering,
+        Err(reason) => {
+            let about = Check::Mtu.itself();
+            return vec![about.unseen(reason.words(), pings::advice(reason))];
+        }
+    };
+    let mut findings = Vec::new();
+    let mut by_mtu: BTreeMap<u32, Vec<Target>> = BTreeMap::new();
+    for target in targets {
+        match answering.contains(&target.address) {
+            true => by_mtu.entry(target.mtu).or_default().push(target),
+            false => findings.push(Check::Mtu.about(&target.name).unseen(
+                "the host does not answer pings",
+                "the MTU check needs ping replies; if the host is up, allow ICMP echo requests to it",
+            )),
+        }
+    }
+    for (mtu, targets) in &by_mtu {
+        for some in targets.chunks(AT_ONCE) {
+            let largest = largest(some, *mtu);
+            let largest = |target: &Target| largest.get(&target.address).copied();
+            findings.extend(some.iter().map(|target| finding(target, largest(target))));
+        }
+    }
+    findings
+}
+
+/// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
+fn largest(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
+    let passed = passing(targets, mtu);
+    let has_failures = passed.len() < targets.len();
+    let sizes = COMMON_MTUS.iter().copied();
+    let sizes = sizes.filter(|size| has_failures && *size < mtu);
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = sizes
+            .map(|size| scope.spawn(move || (size, passing(targets, size))))
+            .collect();
+        let mut largest = BTreeMap::new();
+        // Insert in ascending order of size, so that the largest one wins.
+        for (size, passed) in threads.into_iter().rev().filter_map(|one| one.join().ok()) {
+            largest.extend(passed.into_iter().map(|address| (address, size)));
+        }
+        largest.extend(passed.into_iter().map(|address| (address, mtu)));
+        largest
+    })
+}
+
+fn finding(target: &Target, largest: Option<u32>) -> Finding {
+    let about = Check::Mtu.about(&target.name);
+    let (address, interface, mtu) = (target.address, &target.interface.1, target.mtu);
+    let Some(largest) = largest else {
+        return about.unseen(
+            "the host answers small pings, but none of 576 bytes or more",
+            format!("check whether a firewall blocks large pings: `ping -M do -s 1472 {address}`"),
+        );
+    };
+    if largest == mtu {
+        return about.pass(format!(
+            "packets of {mtu} bytes get through via {interface}"
+        ));
+    }
+    // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
+    let learnt = path_to(address).and_then(|path| path.mtu);
+    match learnt.filter(|learnt| *learnt < mtu && *learnt <= largest) {
+        Some(learnt) => about.pass(format!(
+            "packets of {mtu} bytes are too large via {interface}; path MTU discovery lowered the MTU to \
+             {learnt}"
+        )),
+        None => about.fail(
+            format!(
+                "MTU mismatch: packets of {mtu} bytes via {interface} are dropped, those of {largest} get \
+                 through; large reads and writes will hang"
+            ),
+            format!(
+                "set the same MTU on {interface}, every switch port on the path and the remote host; as a \
+                 workaround, run `ip link set dev {interface} mtu {largest}`"
+            ),
+        ),
+    }
+}
+
+/// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, since permission to
+/// ping is already confirmed.
+fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
+    let answers = answers(Some(packet_bytes), pings::PLAN, probe_targets(targets), &[]);
+    let results = targets.iter().zip(answers);
+    let passed = results.filter(|(_, answer)| *answer == Some(true));
+    passed.map(|(target, _)| target.address).collect()
+}
+
+fn probe_targets(targets: &[Target]) -> Vec<ProbeTarget> {
+    let probe_target = |target: &Target| ProbeTarget {
+        address: target.address,
+        interface: target.interface.0,
+        is_well: true,
+    };
+    targets.iter().map(probe_target).collect()
+}
+
+/// Returns the gateways, collectors and brokers, deduplicated by address. Local addresses are skipped, since no network
+/// is involved.
+fn targets(node: &Node) -> Vec<Target> {
+    let mut targets: Vec<Target> = Vec::new();
+    let mut add = |name: &str, address: IpAddr, path: Option<LocalPath>| {
+        if let Some(path) = path
+            && let (Some(index), Some(mtu)) = (path.interface, path.mtu)
+            && index != LOOPBACK
+            && targets.iter().all(|target| target.address != address)
+        {
+            targets.push(Target {
+                name: name.to_owned(),
+                address,
+                interface: (index, interface_name(path).unwrap_or_default()),
+                mtu: mtu.min(PACKET_BYTES_MAX),
+            });
+        }
+    };
+    for gateway in &node.settings().compute.storage_server_address {
+        for address in node.memory.addresses_of(gateway) {
+            add(gateway, address, gateways::path_to(node, address));
+        }
+    }
+    let members = node.settings().broker.members.iter();
+    let members: Vec<_> = members
+        .map(|member| (member.host.as_str(), member.port))
+        .collect();
+    let receivers = node
+        .publishers()
+        .into_iter()
+        .flat_map(|publisher| match publisher {
+            Publisher::Udp(target) => vec![(target.host.as_str(), target.port)],
+            Publisher::Notifier(_) => members.clone(),
+        });
+    for (host, port) in receivers {
+        if let Some(address) = resolve(host, port).unwrap_or_default().first() {
+            add(host, address.ip(), path_to(address.ip()));
+        }
+    }
+    targets
+}

@@ -1,0 +1,78 @@
+//! Checks each storage service and path, using the agent's own probes.
+
+use super::Node;
+use crate::agent::pollsters::Context;
+use crate::agent::pollsters::storage::io_probe::{self, ReadResult};
+use crate::agent::pollsters::storage::probes::Probes;
+use crate::agent::pollsters::storage::probes::verdict::ProbeReport;
+use crate::model::storage_probe::ProbeKind;
+use crate::model::{FailReason, GatewayStatus};
+use crate::operator::doctor::{Check, Finding};
+
+/// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
+pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
+    let once = || Probes::new(context, &node.configuration.storage_probes).once();
+    let as_agent = node.user.as_ref().ok().map(|user| user.run_as(once));
+    as_agent.and_then(Result::ok).unwrap_or_else(once)
+}
+
+/// Returns the storage that backs the entries of `storage_paths`. Paths that the agent has never read are probed first.
+pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
+    let settings = &node.configuration.storage_probes;
+    let storage = |path: &String| {
+        let name = format!("{}{path}", ProbeKind::Path.prefix());
+        let read = || match io_probe::read(path.as_ref(), settings.storage_probe_timeout) {
+            ReadResult::Done(_, location) => Some(location),
+            _ => None,
+        };
+        node.memory.path_location(&name).or_else(read)
+    };
+    let locations = settings.storage_paths.iter().filter_map(storage);
+    locations.flat_map(|location| location.disks).collect()
+}
+
+/// The finding for one service or path.
+pub(super) fn finding(probe: &ProbeReport) -> Finding {
+    let about = Check::Gateway.about(&probe.name);
+    let is_path = ProbeKind::of(&probe.name) == ProbeKind::Path;
+    let error = probe.error.as_deref().unwrap_or_default();
+    let outage = match is_path {
+        true => "check the storage behind this path, and the kernel log",
+        false => "check that the service runs, and that firewalls allow its port from this node",
+    };
+    match probe.result.verdict {
+        Ok(result) if result.is_up() => {
+            let millis = result.rtt.unwrap_or_default().as_secs_f64() * 1000.0;
+            let found = format!("responded in {millis:.2} ms");
+            match probe.is_local && is_path {
+                true => about.warn(
+                    format!("{found}, but it is on a local disk"),
+                    "mount the shared storage, or name a file on it in `storage_paths`",
+                ),
+                false => about.pass(found),
+            }
+        }
+        Ok(result) if result.status == GatewayStatus::CameAround => {
+            about.fail(error, result.status.advice())
+        }
+        Ok(_) => about.fail(error, outage),
+        Err(FailReason::NeverAnswered) => about.fail(
+            format!("{error}; it has never responded to this node"),
+            format!("check the entry for a typing error, and {outage}"),
+        ),
+        Err(FailReason::NoQuorum) => about.unseen(error, outage),
+        Err(_) if is_path => about.fail(
+            error,
+            "name a block device or a non-empty file on mounted storage that the agent's user can \
+             read (docs/guide/storage.md)",
+        ),
+        Err(FailReason::OutputBlocked) => about.fail(
+            error,
+            "allow the agent's outgoing TCP connections in the node's cgroup, LSM and routing rules",
+        ),
+        Err(reason) => about.fail(
+            probe.error.as_deref().unwrap_or(reason.words()),
+            reason.advice(),
+        ),
+    }
+}

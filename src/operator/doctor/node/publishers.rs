@@ -1,0 +1,238 @@
+//! Checks that each publisher's destination is reachable, and finds the interface it uses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::routes::{PublisherRoute, check_redundancy};
+use super::{Node, gateways, pings};
+use crate::agent::pollsters::ping::path::LocalPath;
+use crate::agent::pollsters::ping::round::ProbeTarget;
+use crate::agent::pollsters::ping::routes::{Routes, interface_name};
+use crate::config::pipeline::{NotifierTarget, Publisher, UdpTarget};
+use crate::model::FailReason;
+use crate::operator::doctor::runner::resolve;
+use crate::operator::doctor::{About, Check, Finding, Verdict, broker};
+use crate::support::clock;
+use crate::transport::broker::Link as BrokerLink;
+use crate::transport::publisher::udp::connected;
+use crate::transport::wire::msgpack;
+
+/// How long to wait for an ICMP error if the destination does not answer pings. The kernel sends three neighbour
+/// requests, one second apart.
+const ICMP_ERROR_TIMEOUT: Duration = Duration::from_millis(3500);
+/// How long to wait for an ICMP error once the destination has answered a ping sent after the datagram.
+const ICMP_ERROR_TIMEOUT_AFTER_PING: Duration = Duration::from_millis(200);
+/// Maximum depth when resolving an interface to its lower devices, as for a VLAN on a bridge on a VLAN on a bond.
+const DEVICE_DEPTH_MAX: usize = 8;
+/// Runs the publisher, broker and path redundancy checks.
+pub(super) fn check(node: &Node) -> Vec<Finding> {
+    let publishers = node.publishers();
+    let (mut findings, mut link) = (Vec::new(), None);
+    let is_notifier = |publisher: &&Publisher| matches!(publisher, Publisher::Notifier(_));
+    if publishers.iter().any(is_notifier) {
+        let name = format!("{} --check", node.settings().host);
+        let pending = broker::check_members(&node.settings().broker, &name);
+        (findings, link) = node.runtime.block_on(pending);
+    }
+    let routes: Vec<PublisherRoute> = std::thread::scope(|scope| {
+        let pending = publishers.iter().map(|publisher| {
+            let link = link.as_ref();
+            scope.spawn(move || match publisher {
+                Publisher::Udp(target) => udp(target),
+                Publisher::Notifier(target) => notifier(node, target, link),
+            })
+        });
+        let pending: Vec<_> = pending.collect();
+        let answers = pending.into_iter().zip(&publishers);
+        let routes = answers.filter_map(|(answer, publisher)| {
+            let (interfaces, found) = answer.join().ok()?;
+            findings.extend(found);
+            let path = publisher.path().to_owned();
+            Some(PublisherRoute { path, interfaces })
+        });
+        routes.collect()
+    });
+    if let Some(link) = link {
+        node.runtime.block_on(link.close());
+    }
+    let storage = storage_interfaces(node);
+    findings.extend(check_redundancy(
+        &routes,
+        &storage,
+        &physical_devices(&routes),
+    ));
+    findings
+}
+
+/// The outgoing interfaces for a destination, and the findings about it.
+type DestinationResult = (BTreeSet<String>, Vec<Finding>);
+
+/// Checks a UDP destination.
+fn udp(target: &UdpTarget) -> DestinationResult {
+    let about = Check::Publisher.about(target.without_options());
+    let unreached =
+        |found: String, advice: String| (BTreeSet::new(), vec![about.fail(found, advice)]);
+    let resolver = "check the host name and DNS, or preferably configure an IP address".to_owned();
+    let addresses = match resolve(&target.host, target.port) {
+        Ok(addresses) => addresses,
+        Err(error) => {
+            return unreached(
+                format!("failed to resolve the host name: {error}"),
+                resolver,
+            );
+        }
+    };
+    let Some(to) = addresses.first().copied() else {
+        return unreached("the host name resolves to no address".to_owned(), resolver);
+    };
+    let path = path_to(to.ip());
+    let Some((path, by)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
+        let advice = format!(
+            "add a route to the destination; verify it with `ip route get {}`",
+            to.ip()
+        );
+        return unreached("no route to the destination".to_owned(), advice);
+    };
+    let finding = match send_test_datagram(to, path) {
+        Ok(Ok(true)) => about.pass(format!(
+            "via {by}; the host answers pings and did not reject a test datagram"
+        )),
+        Ok(Ok(false)) => about.unseen(
+            format!(
+                "a test datagram sent via {by} was not rejected, but the host does not answer pings"
+            ),
+            "run `compute-ha status` on a controller to see whether this publisher's readings arrive",
+        ),
+        Ok(Err(reason)) => about.unseen(
+            format!(
+                "a test datagram sent via {by} was not rejected; {}",
+                reason.words()
+            ),
+            pings::advice(reason),
+        ),
+        Err(error) => refused(about, to, &by, &error),
+    };
+    ([by].into(), vec![finding])
+}
+
+fn refused(about: About<'_>, to: SocketAddr, by: &str, error: &io::Error) -> Finding {
+    match error.kind() {
+        ErrorKind::PermissionDenied => about.fail(
+            "the local firewall blocks this destination",
+            format!("allow outgoing UDP to {to}: check the node's OUTPUT chain for DROP or REJECT rules"),
+        ),
+        ErrorKind::ConnectionRefused => about.fail(
+            format!("via {by}; port unreachable: no collector is listening there"),
+            "start the collector on that host, or check its `[collector] udp_address` and `udp_port`",
+        ),
+        _ => about.fail(
+            format!("via {by}; failed to deliver a test datagram: {error}"),
+            format!(
+                "check the destination host, the network path and `ip route get {}`",
+                to.ip()
+            ),
+        ),
+    }
+}
+
+/// Sends an empty test datagram and waits for an ICMP error. The inner result is whether the host answers pings, or why
+/// it could not be pinged.
+fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool, FailReason>> {
+    let socket = connected(to)?;
+    let sent = clock::now();
+    // An empty message list, which every collector accepts and ignores.
+    socket.send(&msgpack::list_head(0))?;
+    let probe_target = ProbeTarget {
+        address: to.ip(),
+        interface: path.interface.unwrap_or_default(),
+        is_well: true,
+    };
+    let answers = pings::answering(vec![probe_target]).map(|answering| !answering.is_empty());
+    let until = match answers {
+        Ok(true) => clock::now() + ICMP_ERROR_TIMEOUT_AFTER_PING,
+        _ => sent + ICMP_ERROR_TIMEOUT,
+    };
+    await_icmp_error(&socket, until)?;
+    Ok(answers)
+}
+
+/// Waits for an ICMP error. A collector never replies, so a timeout is a success, as is any reply.
+fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
+    let left = until.saturating_duration_since(clock::now());
+    socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;
+    let is_timeout = |kind| matches!(kind, ErrorKind::WouldBlock | ErrorKind::Interrupted);
+    match socket.recv(&mut [0]) {
+        Err(error) if !is_timeout(error.kind()) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Checks a RabbitMQ publisher and its topic's queue.
+fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> DestinationResult {
+    let members = node.settings().broker.members.iter();
+    let addresses = members.filter_map(|member| {
+        let addresses = resolve(&member.host, member.port).ok()?;
+        addresses.first().copied()
+    });
+    let interfaces: BTreeSet<String> = addresses
+        .filter_map(|address| interface_name(path_to(address.ip())?))
+        .collect();
+    let about = Check::Publisher.about(&target.path);
+    let Some(link) = link else {
+        let words = "no message broker node accepts this publisher's messages";
+        let finding = about.fail(words, "see the broker checks");
+        return (interfaces, vec![finding]);
+    };
+    let names = Vec::from_iter(interfaces.iter().cloned()).join(", ");
+    let by = format!("via {names} to {}", link.member());
+    let pending = broker::check_queue(link, &target.topic);
+    let mut queue = node.runtime.block_on(pending);
+    // A queue problem is not this node's fault, so it is at most a warning.
+    queue.verdict = queue.verdict.min(Verdict::Warn);
+    (interfaces, vec![about.pass(by), queue])
+}
+
+/// Looks up the route to an address.
+pub(super) fn path_to(address: IpAddr) -> Option<LocalPath> {
+    Routes::open().ok()?.path(address, None, None).ok()
+}
+
+/// Maps each outgoing interface to its physical devices, such as the NIC below a VLAN.
+fn physical_devices(routes: &[PublisherRoute]) -> BTreeMap<String, BTreeSet<String>> {
+    let interfaces = routes.iter().flat_map(|route| &route.interfaces);
+    let below = |name: &String| {
+        let mut devices = BTreeSet::new();
+        devices_below(name, DEVICE_DEPTH_MAX, &mut devices);
+        (name.clone(), devices)
+    };
+    interfaces.map(below).collect()
+}
+
+fn devices_below(name: &str, depth: usize, devices: &mut BTreeSet<String>) {
+    let entries = fs::read_dir(Path::new("/sys/class/net").join(name));
+    let lower: Vec<String> = entries
+        .into_iter()
+        .flatten()
+        .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+        .filter_map(|entry| Some(entry.strip_prefix("lower_")?.to_owned()))
+        .collect();
+    if lower.is_empty() || depth == 0 {
+        devices.insert(name.to_owned());
+        return;
+    }
+    for device in lower {
+        devices_below(&device, depth - 1, devices);
+    }
+}
+
+/// Returns the interfaces of the routes to the storage gateways.
+fn storage_interfaces(node: &Node) -> BTreeSet<String> {
+    let gateways = node.settings().compute.storage_server_address.iter();
+    let addresses = gateways.flat_map(|gateway| node.memory.addresses_of(gateway));
+    let paths = addresses.filter_map(|address| gateways::path_to(node, address));
+    paths.filter_map(interface_name).collect()
+}

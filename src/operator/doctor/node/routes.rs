@@ -1,0 +1,167 @@
+//! Warns if all publishers depend on one interface or physical link.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::operator::doctor::{Check, Finding, some_of};
+
+/// The loopback interface, whose traffic never leaves this machine.
+const LOOPBACK: &str = "lo";
+/// Maximum number of publishers named in the finding. `--check` lists each one separately anyway.
+const NAMED: usize = 4;
+
+/// The outgoing interfaces of one publisher.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct PublisherRoute {
+    /// The publisher's path, as recorded in its readings.
+    pub(super) path: String,
+    /// The possible outgoing interfaces; a broker cluster may need several. Empty if there is no route.
+    pub(super) interfaces: BTreeSet<String>,
+}
+
+/// Checks whether one link failure would stop all publishers. `storage` holds the interfaces to the storage gateways,
+/// and `physical_devices` the devices below each interface, such as a VLAN. Returns `None` if no publisher has a route,
+/// which the publisher check reports.
+pub(super) fn check_redundancy(
+    routes: &[PublisherRoute],
+    storage: &BTreeSet<String>,
+    physical_devices: &BTreeMap<String, BTreeSet<String>>,
+) -> Option<Finding> {
+    let about = Check::Ways.itself();
+    let routable = routes.iter().filter(|route| !route.interfaces.is_empty());
+    let paths: Vec<String> = routable.map(|route| route.path.clone()).collect();
+    if paths.is_empty() {
+        return None;
+    }
+    let paths = some_of(&paths, NAMED);
+    let interfaces: BTreeSet<&str> = routes
+        .iter()
+        .flat_map(|route| &route.interfaces)
+        .map(String::as_str)
+        .filter(|name| *name != LOOPBACK)
+        .collect();
+    let interfaces: Vec<&str> = interfaces.into_iter().collect();
+    let names = interfaces.join(", ");
+    let found = match (
+        interfaces.as_slice(),
+        shared_device(&interfaces, physical_devices),
+    ) {
+        ([], _) => {
+            let found = format!(
+                "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
+            );
+            let advice = "list the controllers' addresses in `[publisher] collectors`";
+            return Some(about.warn(found, advice));
+        }
+        ([only], _) => {
+            let too = match storage.contains(*only) {
+                true => ", which also carries storage traffic",
+                false => "",
+            };
+            format!(
+                "all readings are sent via {only}{too}: if that link fails, this node cannot report ({paths})"
+            )
+        }
+        (_, Some(device)) => {
+            format!(
+                "{names} share the physical link {device}: if it fails, this node cannot report"
+            )
+        }
+        (_, None) => return Some(about.pass(format!("readings are sent via {names}"))),
+    };
+    let advice = "add a controller address on another network to `[publisher] collectors`; duplicate readings \
+                  are stored once";
+    Some(about.warn(found, advice))
+}
+
+/// Returns the physical device, if all these interfaces depend on a single one.
+fn shared_device<'c>(
+    interfaces: &[&str],
+    physical_devices: &'c BTreeMap<String, BTreeSet<String>>,
+) -> Option<&'c str> {
+    let below: Option<Vec<_>> = interfaces
+        .iter()
+        .map(|name| physical_devices.get(*name))
+        .collect();
+    let devices: BTreeSet<&String> = below?.into_iter().flatten().collect();
+    let mut devices = devices.into_iter();
+    let first = devices.next()?;
+    devices.next().is_none().then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::doctor::Verdict;
+
+    fn set(names: &[&str]) -> BTreeSet<String> {
+        names.iter().map(|name| (*name).to_owned()).collect()
+    }
+
+    fn found(
+        routes: &[&[&str]],
+        physical_devices: &[(&str, &[&str])],
+    ) -> Option<(Verdict, String)> {
+        let routes: Vec<PublisherRoute> = routes
+            .iter()
+            .enumerate()
+            .map(|(number, interfaces)| PublisherRoute {
+                path: format!("udp://{number}"),
+                interfaces: set(interfaces),
+            })
+            .collect();
+        let physical_devices = physical_devices
+            .iter()
+            .map(|(name, below)| ((*name).to_owned(), set(below)));
+        let finding = check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?;
+        Some((finding.verdict, finding.found))
+    }
+
+    #[test]
+    fn single_point_of_failure_in_publisher_routes_is_reported() {
+        use Verdict::{Pass, Warn};
+        let vlans: &[(&str, &[&str])] = &[("v1", &["eth0"]), ("v2", &["eth0"])];
+        let on_a_bond: &[(&str, &[&str])] = &[("v1", &["eth0", "eth1"]), ("v2", &["eth0", "eth1"])];
+        for (routes, physical_devices, verdict, expected) in [
+            (
+                &[&["mg0"][..], &["st0"]][..],
+                &[][..],
+                Pass,
+                "sent via mg0, st0",
+            ),
+            (
+                &[&["mg0"], &["mg0"]],
+                &[],
+                Warn,
+                "sent via mg0: if that link fails",
+            ),
+            (
+                &[&["st0"], &[]],
+                &[],
+                Warn,
+                "sent via st0, which also carries storage",
+            ),
+            (&[&["mg0", "st0"]], &[], Pass, "sent via mg0, st0"),
+            (&[&["lo"]], &[], Warn, "only sent to the local host"),
+            (&[&["lo"], &["mg0"]], &[], Warn, "sent via mg0"),
+            (
+                &[&["v1"], &["v2"]],
+                vlans,
+                Warn,
+                "v1, v2 share the physical link eth0",
+            ),
+            (&[&["v1"], &["mg0"]], vlans, Pass, "sent via mg0, v1"),
+            (&[&["v1"], &["v2"]], on_a_bond, Pass, "sent via v1, v2"),
+        ] {
+            let (actual, text) = found(routes, physical_devices).unwrap();
+            assert_eq!(actual, verdict, "{routes:?}: {text}");
+            assert!(text.contains(expected), "{routes:?}: {text}");
+        }
+        assert_eq!(
+            found(&[&[], &[]], &[]),
+            None,
+            "reported by the publisher check"
+        );
+    }
+}

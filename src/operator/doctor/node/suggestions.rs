@@ -1,0 +1,58 @@
+//! Suggests a probe for each shared storage that instances use and that no service or path probe covers.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
+use crate::operator::doctor::{Check, Finding};
+
+/// Disks that were not traced to any storage, so that nothing can be suggested.
+const UNTRACED: [&str; 3] = ["unknown:file", "unknown:block", "unknown:truncated"];
+
+/// Returns a warning for each shared storage without a probe. `disks` maps each entry of the instances' `disks` to the
+/// `HOST[:PORT]` of its servers according to libvirt. `on_paths` holds the entries for the storage behind
+/// `storage_paths`.
+pub(super) fn suggest(
+    disks: &BTreeMap<String, BTreeSet<String>>,
+    configured: &[String],
+    on_paths: &[String],
+) -> Vec<Finding> {
+    let uncovered = disks.iter().filter(|(disk, _)| !on_paths.contains(disk));
+    let findings = uncovered.filter_map(|(disk, servers)| {
+        let advice = advice(disk, servers, configured)?;
+        let found = "instances use this storage, but no service or path probe would detect a hang";
+        Some(Check::Storage.about(disk).warn(found, advice))
+    });
+    findings.collect()
+}
+
+fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Option<String> {
+    let (scheme, source) = disk.split_once(':')?;
+    let export_host = source.split_once(":/").map(|(host, _)| host);
+    let (kind, fallback) = match scheme {
+        "rbd" => (ProbeKind::Ceph, "MON_HOST (from ceph.conf)"),
+        "iscsi" => (ProbeKind::Iscsi, "PORTAL (from `iscsiadm -m session`)"),
+        "nfs" => (ProbeKind::Nfs, export_host?),
+        _ if disk.starts_with(UNKNOWN_DISK) && !UNTRACED.contains(&disk) => {
+            return Some("add a device or file on it to `[compute] storage_paths`".to_owned());
+        }
+        _ => return None,
+    };
+    let is_address = |host: &str| address(host).is_some();
+    // A name and an address may be the same NFS server.
+    let may_be_same = |host: &str| {
+        host.eq_ignore_ascii_case(fallback) || is_address(host) != is_address(fallback)
+    };
+    let mut probes = configured.iter().filter(|name| ProbeKind::of(name) == kind);
+    if probes.any(|name| kind != ProbeKind::Nfs || server(name).is_some_and(may_be_same)) {
+        return None;
+    }
+    let hosts = servers.iter().map(String::as_str);
+    let hosts = hosts.chain(servers.is_empty().then_some(fallback));
+    let entries = Vec::from_iter(hosts.map(|host| format!("{}{host}", kind.prefix())));
+    let entries = entries.join(", ");
+    Some(format!(
+        "append to `[compute] storage_server_address`: {entries}"
+    ))
+}

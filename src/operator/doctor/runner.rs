@@ -1,0 +1,71 @@
+//! Runs groups of read-only checks in parallel threads under one timeout and prints the report.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::{Check, Finding, Report, Subject, Verdict};
+use crate::app::format::{Format, print_result};
+use crate::app::workers::{begin, within};
+use crate::app::{DaemonError, output};
+use crate::support::clock;
+
+/// Overall timeout; a group that has not finished by then is reported as timed out. Each check has a shorter timeout of
+/// its own, except for disk and resolver calls, which can hang indefinitely.
+const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for resolving one host name.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A group of checks that runs on one thread: its first check, which names it, and the function that runs them all.
+/// Each check may yield any number of findings.
+pub(super) type Group<C> = (Check, fn(&C) -> Vec<Finding>);
+
+/// Runs all checks and prints the report. The timeout counts from `started`. Returns an error if a check failed.
+pub(super) fn examine<C: Send + Sync + 'static>(
+    (subject, host): (Subject, &str),
+    groups: &[Group<C>],
+    context: C,
+    started: Instant,
+    format: Format,
+) -> Result<(), DaemonError> {
+    let context = Arc::new(context);
+    let mut pending = Vec::new();
+    for (check, run_group) in groups.iter().copied() {
+        let context = Arc::clone(&context);
+        let answer = begin(&format!("check {check}"), move || run_group(&context));
+        let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
+        pending.push((check, answer.map_err(failed)?));
+    }
+    let mut findings = Vec::new();
+    for (check, answer) in pending {
+        output::progress(&format!("waiting for the {check} check"));
+        let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
+        findings.extend(answer.recv_timeout(left).unwrap_or_else(|_| {
+            vec![check.itself().unseen(
+                format!("timed out after {} s", OVERALL_TIMEOUT.as_secs()),
+                "check for a hung disk, DNS resolver or daemon, then run this check again",
+            )]
+        }));
+    }
+    output::progress("");
+    let seconds = (clock::now() - started).as_secs_f64();
+    let report = Report::new(host, subject, seconds, findings);
+    print_result(format, &report, |options| report.table(options))?;
+    let failed = report.names(Verdict::Fail).join(", ");
+    match failed.is_empty() {
+        true => Ok(()),
+        false => Err(DaemonError::failed(format!("the check of {host}"), failed)),
+    }
+}
+
+/// Resolves a host name or IP address, waiting at most `RESOLVE_TIMEOUT`.
+pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(address) = host.parse::<IpAddr>() {
+        return Ok(vec![SocketAddr::new(address, port)]);
+    }
+    let host = host.to_owned();
+    within("resolve", RESOLVE_TIMEOUT, move || {
+        (host.as_str(), port).to_socket_addrs().map(Vec::from_iter)
+    })?
+}

@@ -1,0 +1,116 @@
+//! Creates the demo's temporary directory: its configuration, its fence agent and each host's power switch.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::{env, path};
+
+use super::agents::OBSERVERS;
+use super::scenario::HOSTS;
+use crate::app::secret;
+
+/// A host is off while `off/HOST` exists beside this script.
+const FENCE_AGENT: &str = r#"#!/bin/sh
+while IFS== read -r name value; do
+    case $name in action) action=$value ;; plug) switch=${0%/*}/off/$value ;; esac
+done
+case $action in
+    off) : >"$switch" ;;
+    on) rm -f "$switch" ;;
+    status) if [ -e "$switch" ]; then echo 'Status: OFF'; exit 2; else echo 'Status: ON'; fi ;;
+esac
+"#;
+
+/// A private directory that is removed when this is dropped.
+pub(super) struct Directory(PathBuf);
+
+/// The hosts' power switches, which the fence agent also operates.
+#[derive(Clone)]
+pub(super) struct Switches(PathBuf);
+
+impl Directory {
+    /// Creates the directory under `TMPDIR`, for a dashboard at `listen` and the cloud in `clouds_yaml`.
+    pub(super) fn create(listen: SocketAddr, clouds_yaml: &str) -> io::Result<Self> {
+        let suffix = base16ct::lower::encode_string(&secret::random::<3>()?);
+        let path = path::absolute(env::temp_dir())?.join(format!("ha-demo-{suffix}"));
+        let agent = serde_json::to_string(&path.join("fence_demo"))?;
+        DirBuilder::new().mode(0o700).create(&path)?;
+        let directory = Directory(path);
+        fs::create_dir(directory.switches().0)?;
+        let devices = HOSTS.map(|host| {
+            format!("  {host}:\n    levels:\n      - {{agent: {agent}, plug: {host}}}\n")
+        });
+        let devices = format!("hosts:\n{}", devices.concat());
+        directory.write("fence_demo", 0o700, FENCE_AGENT)?;
+        directory.write("fence_devices.yaml", 0o600, &devices)?;
+        directory.write("clouds.yaml", 0o600, clouds_yaml)?;
+        directory.write("demo.conf", 0o600, &configuration(listen)?)?;
+        Ok(directory)
+    }
+
+    pub(super) fn config_file(&self) -> PathBuf {
+        self.0.join("demo.conf")
+    }
+
+    pub(super) fn switches(&self) -> Switches {
+        Switches(self.0.join("off"))
+    }
+
+    fn write(&self, name: &str, mode: u32, text: &str) -> io::Result<()> {
+        let mut options = File::options();
+        let options = options.write(true).create_new(true).mode(mode);
+        options.open(self.0.join(name))?.write_all(text.as_bytes())
+    }
+}
+
+impl Drop for Directory {
+    fn drop(&mut self) {
+        // A failure leaves only a few megabytes of temporary files.
+        let _ = fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Switches {
+    pub(super) fn is_on(&self, host: &str) -> bool {
+        !Path::exists(&self.0.join(host))
+    }
+
+    pub(super) fn switch_off(&self, host: &str) -> io::Result<()> {
+        fs::write(self.0.join(host), "")
+    }
+}
+
+/// Generates the demo's configuration. It keeps the default grace period, but shortens the waits before the first fence
+/// and for a host's recovery.
+fn configuration(listen: SocketAddr) -> io::Result<String> {
+    let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
+        .local_addr()?
+        .port();
+    let observers = Vec::from_iter(HOSTS.into_iter().take(OBSERVERS.into())).join(", ");
+    Ok(format!(
+        "[DEFAULT]\n\
+         host = demo-controller\n\
+         state_path = state\n\
+         [publisher]\n\
+         telemetry_secret = {}\n\
+         [collector]\n\
+         udp_address = 127.0.0.1\n\
+         udp_port = {free_port}\n\
+         http_listen =\n\
+         observers = {observers}\n\
+         [dashboard]\n\
+         http_listen = {listen}\n\
+         [decider]\n\
+         mode = auto\n\
+         http_listen =\n\
+         clouds_file = clouds.yaml\n\
+         fence_devices_file = fence_devices.yaml\n\
+         stop_file = stop\n\
+         startup_period = 10\n\
+         auto_recover_after = 20\n\
+         recovery_probation = 10\n",
+        secret::generate()?
+    ))
+}

@@ -1,0 +1,163 @@
+//! Runs the real collector, database, decider and dashboard against simulated hosts, power and Nova.
+//!
+//! ```text
+//! cloud ─► agents ── UDP ──► collector ─► SQLite ◄─► decider ── fence agent ─► power switches ─► cloud
+//!   ▲                                       │           └────── HTTP ────────► nova ───────────► cloud
+//!   └────────────── controls ◄── dashboard ◄┘
+//! ```
+//!
+//! It reads only the configuration that it generates, and no options from the environment, so it cannot be pointed at
+//! a real cloud.
+
+mod agents;
+mod cloud;
+mod controls;
+mod directory;
+mod nova;
+mod scenario;
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+
+pub use self::cloud::{Cloud, Instance};
+use self::directory::{Directory, Switches};
+pub use self::nova::serve as serve_nova;
+use crate::app::reload::Reader;
+use crate::app::sender::CommandPublishers;
+use crate::app::signals::{Hangups, ShutdownSignals};
+use crate::app::workers::Workers;
+use crate::app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals};
+use crate::collector::Collector;
+use crate::config::pipeline::{Emitter, Publisher};
+use crate::config::{Purpose, Settings};
+use crate::failover::daemon::Decider;
+use crate::failover::journal::Journal;
+use crate::model::Secret;
+use crate::operator::dashboard::Dashboard;
+use crate::support::clock;
+use crate::transport::wire::Signing;
+
+/// The simulated cloud, shared by its hosts, its Nova and the controls.
+#[derive(Clone)]
+pub struct SharedCloud(Arc<Mutex<Cloud>>);
+
+impl SharedCloud {
+    pub fn new(cloud: Cloud) -> Self {
+        SharedCloud(Arc::new(Mutex::new(cloud)))
+    }
+
+    /// Locks the cloud and advances it to the current time.
+    pub fn lock(&self) -> MutexGuard<'_, Cloud> {
+        let mut cloud = self.0.lock();
+        cloud.advance(clock::utc());
+        cloud
+    }
+}
+
+/// Runs the demo, with its dashboard at `listen`, until SIGTERM, SIGINT or SIGHUP.
+pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
+    let runtime = signals::runtime()?;
+    let (end, mut hangups) = (
+        ShutdownSignals::listen(&runtime)?,
+        Hangups::listen(&runtime)?,
+    );
+    let cloud = SharedCloud::new(scenario::cloud(clock::utc()));
+    let clouds_yaml = runtime
+        .block_on(nova::serve(cloud.clone()))
+        .map_err(|error| DaemonError::failed("starting the simulated Nova", error))?;
+    let directory = Directory::create(listen, &clouds_yaml)
+        .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
+    let read = |purpose| Reader::for_file_only(directory.config_file(), purpose);
+    let for_collector = read(Purpose::Collector).read()?;
+    let for_decider = read(Purpose::Operator).deciding().read()?;
+    let settings = Arc::clone(&for_collector.settings);
+    let _log = process::begin(&settings, None, &[])?;
+    let secret = secret::telemetry_secret(&settings)?;
+    runtime.block_on(async {
+        let routes = controls::routes(cloud.clone(), directory.switches());
+        let dashboard = Dashboard::bind(&settings, listen).await?;
+        let collector = Collector::start(&for_collector, &secret).await?;
+        let decider = Decider::start(&for_decider)?;
+        let (hosts, stop) = start_hosts(&settings, secret, &cloud, directory.switches())?;
+        tokio::spawn(dashboard.extended(routes, controls::banner).serve());
+        tokio::spawn(scenario::play(journal(&for_decider)?, cloud));
+        print_hints(listen, &directory)?;
+        tokio::select! {
+            () = end.wait() => {}
+            _ = hangups.next() => {}
+        }
+        stop.stop();
+        decider.stop().await;
+        collector.stop().await;
+        hosts.join(DRAIN_LIMIT);
+        Ok(())
+    })?;
+    runtime.shutdown_background();
+    Ok(())
+}
+
+fn journal(configuration: &Configuration) -> Result<Journal, DaemonError> {
+    Journal::new(&configuration.settings.database.connection)
+        .map_err(|error| DaemonError::failed("opening the journal", error))
+}
+
+/// Starts the thread that follows the power switches and sends the readings of each running agent.
+fn start_hosts(
+    settings: &Settings,
+    secret: Secret,
+    cloud: &SharedCloud,
+    switches: Switches,
+) -> Result<(Workers, Stop), DaemonError> {
+    let url = format!("udp://127.0.0.1:{}", settings.collector.udp_port);
+    let publisher = Publisher::read(&url, &settings.publisher_notifier.metering_topic)
+        .map_err(|error| DaemonError::failed("starting the simulated hosts", error))?;
+    let signing = Signing::new(&settings.sample_source, secret);
+    let mut sending = CommandPublishers::start(&[publisher], settings, signing.clone())?;
+    let (mut workers, stop) = (Workers::default(), Stop::default());
+    let (cloud, stopped) = (cloud.clone(), stop.clone());
+    workers.spawn("simulated hosts".to_owned(), move || {
+        let (mut emitters, mut due) = (BTreeMap::new(), clock::now());
+        while !stopped.wait_until(due) {
+            due = clock::now().max(due + agents::INTERVAL);
+            let mut cloud = cloud.lock();
+            for host in scenario::HOSTS {
+                cloud.set_power(host, switches.is_on(host));
+            }
+            for host in cloud.hosts.iter().filter(|host| host.is_running()) {
+                let Some(epoch) = host.agent_started_at.map(|at| at.unix_millis()) else {
+                    continue;
+                };
+                let emitter = emitters
+                    .entry(host.number)
+                    .or_insert_with(|| Emitter::new(&host.name, epoch, agents::tags(host)));
+                if emitter.epoch() != epoch {
+                    emitter.begin(epoch);
+                }
+                sending.pretend(&signing, Ipv4Addr::new(127, 64, 0, host.number));
+                for samples in agents::poll(&cloud, host) {
+                    emitter.emit(agents::INTERVAL, samples, |readings| {
+                        sending.send(&readings.into(), &stopped);
+                    });
+                }
+            }
+        }
+    })?;
+    Ok((workers, stop))
+}
+
+fn print_hints(listen: SocketAddr, directory: &Directory) -> Result<(), DaemonError> {
+    let (host, seconds) = (scenario::FAILING_HOST, scenario::FAIL_AFTER.as_secs());
+    output::print_line!(
+        "Demo: the hosts, their power and Nova are simulated. {host} will lose its storage in {seconds} s.\n\
+         dashboard http://{listen}/\n\
+         CLI       compute-ha --config-file '{}' incidents\n\
+         Press Ctrl-C to stop\n",
+        directory
+            .config_file()
+            .to_string_lossy()
+            .replace('\'', r"'\''")
+    )
+}

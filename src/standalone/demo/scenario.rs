@@ -1,0 +1,82 @@
+//! Defines the demo's fleet, enrols it as an operator would, and fails one host.
+
+use std::time::Duration;
+
+use super::SharedCloud;
+use super::cloud::{Cloud, Instance};
+use crate::failover::core::{Order, Response};
+use crate::failover::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
+use crate::model::UtcTime;
+
+pub(super) const HOSTS: [&str; 6] = [
+    "compute-1",
+    "compute-2",
+    "compute-3",
+    "compute-4",
+    "compute-5",
+    "compute-6",
+];
+
+/// The host whose storage fails automatically.
+pub(super) const FAILING_HOST: &str = "compute-4";
+
+/// How long the fleet stays healthy before the automatic failure.
+pub(super) const FAIL_AFTER: Duration = Duration::from_secs(15);
+
+/// The pause between two attempts to reach the decider.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// Three instances on each host, and one more that its owner has excluded from failover.
+pub(super) fn cloud(now: UtcTime) -> Cloud {
+    let on_host = |(number, host): (u8, &str)| {
+        ["db", "web", "worker"].map(|role| {
+            let mut instance = Instance::new(&format!("{role}-{number}"), host);
+            let priority = (role == "db").then(|| ("ha_priority".to_owned(), "10".to_owned()));
+            instance.metadata.extend(priority);
+            instance
+        })
+    };
+    let excluded = Instance {
+        metadata: [("HA_Enabled".to_owned(), "false".to_owned())].into(),
+        ..Instance::new("ci-runner", FAILING_HOST)
+    };
+    let instances = (1..).zip(HOSTS).flat_map(on_host).chain([excluded]);
+    Cloud::new(&HOSTS, instances.collect(), now)
+}
+
+/// Confirms that each power switch belongs to its host, and then cuts one host's storage.
+pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
+    let enrol = async {
+        for host in HOSTS.map(str::to_owned) {
+            carry_out(&journal, Order::ConfirmIdentity { host }).await;
+        }
+        carry_out(&journal, Order::RefreshCoverage).await;
+    };
+    tokio::join!(enrol, tokio::time::sleep(FAIL_AFTER));
+    if let Some(host) = cloud.lock().host_mut(FAILING_HOST) {
+        host.has_storage_link = false;
+    }
+    tracing::warn!(host = FAILING_HOST, "simulating a storage link failure");
+}
+
+/// Repeats an order until the decider accepts it, which it does once it has started and knows the host.
+async fn carry_out(journal: &Journal, order: Order) {
+    while !matches!(send(journal, order.clone()).await, Ok(Response::Done(_))) {
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn send(journal: &Journal, order: Order) -> Result<Response, JournalError> {
+    let ticket = Ticket::random();
+    journal.submit(ticket, "demo", "", order).await?;
+    let answered = async {
+        loop {
+            tokio::time::sleep(RETRY).await;
+            if let Some(response) = journal.response(ticket).await? {
+                return Ok(response);
+            }
+        }
+    };
+    let response = tokio::time::timeout(COMMAND_TIMEOUT, answered).await;
+    response.unwrap_or(Ok(Response::Pending))
+}

@@ -1,0 +1,302 @@
+//! Renders query results page by page as a table, JSON or CSV.
+//!
+//! Control characters in stored data never reach the terminal.
+//!
+//! Pure: no I/O and no clock.
+
+use serde_json::Value;
+
+use super::{Column, Row};
+use crate::support::text::{columns as width_of, escaped, pad_right, printable, sanitize};
+
+/// The output format of a history query.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+pub enum Format {
+    /// A human-readable table.
+    Table,
+    /// One JSON array.
+    Json,
+    /// CSV with a header line.
+    Csv,
+}
+
+/// Renders a query result incrementally, page by page.
+#[derive(Debug)]
+pub struct Answer {
+    format: Format,
+    columns: &'static [Column],
+    is_terminal: bool,
+    /// The table's column widths, determined by the first page.
+    widths: Vec<usize>,
+    /// The number of rows rendered so far.
+    count: u64,
+}
+
+impl Answer {
+    /// Creates a renderer for these columns. CSV values are written verbatim unless the output is a terminal.
+    pub fn new(format: Format, columns: &'static [Column], is_terminal: bool) -> Self {
+        Answer {
+            format,
+            columns,
+            is_terminal,
+            widths: Vec::new(),
+            count: 0,
+        }
+    }
+
+    /// Renders a page of rows, preceded by the header if it is the first. Each row has a value for every column.
+    pub fn rows(&mut self, rows: &[Row]) -> String {
+        let mut text = match self.count {
+            0 if !rows.is_empty() => self.begin(rows),
+            _ => String::new(),
+        };
+        for row in rows {
+            text += &match self.format {
+                Format::Table => self.line(&self.cells(row)),
+                Format::Json if self.count == 0 => format!("\n{}", self.json_row(row)),
+                Format::Json => format!(",\n{}", self.json_row(row)),
+                Format::Csv => self.csv_row(row),
+            };
+            self.count += 1;
+        }
+        text
+    }
+
+    /// Renders the text that follows the last row.
+    pub fn end(&mut self) -> String {
+        let begin = match self.count {
+            0 => self.begin(&[]),
+            _ => String::new(),
+        };
+        begin
+            + &match self.format {
+                Format::Table => self.rule(),
+                Format::Json if self.count > 0 => "\n]\n".to_owned(),
+                Format::Json => "]\n".to_owned(),
+                Format::Csv => String::new(),
+            }
+    }
+
+    fn begin(&mut self, rows: &[Row]) -> String {
+        match self.format {
+            Format::Table => {
+                let headings = self.columns.iter().filter_map(|column| column.heading);
+                let headings: Vec<String> = headings.map(str::to_owned).collect();
+                self.widths = headings.iter().map(|heading| width_of(heading)).collect();
+                for row in rows {
+                    let cells = self.cells(row);
+                    for (width, cell) in self.widths.iter_mut().zip(cells) {
+                        *width = width_of(&cell).max(*width);
+                    }
+                }
+                format!("{rule}{}{rule}", self.line(&headings), rule = self.rule())
+            }
+            Format::Json => "[".to_owned(),
+            Format::Csv => {
+                let names: Vec<&str> = self.columns.iter().map(|column| column.name).collect();
+                names.join(",") + "\n"
+            }
+        }
+    }
+
+    /// Returns a row's cells for the columns that tables show.
+    fn cells(&self, row: &Row) -> Vec<String> {
+        let cells = self.columns.iter().zip(row);
+        let shown = cells.filter(|(column, _)| column.heading.is_some());
+        shown.map(|(_, value)| printable(&plain(value))).collect()
+    }
+
+    fn rule(&self) -> String {
+        let dashes: Vec<String> = self.widths.iter().map(|w| "-".repeat(w + 2)).collect();
+        format!("+{}+\n", dashes.join("+"))
+    }
+
+    fn line(&self, cells: &[String]) -> String {
+        let cells = cells.iter().zip(&self.widths);
+        let cells: Vec<String> = cells.map(|(text, width)| pad_right(text, *width)).collect();
+        format!("| {} |\n", cells.join(" | "))
+    }
+
+    fn json_row(&self, row: &Row) -> String {
+        let fields = self.columns.iter().zip(row);
+        let fields = fields.map(|(column, value)| match value {
+            // Metadata is stored as JSON text. Invalid JSON, written by another program, stays a string.
+            Value::String(text) if column.name.ends_with("metadata") => {
+                let metadata = serde_json::from_str(text).unwrap_or_else(|_| value.clone());
+                format!("\"{}\": {metadata}", column.name)
+            }
+            _ => format!("\"{}\": {value}", column.name),
+        });
+        escaped(&format!("{{{}}}", fields.collect::<Vec<_>>().join(", ")))
+    }
+
+    fn csv_row(&self, row: &Row) -> String {
+        let cells = row.iter().map(|value| match value {
+            Value::Null => String::new(),
+            Value::String(text) if self.is_terminal => quoted(&sanitize(text)),
+            Value::String(text) => quoted(text),
+            other => quoted(&escaped(&other.to_string())),
+        });
+        cells.collect::<Vec<_>>().join(",") + "\n"
+    }
+}
+
+/// Formats a value as the Ceilometer client does.
+fn plain(value: &Value) -> String {
+    match value {
+        Value::Null => "None".to_owned(),
+        Value::String(text) => text.clone(),
+        Value::Object(fields) => {
+            let fields = fields.iter();
+            let fields = fields.map(|(name, value)| format!("{name}={}", plain(value)));
+            fields.collect::<Vec<_>>().join(" ")
+        }
+        other => other.to_string(),
+    }
+}
+
+/// Quotes a CSV field according to RFC 4180. An empty string is quoted, to distinguish it from null.
+fn quoted(text: &str) -> String {
+    if text.is_empty() || text.contains(['"', ',', '\r', '\n']) {
+        format!("\"{}\"", text.replace('"', "\"\""))
+    } else {
+        text.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{METERS, STATISTICS};
+    use super::*;
+    use crate::model::UtcTime;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    fn meter(name: &str, resource: &str) -> Row {
+        let text = |text: &str| Value::from(text);
+        vec![
+            text(name),
+            text("gauge"),
+            text(""),
+            text(resource),
+            Value::Null,
+            Value::Null,
+            text("openstack"),
+        ]
+    }
+
+    fn all(format: Format, is_terminal: bool, rows: &[Row]) -> String {
+        let mut answer = Answer::new(format, METERS, is_terminal);
+        let text = answer.rows(rows);
+        text + &answer.end()
+    }
+
+    #[test]
+    fn table_format_matches_the_ceilometer_client() {
+        let rows = [meter("storage_connectivity", "node-1"), meter("x", "żółw")];
+        assert_eq!(
+            all(Format::Table, true, &rows),
+            "\
++----------------------+-------+------+-------------+---------+------------+
+| Name                 | Type  | Unit | Resource ID | User ID | Project ID |
++----------------------+-------+------+-------------+---------+------------+
+| storage_connectivity | gauge |      | node-1      | None    | None       |
+| x                    | gauge |      | żółw        | None    | None       |
++----------------------+-------+------+-------------+---------+------------+
+"
+        );
+    }
+
+    #[test]
+    fn paged_output_equals_unpaged_output() {
+        let rows = [meter("a", "x"), meter("b", "y"), meter("c", "z")];
+        for format in [Format::Table, Format::Json, Format::Csv] {
+            let whole = all(format, false, &rows);
+            let mut answer = Answer::new(format, METERS, false);
+            let mut paged = String::new();
+            for row in &rows {
+                paged.push_str(&answer.rows(std::slice::from_ref(row)));
+            }
+            paged.push_str(&answer.end());
+            assert_eq!(paged, whole);
+        }
+        assert_eq!(all(Format::Json, false, &[]), "[]\n");
+    }
+
+    #[test]
+    fn json_has_the_names_and_types_of_the_api() {
+        let at = UtcTime::from_unix_micros(1_462_330_921_000_000);
+        let row = vec![
+            60.into(),
+            at.into(),
+            at.into(),
+            json!({ "resource_id": "node-1" }),
+            "ratio".into(),
+            1.0.into(),
+            0.0.into(),
+            0.1.into(),
+            f64::INFINITY.into(),
+            2.into(),
+            30.0.into(),
+            Value::Null,
+            Value::Null,
+        ];
+        let mut answer = Answer::new(Format::Json, STATISTICS, false);
+        let text = answer.rows(&[row]) + &answer.end();
+        assert_eq!(
+            text,
+            "[\n{\"period\": 60, \"period_start\": \"2016-05-04T03:02:01.000000\", \
+             \"period_end\": \"2016-05-04T03:02:01.000000\", \
+             \"groupby\": {\"resource_id\":\"node-1\"}, \"unit\": \"ratio\", \"max\": 1.0, \
+             \"min\": 0.0, \"avg\": 0.1, \"sum\": null, \"count\": 2, \"duration\": 30.0, \
+             \"duration_start\": null, \"duration_end\": null}\n]\n"
+        );
+    }
+
+    /// Parses one RFC 4180 record.
+    fn unquoted(text: &str) -> Vec<Option<String>> {
+        let (mut fields, mut field, mut is_quoted) = (Vec::new(), None::<String>, false);
+        let mut characters = text.chars().peekable();
+        while let Some(character) = characters.next() {
+            match character {
+                '"' if is_quoted && characters.peek() == Some(&'"') => {
+                    characters.next();
+                    field.get_or_insert_default().push('"');
+                }
+                '"' => {
+                    is_quoted = !is_quoted;
+                    field.get_or_insert_default();
+                }
+                ',' | '\n' if !is_quoted => fields.push(field.take()),
+                _ => field.get_or_insert_default().push(character),
+            }
+        }
+        fields
+    }
+
+    proptest! {
+        #[test]
+        fn csv_and_json_round_trip_any_string(name in any::<String>(), resource in any::<String>()) {
+            let row = meter(&name, &resource);
+            let csv = all(Format::Csv, false, std::slice::from_ref(&row));
+            let line = csv.split_once('\n').unwrap().1;
+            let read: Row = unquoted(line).into_iter().map(Value::from).collect();
+            prop_assert_eq!(&read, &row);
+            let json = all(Format::Json, false, std::slice::from_ref(&row));
+            let json: Value = serde_json::from_str(&json).unwrap();
+            prop_assert_eq!(json[0]["name"].as_str(), Some(name.as_str()));
+            prop_assert_eq!(json[0]["resource_id"].as_str(), Some(resource.as_str()));
+        }
+
+        #[test]
+        fn terminal_output_contains_no_control_characters(name in "(\\PC|[\u{0}-\u{9f}\u{202e}\u{feff}])*") {
+            let mut row = meter(&name, "x");
+            row[6] = json!({ "k": name });
+            for format in [Format::Table, Format::Json, Format::Csv] {
+                let text = all(format, true, std::slice::from_ref(&row));
+                let shown = text.replace('\n', "");
+                prop_assert_eq!(sanitize(&shown), shown);
+            }
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Logging helpers: rate limiting for repeated messages, and one-line error chains.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// Minimum interval between log lines of the same kind and subject.
+const PERIOD: Duration = Duration::from_secs(10);
+
+/// For each kind and subject, when a line was last logged and how many were suppressed since. Keys come from enums or
+/// the configuration, so the map stays small.
+type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
+
+/// Rate-limits log lines of this `kind` about `subject`. Returns the number of lines suppressed since the last one if
+/// this line should be logged, or `None` to suppress it.
+pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
+    static LAST_LOGGED: LazyLock<Mutex<LastLogged>> = LazyLock::new(Mutex::default);
+    let mut last_logged = LAST_LOGGED.lock();
+    match last_logged.get_mut(&(kind, subject.to_owned())) {
+        Some((last, suppressed)) if now.saturating_duration_since(*last) < PERIOD => {
+            *suppressed += 1;
+            None
+        }
+        Some((last, suppressed)) => {
+            *last = now;
+            Some(std::mem::take(suppressed))
+        }
+        None => {
+            last_logged.insert((kind, subject.to_owned()), (now, 0));
+            Some(0)
+        }
+    }
+}
+
+/// Displays an error and its causes on one line. A cause is skipped if the preceding error's text already ends with it,
+/// as in some libraries.
+pub struct Chain<'a>(pub &'a dyn std::error::Error);
+
+impl std::fmt::Display for Chain<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let mut last = self.0.to_string();
+        f.write_str(&last)?;
+        let mut cause = self.0.source();
+        while let Some(error) = cause {
+            let text = error.to_string();
+            if !last.ends_with(&text) {
+                write!(f, ": {text}")?;
+            }
+            last = text;
+            cause = error.source();
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::clock;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("{text}")]
+    struct Layer {
+        text: &'static str,
+        source: Option<Box<Layer>>,
+    }
+
+    fn chain(texts: &[&'static str]) -> String {
+        let layer = texts
+            .iter()
+            .rev()
+            .fold(None, |source, text| Some(Box::new(Layer { text, source })));
+        Chain(&*layer.unwrap()).to_string()
+    }
+
+    #[test]
+    fn error_chain_shows_each_cause_once() {
+        assert_eq!(
+            chain(&["opening x", "no such file"]),
+            "opening x: no such file"
+        );
+        assert_eq!(
+            chain(&["storing", "refused: locked", "locked", "code 5"]),
+            "storing: refused: locked: code 5"
+        );
+    }
+
+    #[test]
+    fn repeated_lines_are_suppressed_and_counted_per_period() {
+        let start = clock::now();
+        assert_eq!(now_and_then("forged", "a", start), Some(0));
+        assert_eq!(now_and_then("broken", "a", start), Some(0));
+        assert_eq!(now_and_then("forged", "b", start), Some(0));
+        for _ in 0..999 {
+            assert_eq!(now_and_then("forged", "a", start + PERIOD / 2), None);
+        }
+        assert_eq!(now_and_then("forged", "a", start + PERIOD), Some(999));
+        assert_eq!(now_and_then("forged", "a", start + PERIOD * 2), Some(0));
+    }
+}

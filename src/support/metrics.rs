@@ -1,0 +1,458 @@
+//! Declares and renders Prometheus metrics.
+//!
+//! Each metric is declared with [`metrics!`] in the file that measures it, and each daemon lists those it serves.
+//! Label values come from enums or the configuration; only the fleet metrics use values received from the network.
+
+use std::collections::HashMap;
+use std::sync::{LazyLock, OnceLock};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use prometheus::core::{Collector, MetricVec, MetricVecBuilder};
+use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, TextEncoder};
+
+use crate::support::clock;
+
+/// A counter. Each series is initialised to 0 as soon as its labels are known.
+pub type Counter = Family<CounterVec>;
+/// A gauge. A series is absent while its value is unknown.
+pub type Gauge = Family<GaugeVec>;
+/// A histogram of durations or sizes.
+pub type Histogram = Family<HistogramVec>;
+
+/// A gauge of the seconds since an event last occurred, or since the series was initialised if it never did.
+pub struct Age(Gauge);
+
+/// The metrics that a file declares.
+pub type Metrics = &'static [&'static dyn Metric];
+
+/// Declares a static for each metric, and a static list of all of them.
+macro_rules! metrics {
+    (
+        $(#[$about:meta])* $list:ident:
+        $($own:vis $name:ident = $kind:ident::new($($argument:expr),+ $(,)?) $(.$more:ident($value:expr))*;)+
+    ) => {
+        $($own static $name: $crate::support::metrics::$kind =
+            $crate::support::metrics::$kind::new($($argument),+)$(.$more($value))*;)+
+        $(#[$about])* pub(crate) static $list: $crate::support::metrics::Metrics = &[$(&$name),+];
+    };
+}
+pub(crate) use metrics;
+
+/// One metric with all its series.
+pub struct Family<V> {
+    declared: Declaration,
+    buckets: &'static [f64],
+    series: OnceLock<V>,
+}
+
+impl<V: Kind> Family<V> {
+    /// Declares a metric with a name, label names and help text.
+    pub const fn new(
+        name: &'static str,
+        labels: &'static [&'static str],
+        help: &'static str,
+    ) -> Self {
+        Family {
+            declared: Declaration {
+                name,
+                kind: V::KIND,
+                labels,
+                help,
+                last_label_is: None,
+            },
+            buckets: &[],
+            series: OnceLock::new(),
+        }
+    }
+
+    /// Declares the possible values of the last label.
+    pub const fn last_label_is(mut self, one_of: fn() -> Vec<&'static str>) -> Self {
+        self.declared.last_label_is = Some(one_of);
+        self
+    }
+
+    /// Sets the upper bounds of a histogram's buckets.
+    pub const fn buckets(mut self, bounds: &'static [f64]) -> Self {
+        self.buckets = bounds;
+        self
+    }
+}
+
+impl Counter {
+    /// Increments the series by 1.
+    pub fn inc(&self, labels: &[&str]) {
+        self.one(labels).inc();
+    }
+
+    /// Increments the series by `more`.
+    pub fn add(&self, labels: &[&str], more: impl Amount) {
+        self.one(labels).inc_by(more.amount());
+    }
+}
+
+impl Gauge {
+    /// Sets the value of the series.
+    pub fn set(&self, labels: &[&str], value: impl Amount) {
+        self.one(labels).set(value.amount());
+    }
+
+    /// Sets the value of the series, or removes the series if the value is `None`.
+    pub fn show(&self, labels: &[&str], value: Option<impl Amount>) {
+        match value {
+            Some(value) => self.set(labels, value),
+            // Removal fails only if the series is already absent.
+            None => drop(self.series().remove_label_values(labels)),
+        }
+    }
+
+    /// Replaces all series whose first label is `first` with `series`, given as pairs of last label and value.
+    pub fn show_all(&self, first: &str, series: &[(&str, f64)]) {
+        for (last, value) in series {
+            self.set(&[first, last], *value);
+        }
+        // Set the new series before removing the old ones, so that a concurrent scrape sees no gap.
+        let [first_name, last_name] = self.declared.labels else {
+            return;
+        };
+        self.forget_if(|labels| {
+            let is_shown = |last| series.iter().any(|(shown, _)| shown == last);
+            labels.get(first_name) == Some(&first) && !labels.get(last_name).is_some_and(is_shown)
+        });
+    }
+
+    /// Removes all series.
+    pub fn clear(&self) {
+        self.series().reset();
+    }
+}
+
+impl Age {
+    /// Declares an age gauge with a name, label names and help text.
+    pub const fn new(
+        name: &'static str,
+        labels: &'static [&'static str],
+        help: &'static str,
+    ) -> Self {
+        Age(Gauge::new(name, labels, help))
+    }
+
+    /// Records that the event occurred at `at`.
+    pub fn restart(&self, labels: &[&str], at: Instant) {
+        self.0.set(labels, seconds_at(at));
+    }
+
+    /// Returns the seconds since the event last occurred.
+    pub fn of(&self, labels: &[&str], now: Instant) -> f64 {
+        seconds_at(now) - self.0.one(labels).get()
+    }
+
+    /// Removes all series.
+    pub fn clear(&self) {
+        self.0.clear();
+    }
+}
+
+/// Converts an instant to seconds relative to a process-wide reference. The result may be negative.
+fn seconds_at(time: Instant) -> f64 {
+    static ZERO: LazyLock<Instant> = LazyLock::new(clock::now);
+    let since = time.saturating_duration_since(*ZERO).as_secs_f64();
+    since - ZERO.saturating_duration_since(time).as_secs_f64()
+}
+
+impl Histogram {
+    /// Records one size or duration.
+    pub fn observe(&self, labels: &[&str], value: impl Amount) {
+        self.one(labels).observe(value.amount());
+    }
+}
+
+/// A value that converts to a Prometheus sample. Durations convert to seconds, by Prometheus convention.
+pub trait Amount {
+    /// Returns the value as a float.
+    fn amount(self) -> f64;
+}
+
+macro_rules! amounts {
+    ($($of:ty: $amount:expr;)+) => {
+        $(impl Amount for $of {
+            fn amount(self) -> f64 {
+                $amount(self)
+            }
+        })+
+    };
+}
+
+amounts! {
+    f64: f64::from;
+    bool: f64::from;
+    u32: f64::from;
+    u64: |number| number as f64;
+    i64: |number| number as f64;
+    usize: |number| number as f64;
+    Duration: |time: Duration| time.as_secs_f64();
+}
+
+/// Operations common to all metric types.
+pub trait Metric: Sync {
+    /// Returns the metric's declaration.
+    fn declaration(&self) -> &Declaration;
+    /// Initialises the series with these labels to 0. If one label remains and its values are declared, initialises one
+    /// series per value. Without this, an alert on a rate would miss the first event.
+    fn begin(&self, labels: &[(&str, &str)]);
+    /// Removes every series that has all of these labels.
+    fn forget(&self, labels: &[(&str, &str)]);
+    /// Returns a collector to register with a Prometheus registry.
+    fn collector(&self, now: Instant) -> Box<dyn Collector>;
+}
+
+/// The static description of a metric.
+#[derive(Debug, Clone)]
+pub struct Declaration {
+    /// The metric's name.
+    pub name: &'static str,
+    /// `counter`, `gauge` or `histogram`.
+    pub kind: &'static str,
+    /// The label names.
+    pub labels: &'static [&'static str],
+    /// The help text.
+    pub help: &'static str,
+    /// Returns the possible values of the last label, if they are a fixed set.
+    pub last_label_is: Option<fn() -> Vec<&'static str>>,
+}
+
+impl<B: MetricVecBuilder + 'static> Family<MetricVec<B>>
+where
+    MetricVec<B>: Kind,
+{
+    fn series(&self) -> &MetricVec<B> {
+        let declared = &self.declared;
+        self.series.get_or_init(|| {
+            let about = Opts::new(declared.name, declared.help);
+            let made = MetricVec::make(about, declared.labels, self.buckets);
+            // Fails only for an invalid metric name, which `tests/quick/docs.rs` would catch.
+            made.unwrap_or_else(|error| unreachable!("{}: {error}", declared.name))
+        })
+    }
+
+    /// Returns a handle to one series, so that hot paths can avoid repeated lookups.
+    pub fn one(&self, labels: &[&str]) -> B::M {
+        self.series().with_label_values(labels)
+    }
+
+    /// Removes every series whose labels satisfy the predicate.
+    fn forget_if(&self, should_remove: impl Fn(&HashMap<&str, &str>) -> bool) {
+        self.each(|labels, _| {
+            if should_remove(labels) {
+                // Another thread may have removed the series already.
+                let _ = self.series().remove(labels);
+            }
+        });
+    }
+
+    /// Calls `visit` with the labels of each series and, for gauges, its value.
+    fn each(&self, mut visit: impl FnMut(&HashMap<&str, &str>, f64)) {
+        let families = self.series().collect();
+        for metric in families.iter().flat_map(|family| family.get_metric()) {
+            let labels = metric.get_label().iter();
+            let labels = labels.map(|label| (label.name(), label.value())).collect();
+            visit(&labels, metric.get_gauge().get_value());
+        }
+    }
+}
+
+impl<B: MetricVecBuilder + 'static> Metric for Family<MetricVec<B>>
+where
+    MetricVec<B>: Kind,
+{
+    fn declaration(&self) -> &Declaration {
+        &self.declared
+    }
+
+    fn begin(&self, labels: &[(&str, &str)]) {
+        let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
+        if MetricVec::<B>::KIND == GaugeVec::KIND {
+            return;
+        }
+        let left = self.declared.labels.strip_prefix(&*names);
+        match (left, self.declared.last_label_is) {
+            (Some([]), _) => drop(self.one(&values)),
+            (Some([_]), Some(one_of)) => {
+                for last in one_of() {
+                    self.one(&[&*values, &[last]].concat());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn forget(&self, labels: &[(&str, &str)]) {
+        self.forget_if(|series| {
+            let has = |(name, value): &(&str, &str)| series.get(name) == Some(value);
+            labels.iter().all(has)
+        });
+    }
+
+    fn collector(&self, _: Instant) -> Box<dyn Collector> {
+        Box::new(self.series().clone())
+    }
+}
+
+impl Metric for Age {
+    fn declaration(&self) -> &Declaration {
+        self.0.declaration()
+    }
+
+    fn begin(&self, labels: &[(&str, &str)]) {
+        let (names, values): (Vec<&str>, Vec<&str>) = labels.iter().copied().unzip();
+        // Keep the timestamp of a series that already exists.
+        if names == self.0.declared.labels && self.0.one(&values).get() == 0.0 {
+            self.restart(&values, clock::now());
+        }
+    }
+
+    fn forget(&self, labels: &[(&str, &str)]) {
+        self.0.forget(labels);
+    }
+
+    fn collector(&self, now: Instant) -> Box<dyn Collector> {
+        let declared = &self.0.declared;
+        let ages = Gauge::new(declared.name, declared.labels, declared.help);
+        self.0.each(|labels, at| {
+            // Round to milliseconds.
+            let age = ((seconds_at(now) - at) * 1e3).round() / 1e3;
+            ages.series().with(labels).set(age.max(0.0));
+        });
+        ages.collector(now)
+    }
+}
+
+/// A Prometheus metric vector type and its constructor.
+pub trait Kind: Sized {
+    /// The type's name in the Prometheus text format.
+    const KIND: &'static str;
+    /// Creates the metric vector.
+    fn make(about: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self>;
+}
+
+impl Kind for CounterVec {
+    const KIND: &'static str = "counter";
+    fn make(about: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
+        CounterVec::new(about, labels)
+    }
+}
+
+impl Kind for GaugeVec {
+    const KIND: &'static str = "gauge";
+    fn make(about: Opts, labels: &[&str], _: &[f64]) -> prometheus::Result<Self> {
+        GaugeVec::new(about, labels)
+    }
+}
+
+impl Kind for HistogramVec {
+    const KIND: &'static str = "histogram";
+    fn make(about: Opts, labels: &[&str], buckets: &[f64]) -> prometheus::Result<Self> {
+        HistogramVec::new(HistogramOpts::from(about).buckets(buckets.into()), labels)
+    }
+}
+
+/// Initialises the series of a component that is starting. For the daemon itself, `labels` is empty.
+pub fn begin(lists: &[Metrics], labels: &[(&str, &str)]) {
+    let all = lists.iter().copied().flatten();
+    all.for_each(|metric| metric.begin(labels));
+}
+
+/// Removes the series of a component that no longer exists, so that names from earlier configurations do not
+/// accumulate.
+pub fn forget(lists: &[Metrics], labels: &[(&str, &str)]) {
+    let all = lists.iter().copied().flatten();
+    all.for_each(|metric| metric.forget(labels));
+}
+
+/// Held while metrics are rendered or updated as a group. Two daemons in one process share their common metrics.
+static RENDER_LOCK: Mutex<()> = Mutex::new(());
+
+/// Runs `change` under the rendering lock, so that no scrape sees a partial update.
+pub fn change(change: impl FnOnce()) {
+    let _guard = RENDER_LOCK.lock();
+    change();
+}
+
+/// Renders these metrics in the Prometheus text format. `measure` runs first and updates the metrics that are computed
+/// only on demand.
+pub fn render(lists: &[Metrics], now: Instant, measure: impl FnOnce()) -> String {
+    let _guard = RENDER_LOCK.lock();
+    measure();
+    let registry = Registry::new();
+    for metric in lists.iter().copied().flatten() {
+        if let Err(error) = registry.register(metric.collector(now)) {
+            tracing::error!(%error, "failed to register metric: duplicate name");
+        }
+    }
+    let text = TextEncoder::new().encode_to_string(&registry.gather());
+    text.unwrap_or_else(|error| format!("# {error}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    metrics! {
+        ALL:
+        DONE = Counter::new("done_total", &["who", "result"], "Done").last_label_is(|| vec!["well", "badly"]);
+        TOOK = Histogram::new("took_seconds", &[], "Took").buckets(&[1.0]);
+        LEFT = Gauge::new("left", &["who"], "Left");
+    }
+
+    metrics! { AGES: AGE = Age::new("age_seconds", &["who"], "Age"); }
+
+    fn series() -> Vec<String> {
+        let text = render(&[ALL], clock::now(), || {});
+        let lines = text.lines().filter(|line| !line.starts_with('#'));
+        lines.map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn counters_start_at_zero_gauges_when_set_and_forget_removes_both() {
+        let took = [
+            "took_seconds_bucket{le=\"1\"} 0",
+            "took_seconds_bucket{le=\"+Inf\"} 0",
+            "took_seconds_sum 0",
+            "took_seconds_count 0",
+        ];
+        begin(&[ALL], &[]);
+        assert_eq!(series(), took);
+        begin(&[ALL], &[("who", "a")]);
+        DONE.add(&["b", "well"], 2_u32);
+        LEFT.set(&["a"], 0.5);
+        let begun = [
+            "done_total{result=\"badly\",who=\"a\"} 0",
+            "done_total{result=\"well\",who=\"a\"} 0",
+            "done_total{result=\"well\",who=\"b\"} 2",
+            "left{who=\"a\"} 0.5",
+        ];
+        assert_eq!(series(), [&begun[..], &took].concat());
+        forget(&[ALL], &[("who", "a")]);
+        assert_eq!(series(), [&begun[2..3], &took].concat());
+        LEFT.show(&["b"], Some(1.0));
+        LEFT.show(&["b"], None::<f64>);
+        assert_eq!(series().len(), 5, "an unknown value has no series");
+    }
+
+    #[test]
+    fn age_is_measured_from_the_last_event() {
+        let now = clock::now();
+        let shown = |seconds| {
+            let text = render(&[AGES], now + Duration::from_secs(seconds), || {});
+            let line = text
+                .lines()
+                .find_map(|line| line.strip_prefix("age_seconds{who=\"c\"} "));
+            line.unwrap().parse::<f64>().unwrap().round()
+        };
+        AGE.restart(&["c"], now - Duration::from_secs(1));
+        begin(&[AGES], &[("who", "c")]);
+        assert_eq!(shown(9), 10.0, "begin keeps the earlier timestamp");
+        AGE.restart(&["c"], now);
+        assert_eq!(shown(9), 9.0);
+    }
+}

@@ -1,0 +1,6 @@
+//! Small utilities that every other module may use.
+
+pub mod clock;
+pub mod log;
+pub mod metrics;
+pub(crate) mod text;

@@ -1,0 +1,220 @@
+//! Sanitises, measures and wraps terminal text, and formats ages and counts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::borrow::Cow;
+use std::fmt;
+
+/// Returns the display width of a text in terminal columns. Colour escape sequences have no width.
+pub(crate) use textwrap::core::display_width as columns;
+use textwrap::{WordSeparator, WordSplitter};
+
+use crate::status::i18n::Language;
+
+/// Maximum displayed length of a text from the network, in characters. A host name has at most 253. Longer texts are
+/// truncated with an ellipsis.
+pub(super) const TEXT_CHARS_MAX: usize = 256;
+
+/// Sanitises untrusted text for display and truncates it to `TEXT_CHARS_MAX`. Control characters, bidirectional
+/// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
+pub(crate) fn printable(text: &str) -> String {
+    if text.chars().nth(TEXT_CHARS_MAX).is_none() {
+        return sanitize(text);
+    }
+    let start: String = text.chars().take(TEXT_CHARS_MAX - 1).collect();
+    sanitize(&start) + "…"
+}
+
+/// Like [`printable`], without truncation.
+pub(crate) fn sanitize(text: &str) -> String {
+    text.replace(is_unprintable, "\u{fffd}")
+}
+
+/// Maximum displayed age, in days. Longer ages are capped at these 27 years, so that they fit their column.
+const AGE_DAYS_MAX: f64 = 9999.0;
+
+/// Pads the text with spaces to `width` columns.
+pub(crate) fn pad_right(text: &str, width: usize) -> String {
+    format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
+}
+
+/// Wraps text into lines of at most `width` columns. Breaks at spaces, and inside a word only if the word alone is too
+/// long. Returns at least one line.
+pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
+    let options = textwrap::Options::new(width)
+        .word_separator(WordSeparator::AsciiSpace)
+        .word_splitter(WordSplitter::NoHyphenation);
+    let lines = textwrap::wrap(text, options);
+    lines.into_iter().map(Cow::into_owned).collect()
+}
+
+/// Serializes a value as pretty-printed JSON, with unprintable characters escaped.
+pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
+    Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
+}
+
+/// Escapes the unprintable characters in JSON text. Outside its strings, JSON contains none but newlines, which are
+/// kept.
+pub(crate) fn escaped(json: &str) -> String {
+    let mut text = String::with_capacity(json.len());
+    for character in json.chars() {
+        if character == '\n' || !is_unprintable(character) {
+            text.push(character);
+            continue;
+        }
+        for unit in character.encode_utf16(&mut [0; 2]) {
+            text.push_str(&format!("\\u{unit:04x}"));
+        }
+    }
+    text
+}
+
+/// Formats a count with its noun: `1 host`, `2 hosts`.
+pub(crate) fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(
+    count: N,
+    noun: &str,
+) -> String {
+    let plural = if count == N::from(1) { "" } else { "s" };
+    format!("{count} {noun}{plural}")
+}
+
+/// [`Language::some_of`] in English.
+pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
+    Language::English.some_of(names, shown)
+}
+
+/// Formats an age compactly: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.
+pub(crate) fn age(seconds: f64) -> String {
+    let sign = if seconds <= -0.05 { "-" } else { "" };
+    let seconds = seconds.abs();
+    let (minutes, hours, days) = (seconds / 60.0, seconds / 3600.0, seconds / 86_400.0);
+    // Each threshold is the value at which rounding would reach the next format.
+    let amount = if seconds < 9.95 {
+        format!("{seconds:.1} s")
+    } else if seconds < 119.5 {
+        format!("{seconds:.0} s")
+    } else if minutes < 119.5 {
+        format!("{minutes:.0} min")
+    } else if hours < 47.5 {
+        format!("{hours:.0} h")
+    } else {
+        format!("{:.0} d", days.min(AGE_DAYS_MAX))
+    };
+    format!("{sign}{amount}")
+}
+
+/// Whether a character is a control character or is invisible on a terminal.
+pub(crate) fn is_unprintable(character: char) -> bool {
+    character.is_control()
+        || matches!(u32::from(character),
+            0x00AD                  // soft hyphen
+            | 0x061C                // Arabic letter mark
+            | 0x115F..=0x1160 | 0x3164 | 0xFFA0 // Hangul fillers
+            | 0x17B4..=0x17B5       // Khmer inherent vowels
+            | 0x180B..=0x180F       // Mongolian selectors and separator
+            | 0x200B..=0x200F       // zero width, direction marks
+            | 0x2028..=0x202E       // line separators, direction embeddings
+            | 0x2060..=0x206F       // joiners, direction isolates
+            | 0xFEFF                // byte order mark
+            | 0xFFF9..=0xFFFB       // interlinear annotation
+            | 0xE0000..=0xE0FFF     // tags, variation selectors
+        )
+}
+
+/// Returns a hint to append to a parse error if the file contains copy-and-paste artefacts from a web page, or else an
+/// empty string.
+pub(crate) fn paste_hint(file: &str) -> String {
+    let found = (1..)
+        .zip(file.lines())
+        .find_map(|(number, line)| match line {
+            _ if line.starts_with("```") => Some((number, "a Markdown code fence")),
+            _ if line.contains('\u{a0}') => Some((number, "a no-break space")),
+            _ => None,
+        });
+    found.map_or(String::new(), |(number, what)| {
+        format!("; line {number} has {what}")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_and_invisible_characters_are_replaced() {
+        for (text, expected) in [
+            ("node-1", "node-1"),
+            ("żółw-東京", "żółw-東京"),
+            ("a\u{1b}[31mb", "a\u{fffd}[31mb"),
+            ("a\u{9b}2Jb", "a\u{fffd}2Jb"),
+            (
+                "a\nb\tc\rd\u{7f}\0",
+                "a\u{fffd}b\u{fffd}c\u{fffd}d\u{fffd}\u{fffd}",
+            ),
+            ("abc\u{202e}cba", "abc\u{fffd}cba"),
+            ("no\u{200b}de", "no\u{fffd}de"),
+        ] {
+            assert_eq!(printable(text), expected);
+        }
+    }
+
+    #[test]
+    fn long_texts_are_truncated_with_an_ellipsis() {
+        let fits = "x".repeat(TEXT_CHARS_MAX);
+        assert_eq!(printable(&fits), fits);
+        let cut = printable(&format!("{fits}x"));
+        assert_eq!(cut.chars().count(), TEXT_CHARS_MAX);
+        assert!(cut.ends_with("x…"));
+    }
+
+    #[test]
+    fn columns_measures_terminal_display_width() {
+        for (text, expected) in [
+            ("node", 4),
+            ("żółw", 4),
+            ("z\u{307}", 1),
+            ("東京", 4),
+            ("🔥", 2),
+        ] {
+            assert_eq!(columns(text), expected, "{text}");
+        }
+        assert_eq!(pad_right("東", 4), "東  ");
+    }
+
+    #[test]
+    fn wrap_breaks_at_spaces_and_splits_only_overlong_words() {
+        assert_eq!(wrap("one two three", 7), ["one two", "three"]);
+        assert_eq!(wrap("a abcdefgh b", 3), ["a", "abc", "def", "gh", "b"]);
+        assert_eq!(wrap("東京都", 5), ["東京", "都"]);
+        assert_eq!(
+            wrap("10\u{a0}s ago", 4),
+            ["10\u{a0}s", "ago"],
+            "tied by a no-break space"
+        );
+        assert_eq!(wrap("", 5), [""]);
+        assert_eq!(wrap("東", 1), ["東"], "a wide character is kept");
+    }
+
+    #[test]
+    fn ages_are_formatted_compactly() {
+        for (seconds, expected) in [
+            (0.0, "0.0 s"),
+            (-0.04, "0.0 s"),
+            (0.42, "0.4 s"),
+            (9.94, "9.9 s"),
+            (9.96, "10 s"),
+            (12.4, "12 s"),
+            (119.4, "119 s"),
+            (119.6, "2 min"),
+            (180.0, "3 min"),
+            (7169.0, "119 min"),
+            (7200.0, "2 h"),
+            (170_000.0, "47 h"),
+            (172_800.0, "2 d"),
+            (-600.0, "-10 min"),
+            (1e12, "9999 d"),
+        ] {
+            assert_eq!(age(seconds), expected, "{seconds}");
+        }
+    }
+}

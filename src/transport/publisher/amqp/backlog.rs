@@ -1,0 +1,236 @@
+//! The backlog of undelivered polling rounds, kept or dropped according to the publisher URL's `policy`.
+//!
+//! Readings sent from the backlog become history only, never current state.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::VecDeque;
+use std::time::Instant;
+
+use crate::transport::publisher::queue::Batch;
+
+/// A round that couldn't be delivered.
+#[derive(Debug, Clone)]
+pub struct Undelivered {
+    /// The round's readings.
+    pub batch: Batch,
+    /// The number of delivery attempts so far.
+    pub tries: u32,
+}
+
+/// Rounds waiting to be retried, oldest first. No method may block on disk I/O: a disk-backed implementation uses its
+/// own thread, and returns only the rounds that this thread has already read.
+pub trait Backlog: Send {
+    /// Appends a round. Returns the number of readings dropped, either from the oldest rounds to make room or from this
+    /// one.
+    fn put(&mut self, round: Undelivered, now: Instant) -> usize;
+
+    /// Returns up to `most` of the oldest rounds with their increasing numbers, without removing them. It may return
+    /// fewer if the rest are not available immediately; the caller polls again soon.
+    fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)>;
+
+    /// Removes all rounds up to this number, which have been delivered or appended again.
+    fn sent(&mut self, number: u64);
+
+    /// Counts another failed connection attempt. Returns the number of readings dropped for reaching the retry limit.
+    fn tried(&mut self) -> usize;
+
+    /// The number of rounds in the backlog.
+    fn len(&self) -> usize;
+
+    /// Whether the backlog is empty.
+    fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Whether the backlog is persistent, so that shutdown need not wait for its delivery.
+    fn is_kept(&self) -> bool {
+        false
+    }
+
+    /// Closes the backlog at shutdown. Returns the number of readings lost as a result.
+    fn close(&mut self) -> usize;
+}
+
+/// A bounded in-memory backlog that drops the oldest rounds first.
+#[derive(Debug)]
+pub struct Memory {
+    rounds: VecDeque<(u64, Undelivered)>,
+    /// The number assigned to the newest round.
+    last: u64,
+    rounds_max: usize,
+    tries_max: Option<u32>,
+}
+
+impl Memory {
+    /// Creates a backlog of at most `rounds_max` rounds, each kept for `tries_max` attempts (`None`: unlimited).
+    pub fn new(rounds_max: usize, tries_max: Option<u32>) -> Self {
+        Memory {
+            rounds: VecDeque::new(),
+            last: 0,
+            rounds_max,
+            tries_max,
+        }
+    }
+
+    /// Drops rounds that exceed the retry limit or the capacity. Returns the number of readings dropped.
+    fn enforce_limits(&mut self) -> usize {
+        let rounds = std::mem::take(&mut self.rounds).into_iter();
+        let is_kept =
+            |(_, round): &(u64, Undelivered)| self.tries_max.is_none_or(|most| round.tries < most);
+        let (kept, given_up): (_, VecDeque<_>) = rounds.partition(is_kept);
+        self.rounds = kept;
+        let surplus = self.rounds.len().saturating_sub(self.rounds_max);
+        readings(given_up) + readings(self.rounds.drain(..surplus))
+    }
+}
+
+impl Backlog for Memory {
+    fn put(&mut self, round: Undelivered, _: Instant) -> usize {
+        self.last += 1;
+        self.rounds.push_back((self.last, round));
+        self.enforce_limits()
+    }
+
+    fn peek(&mut self, most: usize, _: Instant) -> Vec<(u64, Undelivered)> {
+        self.rounds.iter().take(most).cloned().collect()
+    }
+
+    fn sent(&mut self, number: u64) {
+        self.rounds.retain(|(of_round, _)| *of_round > number);
+    }
+
+    fn tried(&mut self) -> usize {
+        for (_, round) in &mut self.rounds {
+            round.tries = round.tries.saturating_add(1);
+        }
+        self.enforce_limits()
+    }
+
+    fn len(&self) -> usize {
+        self.rounds.len()
+    }
+
+    fn close(&mut self) -> usize {
+        readings(self.rounds.drain(..))
+    }
+}
+
+fn readings(rounds: impl IntoIterator<Item = (u64, Undelivered)>) -> usize {
+    let rounds = rounds.into_iter();
+    rounds.map(|(_, round)| round.batch.len()).sum()
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::model::{Identity, Metadata, Reading, Sample, UtcTime, Volume, meters};
+    use crate::support::clock;
+
+    fn round(seq: u64, readings: usize) -> Undelivered {
+        let reading = Reading {
+            identity: Identity {
+                observer: "n".into(),
+                epoch: 1,
+                seq,
+            },
+            message_id: String::new(),
+            sample: Sample {
+                meter: meters::HEARTBEAT,
+                volume: Volume::Int(0),
+                resource_id: "n".into(),
+                user_id: None,
+                project_id: None,
+                timestamp: UtcTime::from_unix_micros(0),
+                metadata: Metadata::new(),
+            },
+        };
+        Undelivered {
+            batch: vec![reading; readings].into(),
+            tries: 0,
+        }
+    }
+
+    fn seqs(rounds: &[(u64, Undelivered)]) -> Vec<u64> {
+        let of = |(_, round): &(u64, Undelivered)| round.batch[0].identity.seq;
+        rounds.iter().map(of).collect()
+    }
+
+    #[derive(Debug, Clone)]
+    enum Step {
+        Put(usize),
+        Send { peek: usize, sent: usize },
+        Try,
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            4 => (1usize..4).prop_map(Step::Put),
+            3 => (0usize..6, 0usize..6).prop_map(|(peek, sent)| Step::Send { peek, sent }),
+            1 => Just(Step::Try),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn backlog_is_bounded_keeps_order_and_counts_every_loss(
+            steps in prop::collection::vec(step(), 0..60),
+            rounds_max in 0usize..6,
+            tries_max in prop::option::of(1u32..4),
+        ) {
+            let now = clock::now();
+            let mut memory = Memory::new(rounds_max, tries_max);
+            let (mut given, mut lost, mut sent, mut last) = (0, 0, 0, None);
+            for (seq, step) in (0u64..).zip(steps) {
+                match step {
+                    Step::Put(readings) => {
+                        given += readings;
+                        lost += memory.put(round(seq, readings), now);
+                    }
+                    Step::Send { peek, sent: count } => {
+                        let seen = memory.peek(peek, now);
+                        prop_assert_eq!(seen.len(), peek.min(memory.len()));
+                        for (number, round) in seen.iter().take(count) {
+                            let seq = round.batch[0].identity.seq;
+                            prop_assert!(last.is_none_or(|last| last < seq), "{:?} {}", last, seq);
+                            last = Some(seq);
+                            sent += round.batch.len();
+                            memory.sent(*number);
+                        }
+                    }
+                    Step::Try => lost += memory.tried(),
+                }
+                prop_assert!(memory.len() <= rounds_max);
+            }
+            let left = memory.close();
+            prop_assert_eq!(given, sent + lost + left);
+        }
+    }
+
+    #[test]
+    fn rounds_are_dropped_at_the_retry_limit_and_oldest_first_when_full() {
+        let now = clock::now();
+        let mut memory = Memory::new(2, Some(2));
+        assert_eq!(memory.put(round(1, 3), now), 0);
+        assert_eq!(memory.tried(), 0);
+        assert_eq!(memory.put(round(2, 1), now), 0);
+        assert_eq!(memory.tried(), 3, "the first one has been tried twice");
+        assert_eq!(
+            (memory.put(round(3, 1), now), memory.put(round(4, 1), now)),
+            (0, 1)
+        );
+        assert_eq!(seqs(&memory.peek(9, now)), [3, 4]);
+        let tried = Undelivered {
+            tries: 2,
+            ..round(5, 2)
+        };
+        assert_eq!(memory.put(tried, now), 2);
+        assert_eq!(
+            Memory::new(0, None).put(round(1, 2), now),
+            2,
+            "a backlog without capacity drops every round"
+        );
+    }
+}

@@ -1,0 +1,265 @@
+//! The `notifier://` publisher: sends signed messages to a RabbitMQ topic, with publisher confirms.
+//!
+//! Each publisher runs on its own thread ([`NotifierPublisher::run`]). Each connection gets a new tokio runtime, so an
+//! abandoned connection leaks no tasks. Fresh readings are sent first, to the exchange. Delayed and retried readings
+//! follow, directly to the history queue, so that no collector mistakes them for current state.
+
+pub mod backlog;
+mod body;
+pub mod delivery;
+mod session;
+
+use std::fmt::Display;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::time::timeout;
+
+use self::backlog::{Backlog, Memory, Undelivered};
+use self::body::{BodyEncoder, EncodedBatch};
+use self::delivery::{Delivery, Undeliverable};
+use self::session::Session;
+use super::queue::{Batch, Queue};
+use crate::config::BrokerSettings;
+use crate::config::pipeline::{NotifierTarget, Policy};
+use crate::model::Shared;
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::transport::broker::{self, Backoff, Broker, BrokerError, Link};
+use crate::transport::wire::Signing;
+
+/// How long a round may wait and still be sent as current state. A collector that received it later would mistake an
+/// old state for the current one.
+pub const LIVE_LIMIT: Duration = Duration::from_secs(3);
+/// How long a publisher keeps sending queued rounds during shutdown. Its policy decides what happens to the rest.
+pub const DRAIN_LIMIT: Duration = Duration::from_secs(4);
+/// Timeout for closing the connection gracefully.
+const CLOSE_LIMIT: Duration = Duration::from_millis(500);
+/// The maximum pause between connection attempts, which bounds how late a recovered broker is noticed.
+const PAUSE_LIMIT: Duration = Duration::from_secs(5);
+/// How often to check for rounds older than [`LIVE_LIMIT`].
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A callback that logs and counts delivery events.
+pub type Tell = Box<dyn Fn(&Delivery<'_>) + Send>;
+
+/// Publishes to one RabbitMQ topic.
+pub struct NotifierPublisher {
+    target: NotifierTarget,
+    host: String,
+    signing: Shared<Signing>,
+    broker: Arc<Broker>,
+    backlog: Box<dyn Backlog>,
+    queue: Arc<Queue>,
+    on_event: Tell,
+    backoff: Backoff,
+    /// When shutdown was first noticed.
+    closed: Option<Instant>,
+    /// The last reported backlog size, in rounds.
+    reported_backlog: usize,
+}
+
+/// A failed connection attempt or a lost connection.
+struct ConnectionLost {
+    /// The error message.
+    why: String,
+    /// The failure reason to report for readings in flight.
+    reason: Undeliverable,
+}
+
+impl ConnectionLost {
+    fn new(why: &dyn Display) -> Self {
+        ConnectionLost {
+            why: why.to_string(),
+            reason: Undeliverable::Disconnected,
+        }
+    }
+}
+
+impl<E: std::error::Error> From<E> for ConnectionLost {
+    fn from(error: E) -> Self {
+        ConnectionLost::new(&Chain(&error))
+    }
+}
+
+/// Creates the in-memory backlog for a policy.
+pub fn in_memory(policy: Policy) -> Box<dyn Backlog> {
+    Box::new(match policy {
+        Policy::Drop => Memory::new(0, None),
+        Policy::Retry(tries) => Memory::new(super::queue::ROUNDS_MAX, Some(tries)),
+        Policy::Queue(rounds) => Memory::new(rounds, None),
+    })
+}
+
+impl NotifierPublisher {
+    /// Creates a publisher that sends the rounds from `queue` to `target`. `host` is the sender's name.
+    pub fn new(
+        target: &NotifierTarget,
+        host: &str,
+        (broker, signing): (&Arc<BrokerSettings>, &Shared<Signing>),
+        backlog: Box<dyn Backlog>,
+        queue: Arc<Queue>,
+        on_event: Tell,
+    ) -> Self {
+        NotifierPublisher {
+            target: target.clone(),
+            host: host.to_owned(),
+            signing: signing.clone(),
+            broker: Arc::new(Broker::new(
+                Arc::clone(broker),
+                format!("{host} {}", target.path),
+            )),
+            backlog,
+            queue,
+            on_event,
+            backoff: Backoff::up_to(PAUSE_LIMIT),
+            closed: None,
+            reported_backlog: 0,
+        }
+    }
+
+    /// Publishes until the queue is closed and drained, or until [`DRAIN_LIMIT`] expires.
+    pub fn run(mut self) {
+        let mut pause = Duration::ZERO;
+        while let Err(ConnectionLost { why, .. }) = self.run_connection(pause) {
+            (self.on_event)(&Delivery::Disconnected { why: &why });
+            self.tried();
+            if self.closed().is_some() {
+                break;
+            }
+            pause = self.backoff.pause();
+        }
+        while let Some(batch) = self.queue.take() {
+            self.move_to_backlog(batch, Undeliverable::Disconnected, 0);
+        }
+        let lost = self.backlog.close();
+        self.lost(lost);
+    }
+
+    /// Waits for `pause`, then connects and publishes until the connection is lost or shutdown is complete.
+    fn run_connection(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(|error| {
+                ConnectionLost::new(&format_args!("failed to start the async runtime: {error}"))
+            })?;
+        let end = runtime.block_on(self.connected(pause));
+        runtime.shutdown_background();
+        end
+    }
+
+    async fn connected(&mut self, pause: Duration) -> Result<(), ConnectionLost> {
+        let (queue, broker) = (Arc::clone(&self.queue), Arc::clone(&self.broker));
+        let topic = self.target.topic.clone();
+        let connecting = async {
+            // Shutdown ends the pause early, for one last attempt.
+            let _ = timeout(pause, queue.closed()).await;
+            let queues = [broker::Queue::of_topic(&topic)];
+            let declared = &broker.settings().declared;
+            broker.connect_and_declare(declared, &queues).await
+        };
+        let Some(link) = self.wait_for(connecting).await else {
+            return Ok(());
+        };
+        let link = link?;
+        let member = link.member();
+        (self.on_event)(&Delivery::Connected { member });
+        Session::open(self, &link).await?;
+        // The connection is abandoned anyway, so a timeout doesn't matter.
+        let _ = timeout(CLOSE_LIMIT, link.close()).await;
+        Ok(())
+    }
+
+    /// Awaits `future`, moving stale rounds to the backlog in the meantime. Returns `None` if shutdown completes first.
+    async fn wait_for<T>(&mut self, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        loop {
+            // `timeout` polls the future first, so a result that is ready is never discarded.
+            if let Ok(output) = timeout(POLL_INTERVAL, future.as_mut()).await {
+                return Some(output);
+            }
+            self.expire_stale_rounds();
+            if self.is_over() {
+                return None;
+            }
+        }
+    }
+
+    /// Returns when shutdown was first noticed, or `None` while the queue is open.
+    fn closed(&mut self) -> Option<Instant> {
+        if self.queue.is_closed() {
+            self.closed.get_or_insert_with(clock::now);
+        }
+        self.closed
+    }
+
+    /// Whether shutdown is complete: the queue is closed, and nothing is left to send or the time is up.
+    fn is_over(&mut self) -> bool {
+        let has_nothing =
+            self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());
+        self.closed().is_some() && (has_nothing || !self.has_time())
+    }
+
+    fn has_time(&mut self) -> bool {
+        let closed = self.closed();
+        closed.is_none_or(|closed| clock::now() < closed + DRAIN_LIMIT)
+    }
+
+    /// Moves rounds older than [`LIVE_LIMIT`] to the backlog, because they are no longer current state.
+    fn expire_stale_rounds(&mut self) {
+        let Some(since) = clock::now().checked_sub(LIVE_LIMIT) else {
+            return;
+        };
+        while let Some(batch) = self.queue.take_older(since) {
+            self.move_to_backlog(batch, Undeliverable::Late, 0);
+        }
+    }
+
+    /// Passes an undelivered round to the backlog, which keeps or drops it according to the policy.
+    fn move_to_backlog(&mut self, batch: Batch, reason: Undeliverable, tries: u32) {
+        let readings = batch.len();
+        (self.on_event)(&Delivery::Undelivered { reason, readings });
+        let lost = self.backlog.put(Undelivered { batch, tries }, clock::now());
+        self.lost(lost);
+        self.report_backlog();
+    }
+
+    /// Counts a failed or lost connection as one attempt for each round in the backlog.
+    fn tried(&mut self) {
+        let lost = self.backlog.tried();
+        self.lost(lost);
+        self.report_backlog();
+    }
+
+    fn lost(&self, readings: usize) {
+        if readings > 0 {
+            (self.on_event)(&Delivery::Lost { readings });
+        }
+    }
+
+    fn report_backlog(&mut self) {
+        let rounds = self.backlog.len();
+        if self.reported_backlog != rounds {
+            self.reported_backlog = rounds;
+            (self.on_event)(&Delivery::Backlog { rounds });
+        }
+    }
+
+    /// Signs and encodes a round as message bodies.
+    fn encode_batches(&self, batch: &Batch) -> Vec<EncodedBatch> {
+        let signing = self.signing.get();
+        let encoder = BodyEncoder {
+            host: &self.host,
+            target: &self.target,
+            signing: &signing,
+        };
+        encoder.encode_batches(batch, clock::utc())
+    }
+}
+
+async fn declare(broker: &Broker, link: &Link, topic: &str) -> Result<Vec<String>, BrokerError> {
+    let queues = [broker::Queue::of_topic(topic)];
+    link.declare(&broker.settings().declared, &queues).await
+}

@@ -1,0 +1,325 @@
+//! Publishes over one RabbitMQ connection.
+//!
+//! Messages are sent in groups, fresh readings before the backlog. The next group is sent once the broker has confirmed
+//! or rejected the whole previous one.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{Stream, StreamExt};
+use lapin::options::BasicPublishOptions;
+use lapin::types::FieldTable;
+use lapin::{BasicProperties, Channel, Event};
+
+use super::backlog::Undelivered;
+use super::body::EncodedBatch;
+use super::delivery::{Delivery, Undeliverable};
+use super::{ConnectionLost, NotifierPublisher, POLL_INTERVAL, declare};
+use crate::support::clock;
+use crate::transport::broker::{Link, Queue};
+use crate::transport::wire::envelope;
+
+/// The number of encoded batches at which a group is full; the round that fills it is still added completely. Larger
+/// groups add no throughput, and must be resent in full if the connection is lost.
+const GROUP_MAX: usize = 128;
+/// Timeout for the broker to confirm a group. After it, the cluster node is considered hung.
+const CONFIRM_LIMIT: Duration = Duration::from_secs(5);
+/// The pause before the backlog is retried after a rejection, because a full queue stays full for a while.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// The publishing state of one connection.
+pub(super) struct Session<'a> {
+    publisher: &'a mut NotifierPublisher,
+    link: &'a Link,
+    channel: Channel,
+    /// The earliest time to retry the backlog.
+    backlog_from: Instant,
+    is_blocked: bool,
+}
+
+/// An encoded batch that is being sent.
+struct InFlight {
+    encoded: EncodedBatch,
+    tries: u32,
+    is_live: bool,
+}
+
+impl InFlight {
+    /// Whether any of the batch's bodies is in `bodies`.
+    fn is_among(&self, bodies: &[Vec<u8>]) -> bool {
+        self.encoded.bodies.iter().any(|body| bodies.contains(body))
+    }
+}
+
+/// The bodies of a group that the broker did not accept.
+#[derive(Default)]
+struct Unconfirmed {
+    /// Bodies returned as unroutable.
+    returned: Vec<Vec<u8>>,
+    /// Bodies that the broker rejected.
+    refused: Vec<Vec<u8>>,
+}
+
+impl<'a> Session<'a> {
+    /// Publishes until the connection is lost or shutdown is complete.
+    pub(super) async fn open(
+        publisher: &'a mut NotifierPublisher,
+        link: &'a Link,
+    ) -> Result<(), ConnectionLost> {
+        let channel = link.confirming_channel().await?;
+        let session = Session {
+            publisher,
+            link,
+            channel,
+            backlog_from: clock::now(),
+            is_blocked: false,
+        };
+        session.run().await
+    }
+
+    async fn run(mut self) -> Result<(), ConnectionLost> {
+        let mut events = self.link.connection().events_listener();
+        let rounds = Arc::clone(&self.publisher.queue);
+        while !self.publisher.is_over() {
+            self.publisher.expire_stale_rounds();
+            let (mut group, last) = self.next_group();
+            if group.is_empty() && last.is_none() {
+                tokio::select! {
+                    event = events.next() => self.handle_event(event)?,
+                    () = rounds.changed() => {}
+                    () = tokio::time::sleep(POLL_INTERVAL) => {}
+                }
+                continue;
+            }
+            if let Err(lost) = self.deliver(&mut group, &mut events).await {
+                self.give_up(group, lost.reason);
+                return Err(lost);
+            }
+            if let Some(last) = last {
+                self.publisher.backlog.sent(last);
+                self.publisher.report_backlog();
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds the next group: fresh rounds first, then backlog rounds. Also returns the number of the last backlog
+    /// round.
+    fn next_group(&mut self) -> (Vec<InFlight>, Option<u64>) {
+        let (mut group, mut last) = (Vec::new(), None);
+        if self.is_blocked {
+            return (group, last);
+        }
+        while group.len() < GROUP_MAX
+            && let Some(batch) = self.publisher.queue.take()
+        {
+            self.add(&mut group, &Undelivered { batch, tries: 0 }, true);
+        }
+        let now = clock::now();
+        if now >= self.backlog_from {
+            let room = GROUP_MAX.saturating_sub(group.len());
+            for (number, round) in self.publisher.backlog.peek(room, now) {
+                self.add(&mut group, &round, false);
+                last = Some(number);
+            }
+        }
+        (group, last)
+    }
+
+    fn add(&self, group: &mut Vec<InFlight>, round: &Undelivered, is_live: bool) {
+        for encoded in self.publisher.encode_batches(&round.batch) {
+            if encoded.bodies.is_empty() {
+                // The reading is too large, so retrying is pointless.
+                let (reason, readings) = (Undeliverable::TooLarge, encoded.batch.len());
+                (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
+                self.publisher.lost(readings);
+                continue;
+            }
+            group.push(InFlight {
+                encoded,
+                tries: round.tries,
+                is_live,
+            });
+        }
+    }
+
+    /// Sends a group until the broker has confirmed or rejected all of it. After an error, `group` holds the remainder.
+    async fn deliver(
+        &mut self,
+        group: &mut Vec<InFlight>,
+        events: &mut (impl Stream<Item = Event> + Unpin),
+    ) -> Result<(), ConnectionLost> {
+        self.send(group, events).await?;
+        if group.is_empty() {
+            return Ok(());
+        }
+        // The queue was deleted, so declare it again.
+        let topic = &self.publisher.target.topic;
+        declare(&self.publisher.broker, self.link, topic).await?;
+        self.send(group, events).await?;
+        if group.is_empty() {
+            return Ok(());
+        }
+        let queue = Queue::of_topic(&self.publisher.target.topic).name;
+        Err(ConnectionLost {
+            why: format!(
+                "RabbitMQ cannot route messages to queue {queue}, even after it was declared again"
+            ),
+            reason: Undeliverable::NoRoute,
+        })
+    }
+
+    /// Sends a group once. Only unroutable batches remain in `group`.
+    async fn send(
+        &mut self,
+        group: &mut Vec<InFlight>,
+        events: &mut (impl Stream<Item = Event> + Unpin),
+    ) -> Result<(), ConnectionLost> {
+        let Unconfirmed { returned, refused } = self.await_confirms(group, events).await?;
+        // RabbitMQ 3.10 keeps rejecting messages on a channel that was opened while a quorum queue had no leader.
+        let is_all_refused =
+            !refused.is_empty() && group.iter().all(|flight| flight.is_among(&refused));
+        if is_all_refused {
+            self.channel = self.link.confirming_channel().await?;
+        }
+        for flight in std::mem::take(group) {
+            if flight.is_among(&returned) {
+                group.push(flight);
+            } else if flight.is_among(&refused) {
+                let (batch, tries) = (flight.encoded.batch, flight.tries.saturating_add(1));
+                self.publisher
+                    .move_to_backlog(batch, Undeliverable::Refused, tries);
+                self.backlog_from = clock::now() + REFUSED_PAUSE;
+            } else {
+                self.confirmed(&flight.encoded);
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes a group and waits for its confirms, moving stale rounds to the backlog in the meantime.
+    async fn await_confirms(
+        &mut self,
+        group: &[InFlight],
+        events: &mut (impl Stream<Item = Event> + Unpin),
+    ) -> Result<Unconfirmed, ConnectionLost> {
+        let declared = &self.publisher.broker.settings().declared;
+        let exchange = self.link.exchange(declared).to_owned();
+        let queue = Queue::of_topic(&self.publisher.target.topic).name;
+        let channel = self.channel.clone();
+        let mut publishing = pin!(publish(&channel, &exchange, &queue, group));
+        let mut since = clock::now();
+        loop {
+            tokio::select! {
+                unconfirmed = &mut publishing => return Ok(unconfirmed?),
+                event = events.next() => self.handle_event(event)?,
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+            self.publisher.expire_stale_rounds();
+            let now = clock::now();
+            if self.is_blocked {
+                // The confirm timeout doesn't run while the broker blocks publishing.
+                since = now;
+            }
+            if now.saturating_duration_since(since) >= CONFIRM_LIMIT {
+                let (member, seconds) = (self.link.member(), CONFIRM_LIMIT.as_secs());
+                return Err(ConnectionLost {
+                    why: format!("RabbitMQ at {member} sent no publisher confirm for {seconds} s"),
+                    reason: Undeliverable::Late,
+                });
+            }
+            if !self.publisher.has_time() {
+                return Err(ConnectionLost::new(
+                    &"shutdown timed out while waiting for publisher confirms",
+                ));
+            }
+        }
+    }
+
+    fn confirmed(&mut self, encoded: &EncodedBatch) {
+        self.publisher.backoff.worked();
+        let EncodedBatch { batch, bodies } = encoded;
+        let bytes: usize = bodies.iter().map(Vec::len).sum();
+        (self.publisher.on_event)(&Delivery::Confirmed {
+            readings: batch,
+            messages: u64::try_from(bodies.len()).unwrap_or(u64::MAX),
+            bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
+        });
+    }
+
+    /// Abandons a group after a connection error. Fresh rounds go to the backlog, and backlog rounds stay there.
+    fn give_up(&mut self, group: Vec<InFlight>, reason: Undeliverable) {
+        for flight in group {
+            let batch = flight.encoded.batch;
+            if flight.is_live {
+                self.publisher.move_to_backlog(batch, reason, 1);
+            } else {
+                let readings = batch.len();
+                (self.publisher.on_event)(&Delivery::Undelivered { reason, readings });
+            }
+        }
+    }
+
+    fn handle_event(&mut self, event: Option<Event>) -> Result<(), ConnectionLost> {
+        match event {
+            Some(Event::ConnectionBlocked(why)) => {
+                self.is_blocked = true;
+                (self.publisher.on_event)(&Delivery::Blocked { why: &why });
+            }
+            Some(Event::ConnectionUnblocked) => {
+                self.is_blocked = false;
+                (self.publisher.on_event)(&Delivery::Unblocked);
+            }
+            Some(Event::Error(error)) => return Err(error.into()),
+            Some(_) => {}
+            None => return Err(ConnectionLost::new(&"the connection was closed")),
+        }
+        Ok(())
+    }
+}
+
+/// Publishes a group and waits for all confirms. lapin attaches a returned message to whichever confirm arrives next,
+/// so returned messages can only be identified by their bodies, once all confirms have arrived.
+async fn publish(
+    channel: &Channel,
+    exchange: &str,
+    queue: &str,
+    group: &[InFlight],
+) -> lapin::Result<Unconfirmed> {
+    let options = BasicPublishOptions {
+        mandatory: true,
+        immediate: false,
+    };
+    let mut sent = Vec::new();
+    for flight in group {
+        // The default exchange routes only to the history queue, bypassing the queues for current state.
+        let exchange = if flight.is_live { exchange } else { "" };
+        for body in &flight.encoded.bodies {
+            let (exchange, key) = (exchange.into(), queue.into());
+            let publishing = channel.basic_publish(exchange, key, options, body, properties());
+            sent.push((body, publishing.await?));
+        }
+    }
+    let mut unconfirmed = Unconfirmed::default();
+    for (body, confirm) in sent {
+        let confirm = confirm.await?;
+        if !confirm.is_ack() {
+            unconfirmed.refused.push(body.clone());
+        }
+        let returned = confirm.take_message();
+        let returned = returned.map(|message| message.delivery.data);
+        unconfirmed.returned.extend(returned);
+    }
+    Ok(unconfirmed)
+}
+
+/// The AMQP properties that oslo.messaging sets on a message.
+fn properties() -> BasicProperties {
+    BasicProperties::default()
+        .with_content_type(envelope::CONTENT_TYPE.into())
+        .with_content_encoding(envelope::CONTENT_ENCODING.into())
+        .with_headers(FieldTable::default())
+        .with_delivery_mode(envelope::DELIVERY_MODE)
+        .with_priority(0)
+}

@@ -1,0 +1,172 @@
+//! The bounded queue between the pollsters and one publisher.
+//!
+//! When it is full the oldest round is dropped, because the newest state matters most.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::{Condvar, Mutex};
+use tokio::sync::Notify;
+
+use crate::model::Reading;
+use crate::support::clock;
+
+/// Maximum number of rounds queued for one publisher: over four minutes at four rounds per second, in a few megabytes
+/// at most. Rounds dropped beyond it are lost for this publisher, and counted.
+pub const ROUNDS_MAX: usize = 1024;
+
+/// The readings of one round.
+pub type Batch = Arc<[Reading]>;
+
+/// A queue with a single consumer, which may be a blocking thread or an async task.
+#[derive(Debug, Default)]
+pub struct Queue {
+    inner: Mutex<Inner>,
+    arrived: Condvar,
+    changed: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    /// The rounds with their arrival times.
+    batches: VecDeque<(Instant, Batch)>,
+    closed: bool,
+}
+
+impl Queue {
+    /// Appends a round without blocking. Returns the number of readings dropped to make room.
+    pub fn push(&self, batch: Batch) -> usize {
+        let mut inner = self.inner.lock();
+        let mut dropped = 0;
+        while inner.batches.len() >= ROUNDS_MAX {
+            let oldest = inner.batches.pop_front();
+            dropped += oldest.map_or(0, |(_, oldest)| oldest.len());
+        }
+        inner.batches.push_back((clock::now(), batch));
+        self.arrived.notify_one();
+        self.changed.notify_one();
+        dropped
+    }
+
+    /// Waits for the next round; None once the queue is closed and empty.
+    pub fn pop(&self) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        loop {
+            if let Some((_, batch)) = inner.batches.pop_front() {
+                return Some(batch);
+            }
+            if inner.closed {
+                return None;
+            }
+            self.arrived.wait(&mut inner);
+        }
+    }
+
+    /// Waits for the next round, and returns it with those that follow within `linger` of its arrival.
+    #[cfg(feature = "agent")]
+    pub(crate) fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
+        let mut inner = self.inner.lock();
+        self.arrived
+            .wait_while(&mut inner, |it| it.batches.is_empty() && !it.closed);
+        let (arrived_at, first) = inner.batches.pop_front()?;
+        let deadline = arrived_at + linger;
+        self.arrived
+            .wait_while_until(&mut inner, |it| !it.closed, deadline);
+        let others = inner.batches.partition_point(|(at, _)| *at < deadline);
+        let others = inner.batches.drain(..others).map(|(_, batch)| batch);
+        Some([first].into_iter().chain(others).collect())
+    }
+
+    /// Removes and returns the next round, if any, without blocking.
+    pub fn take(&self) -> Option<Batch> {
+        let next = self.inner.lock().batches.pop_front();
+        next.map(|(_, batch)| batch)
+    }
+
+    /// Removes and returns the next round if it arrived before `than`.
+    pub fn take_older(&self, than: Instant) -> Option<Batch> {
+        let mut inner = self.inner.lock();
+        inner
+            .batches
+            .front()
+            .filter(|(arrived_at, _)| *arrived_at < than)?;
+        inner.batches.pop_front().map(|(_, batch)| batch)
+    }
+
+    /// Waits until a round is pushed or the queue is closed. Returns at once if that happened since the last call.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Waits until the queue is closed.
+    pub async fn closed(&self) {
+        while !self.is_closed() {
+            self.changed().await;
+        }
+    }
+
+    /// Whether the queue is closed.
+    pub fn is_closed(&self) -> bool {
+        self.inner.lock().closed
+    }
+
+    /// The number of queued rounds.
+    pub fn len(&self) -> usize {
+        self.inner.lock().batches.len()
+    }
+
+    /// Whether the queue is empty.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Closes the queue. The consumer drains the remaining rounds and then stops.
+    pub fn close(&self) {
+        self.inner.lock().closed = true;
+        self.arrived.notify_all();
+        self.changed.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Identity, Metadata, Sample, UtcTime, Volume, meters};
+
+    fn batch(seq: u64) -> Batch {
+        let sample = Sample {
+            meter: meters::HEARTBEAT,
+            volume: Volume::Int(0),
+            resource_id: "n".into(),
+            user_id: None,
+            project_id: None,
+            timestamp: UtcTime::from_unix_micros(0),
+            metadata: Metadata::new(),
+        };
+        let identity = Identity {
+            observer: "n".into(),
+            epoch: 1,
+            seq,
+        };
+        [Reading {
+            identity,
+            message_id: String::new(),
+            sample,
+        }]
+        .into()
+    }
+
+    #[test]
+    fn a_full_queue_drops_the_oldest_and_keeps_the_order() {
+        let queue = Queue::default();
+        let rounds = u64::try_from(ROUNDS_MAX).unwrap();
+        let dropped: usize = (0..rounds + 3).map(|seq| queue.push(batch(seq))).sum();
+        assert_eq!((dropped, queue.len()), (3, ROUNDS_MAX));
+        queue.close();
+        let seqs: Vec<u64> = std::iter::from_fn(|| queue.pop())
+            .map(|batch| batch[0].identity.seq)
+            .collect();
+        assert_eq!(seqs, (3..rounds + 3).collect::<Vec<_>>());
+    }
+}

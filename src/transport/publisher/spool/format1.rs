@@ -1,0 +1,131 @@
+//! Reads spool format 1, so that readings spooled before an upgrade are still delivered. It is never written.
+//!
+//! A record is a 28-byte header and a msgpack list of readings. The header holds, in little-endian order: magic, body
+//! length (u32), reading count (u32), time in microseconds (i64), body checksum and header checksum. Each checksum is
+//! a CRC-32C that also covers the record's position.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use crc::{CRC_32_ISCSI, Crc};
+
+use super::record::{Decoded, Position};
+use crate::model::{Identity, Meter, MeterType, Reading, Sample, UtcTime, Value, Volume};
+use crate::transport::wire::msgpack;
+
+/// The first byte never occurs in UTF-8, and so never in format 2.
+const RECORD_MAGIC: &[u8] = b"\xf5HR\x01";
+const PROGRESS_MAGIC: &[u8] = b"HAPROGR\x01";
+const HEADER_BYTES: usize = 28;
+
+static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+
+/// The records in `bytes`, which begin at `from`, with one None for each corrupt stretch.
+pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
+    let (mut records, mut offset) = (Vec::new(), 0);
+    while let Some(rest @ [_, ..]) = bytes.get(offset..) {
+        let record = record(rest, from.after(offset));
+        offset += match &record {
+            Some(record) => record.end.offset - record.begin.offset,
+            None => {
+                let mut later = rest.windows(RECORD_MAGIC.len()).skip(1);
+                later
+                    .position(|it| it == RECORD_MAGIC)
+                    .map_or(rest.len(), |gap| gap + 1)
+            }
+        };
+        records.push(record);
+    }
+    records
+}
+
+/// The position in a progress file: magic, segment (u64), offset (u64), checksum. None if it is corrupt.
+pub(super) fn read_progress(bytes: &[u8]) -> Option<Position> {
+    let (content, sum) = bytes.split_last_chunk()?;
+    let mut fields = content.strip_prefix(PROGRESS_MAGIC)?;
+    let position = Position {
+        segment: u64::from_le_bytes(take(&mut fields)?),
+        offset: u64::from_le_bytes(take(&mut fields)?).try_into().ok()?,
+    };
+    (CRC.checksum(content).to_le_bytes() == *sum).then_some(position)
+}
+
+fn record(bytes: &[u8], begin: Position) -> Option<Decoded> {
+    let (header, rest) = bytes.split_at_checked(HEADER_BYTES)?;
+    let (header, header_sum) = header.split_last_chunk()?;
+    let mut fields = header.strip_prefix(RECORD_MAGIC)?;
+    let length: usize = u32::from_le_bytes(take(&mut fields)?).try_into().ok()?;
+    let _count: [u8; 4] = take(&mut fields)?;
+    let at = UtcTime::from_unix_micros(i64::from_le_bytes(take(&mut fields)?));
+    let body = rest.get(..length)?;
+    if checksum(begin, header) != *header_sum || checksum(begin, body) != fields {
+        return None;
+    }
+    let messages = msgpack::messages(body).into_iter();
+    let readings: Option<_> = messages.map(|message| reading(message.ok()?)).collect();
+    Some(Decoded {
+        begin,
+        end: begin.after(HEADER_BYTES + length),
+        at,
+        readings: readings?,
+    })
+}
+
+fn reading(message: msgpack::Message<'_>) -> Option<Reading> {
+    let fields: BTreeMap<_, _> = message.into_iter().collect();
+    let text = |key: &str| match fields.get(key)? {
+        Value::Text(text) => Some(text.clone()),
+        _ => None,
+    };
+    let integer = |key: &str| match fields.get(key)? {
+        Value::Int(number) => i64::try_from(*number).ok(),
+        _ => None,
+    };
+    let Value::Map(metadata) = fields.get("d")? else {
+        return None;
+    };
+    Some(Reading {
+        identity: Identity {
+            observer: text("o")?,
+            epoch: fields.get("e")?.as_u64()?,
+            seq: fields.get("n")?.as_u64()?,
+        },
+        message_id: text("i")?,
+        sample: Sample {
+            meter: Meter {
+                name: text("m")?.into(),
+                kind: MeterType::from_name(&text("k")?)?,
+                unit: text("u")?.into(),
+            },
+            volume: match fields.get("v")? {
+                Value::Float(number) => Volume::Float(*number),
+                _ => Volume::Int(integer("v")?),
+            },
+            resource_id: text("r")?,
+            user_id: text("U"),
+            project_id: text("P"),
+            timestamp: UtcTime::from_unix_micros(integer("t")?),
+            metadata: metadata.iter().cloned().collect(),
+        },
+    })
+}
+
+fn checksum(position: Position, bytes: &[u8]) -> [u8; 4] {
+    let mut digest = CRC.digest();
+    digest.update(&position.segment.to_le_bytes());
+    digest.update(
+        &u64::try_from(position.offset)
+            .unwrap_or(u64::MAX)
+            .to_le_bytes(),
+    );
+    digest.update(bytes);
+    digest.finalize().to_le_bytes()
+}
+
+/// Removes and returns the first `N` bytes.
+fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
+    let (first, rest) = bytes.split_first_chunk()?;
+    *bytes = rest;
+    Some(*first)
+}

@@ -1,0 +1,322 @@
+//! A bounded on-disk queue of undelivered readings, one per publisher.
+//!
+//! [`Spool`] is the publisher's side and never blocks on the disk. All disk I/O happens in [`worker`], without holding
+//! the shared lock.
+//!
+//! While the disk fails or hangs, a bounded number of rounds is kept in memory and sent from there. On overflow, the
+//! oldest round that is not being written is dropped.
+
+pub mod disk;
+pub mod events;
+mod format1;
+pub mod record;
+pub mod store;
+mod version;
+pub mod worker;
+
+#[doc(hidden)]
+#[deprecated(note = "renamed to `events`")]
+pub mod news {
+    pub use super::events::{SpoolEvent as Spooling, *};
+}
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use self::events::{SpoolEvent, SpoolLoss, SpoolView};
+use self::record::Position;
+use self::store::Stats;
+use super::amqp::backlog::{Backlog, Undelivered};
+use super::queue::Batch;
+use crate::support::clock;
+
+/// Maximum number of readings written and synced at once, unless a single round has more. The rest follow immediately.
+const GROUP_READINGS_MAX: usize = 4096;
+
+/// Maximum number of rounds read ahead from disk.
+pub const READY_MAX: usize = 64;
+
+/// How long one worker task may take before the disk counts as hung. Pending rounds are then sent from memory.
+pub const HANG_LIMIT: Duration = Duration::from_secs(2);
+
+/// A callback that logs and counts spool events.
+pub type Tell = Box<dyn Fn(SpoolEvent) + Send + Sync>;
+
+/// One publisher's spool.
+pub struct Spool {
+    state: Mutex<State>,
+    changed: Condvar,
+    /// Maximum number of rounds held only in memory.
+    rounds_max: usize,
+    on_event: Tell,
+}
+
+#[derive(Default)]
+struct State {
+    /// Rounds that are only in memory, oldest first.
+    waiting: VecDeque<Batch>,
+    /// How many of the oldest rounds in `waiting` the worker is writing.
+    writing: usize,
+    /// Rounds read ahead from disk that the publisher has not requested yet, oldest first.
+    ready: VecDeque<(Position, Batch)>,
+    /// Rounds handed to the publisher and not yet confirmed as sent, in order.
+    given: VecDeque<Given>,
+    /// The number assigned to the last round in `given`. Numbering starts at 1.
+    last_given: u64,
+    /// The position before which all records were sent, until the worker picks it up.
+    sent: Option<Position>,
+    stats: Stats,
+    /// When the worker last accessed the disk, and the age of the oldest record at that time.
+    oldest: Option<(Instant, Duration)>,
+    /// Whether the disk worked when the worker last used it.
+    works: bool,
+    /// When the worker began its current task.
+    busy_since: Option<Instant>,
+    /// Whether the current disk failure has been reported.
+    failure_is_reported: bool,
+    is_closed: bool,
+}
+
+/// A round that was handed to the publisher.
+struct Given {
+    number: u64,
+    /// The record's end position on disk, or `None` if the round is only in memory.
+    end: Option<Position>,
+    batch: Batch,
+}
+
+/// One unit of work for the I/O thread.
+struct Task {
+    /// The rounds to write.
+    group: Vec<Batch>,
+    /// The position before which all records were sent.
+    sent: Option<Position>,
+    /// The number of rounds to read ahead.
+    wanted: usize,
+    /// Whether to attempt writing. After a failure, this is true only when a retry is due.
+    may_write: bool,
+    /// Whether the spool is closed.
+    is_closed: bool,
+}
+
+impl Spool {
+    /// Creates a spool that holds at most `rounds_max` rounds in memory. It is empty until its worker has read the
+    /// disk.
+    pub fn new(rounds_max: usize, on_event: Tell) -> Self {
+        Spool {
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            rounds_max,
+            on_event,
+        }
+    }
+
+    /// Returns a snapshot of the spool. `works` is false until the worker has opened the disk.
+    pub fn view(&self, now: Instant) -> SpoolView {
+        let state = self.state.lock();
+        let age = |(then, age)| age + now.saturating_duration_since(then);
+        SpoolView {
+            bytes: state.stats.bytes,
+            readings: state.stats.readings,
+            oldest: state.oldest.filter(|_| state.stats.records > 0).map(age),
+            waiting: state.in_memory(),
+            works: state.is_usable(now),
+        }
+    }
+
+    /// Blocks until there is work or until `due`, when failed operations are retried. `has_unread` indicates that the
+    /// disk has more records to read.
+    fn next_task(&self, due: Instant, has_unread: bool) -> Task {
+        let mut state = self.state.lock();
+        loop {
+            let now = clock::now();
+            let left = due.saturating_duration_since(now);
+            let is_due = left.is_zero() || state.is_closed;
+            let is_written = (is_due || state.works) && !state.waiting.is_empty();
+            let is_wanted = has_unread && state.ready.len() <= READY_MAX / 2;
+            if is_due || is_written || is_wanted || state.deletable_until().is_some() {
+                return state.begin(is_due, now);
+            }
+            self.changed.wait_for(&mut state, left);
+        }
+    }
+
+    /// Records whether the disk is usable, and emits an event if that changed.
+    fn report(&self, failure: Option<String>) {
+        let mut state = self.state.lock();
+        state.works = failure.is_none();
+        let has_changed = state.failure_is_reported != failure.is_some();
+        state.failure_is_reported = failure.is_some();
+        drop(state);
+        if has_changed {
+            (self.on_event)(failure.map_or(SpoolEvent::Works, SpoolEvent::Failed));
+        }
+    }
+
+    /// Wakes the worker, and reports a hung disk once if the worker has been busy for too long.
+    fn notice_hang(&self, mut state: MutexGuard<'_, State>, now: Instant) {
+        let hangs = state.is_hung(now) && !state.failure_is_reported;
+        state.failure_is_reported |= hangs;
+        drop(state);
+        self.changed.notify_all();
+        if hangs {
+            let why = format!("disk I/O has been blocked for {} s", HANG_LIMIT.as_secs());
+            (self.on_event)(SpoolEvent::Failed(why));
+        }
+    }
+}
+
+/// The persistent backlog of a `notifier://` publisher. Rounds are kept until they are sent or expire, regardless of
+/// the number of attempts. The spool reports its own losses, with their reasons.
+impl Backlog for Arc<Spool> {
+    fn put(&mut self, round: Undelivered, now: Instant) -> usize {
+        let mut state = self.state.lock();
+        state.waiting.push_back(round.batch);
+        let mut dropped = 0;
+        if state.in_memory() > self.rounds_max {
+            // Don't drop a round that is being written, because it may be on disk in a moment.
+            let first = state.writing;
+            dropped = state.waiting.remove(first).map_or(0, |batch| batch.len());
+        }
+        self.notice_hang(state, now);
+        if dropped > 0 {
+            (self.on_event)(SpoolEvent::Lost(SpoolLoss::Disk, dropped));
+        }
+        dropped
+    }
+
+    fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)> {
+        let mut state = self.state.lock();
+        for _ in state.given.len()..most {
+            let Some((end, batch)) = state.next_round(now) else {
+                break;
+            };
+            state.last_given += 1;
+            let number = state.last_given;
+            state.given.push_back(Given { number, end, batch });
+        }
+        let found = state.given.iter().take(most).map(|given| {
+            let batch = given.batch.clone();
+            (given.number, Undelivered { batch, tries: 0 })
+        });
+        let found = found.collect();
+        // Wake the worker, because the read-ahead buffer has room again.
+        self.notice_hang(state, now);
+        found
+    }
+
+    fn sent(&mut self, number: u64) {
+        let state = &mut *self.state.lock();
+        let count = state.given.partition_point(|given| given.number <= number);
+        for given in state
+            .given
+            .drain(..count)
+            .filter(|given| given.end.is_some())
+        {
+            state.sent = state.sent.max(given.end);
+            let Stats {
+                records, readings, ..
+            } = &mut state.stats;
+            *records = records.saturating_sub(1);
+            *readings = readings.saturating_sub(given.batch.len());
+        }
+        self.changed.notify_all();
+    }
+
+    fn tried(&mut self) -> usize {
+        0
+    }
+
+    fn len(&self) -> usize {
+        let state = self.state.lock();
+        state.stats.records + state.in_memory()
+    }
+
+    fn is_kept(&self) -> bool {
+        true
+    }
+
+    /// Always returns 0: the worker writes the remaining rounds and reports any losses itself.
+    fn close(&mut self) -> usize {
+        let mut state = self.state.lock();
+        // Memory-only rounds in `given` are older than those in `waiting`, so they go back in front.
+        let first = state.writing;
+        for given in std::mem::take(&mut state.given).into_iter().rev() {
+            if given.end.is_none() {
+                state.waiting.insert(first, given.batch);
+            }
+        }
+        state.is_closed = true;
+        self.changed.notify_all();
+        0
+    }
+}
+
+impl State {
+    fn in_memory(&self) -> usize {
+        let given = self.given.iter().filter(|given| given.end.is_none());
+        self.waiting.len() + given.count()
+    }
+
+    /// The next round for the publisher and its end position on disk. Rounds come from memory only while the disk is
+    /// unusable.
+    fn next_round(&mut self, now: Instant) -> Option<(Option<Position>, Batch)> {
+        if let Some((end, batch)) = self.ready.pop_front() {
+            return Some((Some(end), batch));
+        }
+        if self.is_usable(now) {
+            return None;
+        }
+        Some((None, self.waiting.remove(self.writing)?))
+    }
+
+    /// The position up to which records may be deleted. A round in memory may be the copy of a record whose delivery
+    /// failed, so nothing is deleted until all rounds in memory are on disk.
+    fn deletable_until(&self) -> Option<Position> {
+        self.sent.filter(|_| self.in_memory() == 0)
+    }
+
+    fn begin(&mut self, is_due: bool, now: Instant) -> Task {
+        let may_write = is_due || self.works;
+        let mut group: Vec<Batch> = Vec::new();
+        let mut readings = 0;
+        for batch in self.waiting.iter().filter(|_| may_write) {
+            readings += batch.len();
+            if readings > GROUP_READINGS_MAX && !group.is_empty() {
+                break;
+            }
+            group.push(batch.clone());
+        }
+        let sent = self.deletable_until();
+        if sent.is_some() {
+            self.sent = None;
+        }
+        self.writing = group.len();
+        self.busy_since = Some(now);
+        Task {
+            group,
+            sent,
+            wanted: READY_MAX.saturating_sub(self.ready.len()),
+            may_write,
+            is_closed: self.is_closed,
+        }
+    }
+
+    /// Marks the worker's task as finished.
+    fn finish_task(&mut self) {
+        self.writing = 0;
+        self.busy_since = None;
+    }
+
+    fn is_hung(&self, now: Instant) -> bool {
+        let since = self.busy_since;
+        since.is_some_and(|since| now.saturating_duration_since(since) > HANG_LIMIT)
+    }
+
+    fn is_usable(&self, now: Instant) -> bool {
+        self.works && !self.is_hung(now)
+    }
+}

@@ -1,0 +1,175 @@
+//! The spool's I/O thread: writes undelivered readings, reads them back for sending, and retries after disk errors.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use super::events::{SpoolEvent, SpoolLoss};
+use super::record::{Position, Record};
+use super::store::{Folder, Losses, Store, Stored};
+use super::{Spool, Task};
+use crate::model::UtcTime;
+use crate::support::clock;
+use crate::transport::publisher::queue::Batch;
+
+/// The initial pause before retrying after a disk error.
+const PAUSE_FIRST: Duration = Duration::from_millis(250);
+/// The maximum pause between retries.
+const PAUSE_LIMIT: Duration = Duration::from_secs(5);
+
+/// How often to check for expired records.
+const EXPIRE_PERIOD: Duration = Duration::from_secs(30);
+
+/// Runs a spool's I/O until it is closed and its pending rounds are written or can't be. Uses at most `bytes_max` bytes
+/// of disk space.
+pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Result<F>) {
+    let mut worker = Worker {
+        spool,
+        bytes_max,
+        open,
+        store: None,
+        read: Position::default(),
+        sent: Position::default(),
+        began: (clock::utc(), clock::now()),
+    };
+    let mut pause = PAUSE_FIRST;
+    // Open the disk immediately.
+    let mut due = clock::now();
+    loop {
+        let has_unread = worker.store.as_ref().is_some_and(Store::has_unread);
+        let task = spool.next_task(due, has_unread);
+        let result = worker.attempt(&task);
+        spool.state.lock().finish_task();
+        match result {
+            // A task that could not write doesn't show whether the disk has recovered.
+            Ok(()) if !task.may_write => {}
+            Ok(()) => {
+                spool.report(None);
+                pause = PAUSE_FIRST;
+                due = clock::now() + EXPIRE_PERIOD;
+            }
+            Err(error) => {
+                worker.reset_after_error(&error);
+                spool.report(Some(error.to_string()));
+                due = clock::now() + pause;
+                pause = (pause * 2).min(PAUSE_LIMIT);
+            }
+        }
+        let mut state = spool.state.lock();
+        let has_work = !state.waiting.is_empty() || state.deletable_until().is_some();
+        if task.is_closed && !(state.works && has_work) {
+            let waiting = std::mem::take(&mut state.waiting);
+            drop(state);
+            let lost = waiting.iter().map(|batch| batch.len()).sum();
+            return worker.report_lost(SpoolLoss::Disk, lost);
+        }
+    }
+}
+
+struct Worker<'a, F, O> {
+    spool: &'a Spool,
+    bytes_max: u64,
+    open: O,
+    /// `None` until the store has been opened successfully.
+    store: Option<Store<F>>,
+    /// The position before which this run has read all records. It survives reopening the store.
+    read: Position,
+    /// Everything before this position was sent.
+    sent: Position,
+    /// The wall-clock and monotonic times at startup. Record ages derive from them, so a step of the wall clock expires
+    /// nothing.
+    began: (UtcTime, Instant),
+}
+
+impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
+    fn attempt(&mut self, task: &Task) -> io::Result<()> {
+        self.sent = self.sent.max(task.sent.unwrap_or_default());
+        let now = self.now();
+        let mut store = match self.store.take() {
+            Some(store) => store,
+            None => {
+                let mut store = Store::open((self.open)()?, self.bytes_max)?;
+                store.resume(self.read);
+                store
+            }
+        };
+        store.expire(now);
+        // Reading and deleting records must continue even if writing fails on a full disk.
+        let sent = store.sent(self.sent);
+        let written = self.write(&mut store, &task.group, now);
+        let read = store.read(task.wanted, now);
+        let Losses {
+            full,
+            too_old,
+            damaged,
+        } = store.losses();
+        self.report_lost(SpoolLoss::Full, full);
+        self.report_lost(SpoolLoss::TooOld, too_old);
+        self.report_lost(SpoolLoss::Damaged, damaged);
+        let stats = store.stats();
+        self.store = Some(store);
+
+        let state = &mut *self.spool.state.lock();
+        if written.is_ok() {
+            state.waiting.drain(..state.writing);
+            state.writing = 0;
+        }
+        let age = stats.oldest.map_or(0.0, |oldest| now.seconds_since(oldest));
+        state.oldest = Some((clock::now(), Duration::from_secs_f64(age.max(0.0))));
+        state.stats = stats;
+        for Stored { readings, end } in read? {
+            self.read = end;
+            state.ready.push_back((end, readings.into()));
+        }
+        written.and(sent)
+    }
+
+    /// Writes a group of rounds, with a single sync if it fits in one segment.
+    fn write(&self, store: &mut Store<F>, group: &[Batch], now: UtcTime) -> io::Result<()> {
+        let (mut records, mut too_large) = (Vec::new(), 0);
+        for batch in group {
+            let (of_batch, left_out) = Record::of(batch);
+            records.extend(of_batch);
+            too_large += left_out;
+        }
+        let mut left = records.as_slice();
+        while !left.is_empty() {
+            let taken = store.append(left, now)?;
+            left = left.get(taken..).unwrap_or_default();
+        }
+        let written: usize = records.iter().map(|record| record.readings).sum();
+        if written > 0 {
+            (self.spool.on_event)(SpoolEvent::Written(written));
+        }
+        self.report_lost(SpoolLoss::TooLarge, too_large);
+        for batch in group {
+            (self.spool.on_event)(SpoolEvent::Accepted(batch.clone()));
+        }
+        Ok(())
+    }
+
+    /// Closes the store so that it is reopened, unless the error (disk full or read-only) left the files unchanged.
+    fn reset_after_error(&mut self, error: &io::Error) {
+        let is_intact = matches!(
+            error.kind(),
+            io::ErrorKind::StorageFull
+                | io::ErrorKind::QuotaExceeded
+                | io::ErrorKind::ReadOnlyFilesystem
+        );
+        if !is_intact {
+            self.store = None;
+        }
+    }
+
+    fn report_lost(&self, reason: SpoolLoss, readings: usize) {
+        if readings > 0 {
+            (self.spool.on_event)(SpoolEvent::Lost(reason, readings));
+        }
+    }
+
+    fn now(&self) -> UtcTime {
+        let (wall, since) = self.began;
+        let passed = clock::now().saturating_duration_since(since).as_micros();
+        let passed = i64::try_from(passed).unwrap_or(i64::MAX);
+        UtcTime::from_unix_micros(wall.unix_micros().saturating_add(passed))
+    }
+}

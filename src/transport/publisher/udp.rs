@@ -1,0 +1,310 @@
+//! The `udp://host:port` publisher: sends signed messages in small datagrams.
+
+use std::io::{self, IoSlice};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use nix::sys::socket::{
+    ControlMessage, MsgFlags, SockaddrStorage, getsockopt, sendmsg, setsockopt, sockopt,
+};
+
+use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
+use crate::config::pipeline::UdpTarget;
+use crate::model::{INTERVAL, Reading, Shared, meters};
+use crate::support::log::now_and_then;
+use crate::support::metrics::metrics;
+use crate::transport::wire::{self, Datagram, Signing};
+
+/// The most bytes packed into one datagram. It fits IPv6's minimum MTU, so readings still arrive when a switch or
+/// tunnel silently drops packets that the local MTU allows.
+const PAYLOAD_MAX: usize = 1200;
+const IPV4_AND_UDP: usize = 28;
+
+/// How long a poll waits for others to share its compact frame. A source's pollsters start together, and on a healthy
+/// host they finish within a few milliseconds. A slower one gets its own frame.
+const LINGER: Duration = Duration::from_millis(20);
+
+metrics! {
+    /// Metrics specific to UDP publishers.
+    METRICS:
+    DATAGRAMS = Counter::new("ceilometer_ha_publisher_datagrams_total", &["publisher"],
+        "UDP datagrams sent by a publisher");
+    REFUSED = Counter::new("ceilometer_ha_publisher_refused_total", &["publisher"],
+        "ICMP errors received for a publisher's datagrams, such as port unreachable; not every loss causes one");
+}
+
+/// The result of one publish call.
+#[derive(Debug, Default)]
+pub struct Outcome {
+    /// The number of readings sent.
+    pub sent: usize,
+    /// The number of readings that could not be sent, and are lost for this publisher.
+    pub failed: usize,
+    /// The number of datagrams sent.
+    pub datagrams: u64,
+    /// The payload bytes sent, excluding IP and UDP headers.
+    pub bytes: u64,
+    /// The last error.
+    pub error: Option<io::Error>,
+    /// An ICMP error reported for an earlier datagram. It doesn't prevent later datagrams from being sent.
+    pub refused: Option<io::Error>,
+}
+
+impl Outcome {
+    /// Logs and counts the outcome.
+    pub fn record(&self, publisher: &str, now: Instant) {
+        PUBLISHED.add(&[publisher, "sent"], self.sent);
+        PUBLISHED.add(&[publisher, "failed"], self.failed);
+        DATAGRAMS.add(&[publisher], self.datagrams);
+        if self.sent > 0 {
+            SENT_AGE.restart(&[publisher], now);
+        }
+        SENT_BYTES.add(&[publisher], self.bytes);
+        if let Some(error) = &self.error
+            && let Some(kept_back) = now_and_then("failed", publisher, now)
+        {
+            tracing::warn!(publisher, readings = self.failed, %error, kept_back, "failed to send readings over UDP");
+        }
+        if let Some(error) = &self.refused {
+            REFUSED.inc(&[publisher]);
+            if let Some(kept_back) = now_and_then("refused", publisher, now) {
+                tracing::warn!(publisher, %error, kept_back, "UDP destination unreachable; check that the collector is running");
+            }
+        }
+    }
+}
+
+/// Sends to one collector.
+pub struct UdpPublisher {
+    host: String,
+    port: u16,
+    path: String,
+    signing: Shared<Signing>,
+    is_compact: bool,
+    source: Option<Ipv4Addr>,
+    connection: Option<Connection>,
+}
+
+struct Connection {
+    socket: UdpSocket,
+    payload_max: usize,
+    /// Whether the destination is an IPv4 loopback address.
+    is_loopback_v4: bool,
+}
+
+impl UdpPublisher {
+    /// Creates a publisher for this host and port. `path` is its URL as included in messages.
+    pub fn new(host: &str, port: u16, path: &str, signing: &Shared<Signing>) -> Self {
+        UdpPublisher {
+            host: host.to_owned(),
+            port,
+            path: path.to_owned(),
+            signing: signing.clone(),
+            is_compact: false,
+            source: None,
+            connection: None,
+        }
+    }
+
+    /// A publisher that sends in the target's format.
+    pub(crate) fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
+        let path = target.without_options();
+        UdpPublisher {
+            is_compact: target.is_compact(),
+            ..UdpPublisher::new(&target.host, target.port, path, signing)
+        }
+    }
+
+    /// How long to wait after a poll for others that can share its datagram.
+    pub(crate) fn linger(&self) -> Duration {
+        match self.is_compact {
+            true => LINGER,
+            false => Duration::ZERO,
+        }
+    }
+
+    /// Sends datagrams for loopback destinations from this address in 127.0.0.0/8, to simulate another host.
+    pub fn pretend(&mut self, source: Ipv4Addr) {
+        self.source = Some(source);
+    }
+
+    /// The source and destination addresses of its datagrams, while it has a socket.
+    #[cfg(feature = "agent")]
+    pub(crate) fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
+        let socket = &self.connection.as_ref()?.socket;
+        let ip = |address: io::Result<SocketAddr>| Some(address.ok()?.ip().to_canonical());
+        ip(socket.local_addr()).zip(ip(socket.peer_addr()))
+    }
+
+    fn connection(&mut self) -> io::Result<&Connection> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => Connection::open(&self.host, self.port)?,
+        };
+        Ok(self.connection.insert(connection))
+    }
+
+    /// Sends one datagram, and retries once on a new socket: a connected socket reports errors of earlier datagrams,
+    /// and keeps a source address that may have been removed. Returns the first error if the retry succeeded.
+    fn send(&mut self, datagram: &[u8]) -> io::Result<Option<io::Error>> {
+        let source = self.source;
+        let Err(reported) = self.connection()?.send(datagram, source) else {
+            return Ok(None);
+        };
+        self.connection = None;
+        self.connection()?.send(datagram, source)?;
+        Ok(Some(reported))
+    }
+
+    /// Sends readings, and continues after errors. The call may block, but not indefinitely.
+    pub fn publish(&mut self, readings: &[Reading]) -> Outcome {
+        self.publish_polls(&[readings])
+    }
+
+    /// Like [`UdpPublisher::publish`], for several polls that may share compact frames.
+    pub(crate) fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
+        let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
+        let payload_max = match self.connection() {
+            Ok(connection) => connection.payload_max,
+            Err(error) => {
+                return Outcome {
+                    failed: polls.iter().map(|poll| poll.len()).sum(),
+                    error: Some(error),
+                    ..Outcome::default()
+                };
+            }
+        };
+        self.send_all(self.datagrams(&polls, payload_max))
+    }
+
+    /// The compact frame that these polls are sent as, if they take exactly one.
+    pub(crate) fn single_frame(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Datagram> {
+        let limit = self
+            .connection
+            .as_ref()
+            .filter(|_| self.is_compact)?
+            .payload_max;
+        let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
+        let [frame] = self.datagrams(&polls, limit).try_into().ok()?;
+        Some(frame)
+    }
+
+    pub(crate) fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
+        let mut outcome = Outcome::default();
+        for Datagram { bytes, messages } in datagrams {
+            match self.send(&bytes) {
+                Ok(reported) => {
+                    outcome.sent += messages;
+                    outcome.datagrams += 1;
+                    outcome.bytes += u64::try_from(bytes.len()).unwrap_or_default();
+                    outcome.refused = reported.or(outcome.refused);
+                }
+                Err(error) => {
+                    outcome.failed += messages;
+                    outcome.error = Some(error);
+                }
+            }
+        }
+        outcome
+    }
+
+    fn datagrams(&self, polls: &[&[Reading]], limit: usize) -> Vec<Datagram> {
+        let (path, signing) = (&self.path, self.signing.get());
+        if !self.is_compact {
+            let pack = |poll: &&[Reading]| {
+                let messages = poll.iter().map(|it| wire::encode(it, path, &signing));
+                wire::pack(messages.collect(), limit)
+            };
+            return polls.iter().flat_map(pack).collect();
+        }
+        // Only polls with one interval share frames, so that an unchanged host repeats its frames.
+        let interval = |poll: &[Reading]| poll.first()?.sample.metadata.get(INTERVAL)?.as_f64();
+        let groups = polls.chunk_by(|a, b| interval(a) == interval(b));
+        let pack = |group: &[&[Reading]]| {
+            // Pollsters finish in any order. These two always go last, for the same reason.
+            let mut group = group.to_vec();
+            let last = [meters::HEARTBEAT, meters::HYPERVISOR_CONNECTIVITY];
+            let rank = |poll: &[Reading]| {
+                last.iter()
+                    .position(|it| poll.first().is_some_and(|first| first.sample.meter == *it))
+            };
+            group.sort_by_key(|poll| rank(poll));
+            wire::frames(group.into_iter().flatten(), path, &signing, limit)
+        };
+        groups.flat_map(pack).collect()
+    }
+}
+
+impl Connection {
+    fn open(host: &str, port: u16) -> io::Result<Self> {
+        let mut last = io::Error::new(
+            io::ErrorKind::NotFound,
+            format!("{host} resolves to no address"),
+        );
+        for address in (host, port).to_socket_addrs()? {
+            match Connection::to(address) {
+                Ok(connection) => return Ok(connection),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+
+    fn to(address: SocketAddr) -> io::Result<Self> {
+        let socket = connected(address)?;
+        socket.set_nonblocking(true)?;
+        Ok(Connection {
+            payload_max: payload_max(&socket, address),
+            is_loopback_v4: address.ip().is_loopback() && address.is_ipv4(),
+            socket,
+        })
+    }
+
+    fn send(&self, datagram: &[u8], source: Option<Ipv4Addr>) -> io::Result<()> {
+        let Some(source) = source.filter(|_| self.is_loopback_v4) else {
+            return self.socket.send(datagram).map(drop);
+        };
+        let from = libc::in_pktinfo {
+            ipi_ifindex: 0,
+            ipi_spec_dst: libc::in_addr {
+                s_addr: u32::from_ne_bytes(source.octets()),
+            },
+            ipi_addr: libc::in_addr { s_addr: 0 },
+        };
+        let (fd, parts) = (self.socket.as_raw_fd(), [IoSlice::new(datagram)]);
+        let from = [ControlMessage::Ipv4PacketInfo(&from)];
+        sendmsg::<SockaddrStorage>(fd, &parts, &from, MsgFlags::empty(), None)?;
+        Ok(())
+    }
+}
+
+/// Creates a UDP socket that is connected to `address` and reports ICMP errors.
+pub fn connected(address: SocketAddr) -> io::Result<UdpSocket> {
+    let any: IpAddr = match address {
+        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
+    };
+    let socket = UdpSocket::bind((any, 0))?;
+    // Without this option the kernel reports an unreachable port, but not an unreachable host.
+    match address {
+        SocketAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4RecvErr, &true)?,
+        SocketAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvErr, &true)?,
+    }
+    socket.connect(address)?;
+    Ok(socket)
+}
+
+fn payload_max(socket: &UdpSocket, address: SocketAddr) -> usize {
+    let mtu = if address.is_ipv4() {
+        getsockopt(socket, sockopt::IpMtu).ok()
+    } else {
+        None
+    };
+    let known = mtu
+        .and_then(|mtu| usize::try_from(mtu).ok())
+        .map(|mtu| mtu.saturating_sub(IPV4_AND_UDP));
+    known
+        .unwrap_or(PAYLOAD_MAX)
+        .clamp(PAYLOAD_MAX / 2, PAYLOAD_MAX)
+}

@@ -1,0 +1,47 @@
+//! The settings and errors of a RabbitMQ topic consumer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+
+use super::events::ConsumerEvents;
+use crate::config::BrokerSettings;
+use crate::model::Shared;
+use crate::transport::broker::BrokerError;
+use crate::transport::wire::Verifier;
+
+/// The maximum pause between connection attempts. Messages wait in RabbitMQ meanwhile, so none are lost.
+pub(super) const PAUSE_LIMIT: Duration = Duration::from_secs(10);
+
+/// Consumes one topic.
+pub struct Consumer {
+    /// The topic name.
+    pub topic: String,
+    /// The RabbitMQ connection settings.
+    pub settings: Arc<BrokerSettings>,
+    /// The connection name shown in RabbitMQ's management tools.
+    pub name: String,
+    /// Maximum number of unacknowledged deliveries.
+    pub prefetch: u16,
+    /// Authenticates the messages.
+    pub verifier: Shared<Verifier>,
+    /// Logs and counts the consumer's events.
+    pub events: Arc<ConsumerEvents>,
+}
+
+/// Why consuming ended unexpectedly.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ConsumeError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error(
+        "RabbitMQ at {member} cancelled the consumer of queue {queue}: the queue was deleted or its node is down"
+    )]
+    Cancelled { member: String, queue: String },
+}
+
+/// Waits until `stop` is set or its sender is dropped.
+pub(super) async fn stopped(stop: &mut watch::Receiver<bool>) {
+    let _ = stop.wait_for(|is_set| *is_set).await;
+}

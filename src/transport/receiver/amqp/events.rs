@@ -1,0 +1,130 @@
+//! Logs and counts the events of a RabbitMQ topic consumer.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::super::health::ReceiverHealth;
+use super::super::verdicts::Verdicts;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::{self, metrics};
+use crate::transport::wire::Refusal;
+
+metrics! {
+    /// Per-topic consumer metrics.
+    METRICS:
+    DELIVERIES = Counter::new("ceilometer_ha_deliveries_total", &["topic"],
+        "Messages delivered by RabbitMQ from the queue TOPIC.sample");
+    REDELIVERED = Counter::new("ceilometer_ha_deliveries_redelivered_total", &["topic"],
+        "RabbitMQ messages that were redelivered because they had not been acknowledged");
+    ACKNOWLEDGED = Counter::new("ceilometer_ha_deliveries_acknowledged_total", &["topic"],
+        "RabbitMQ messages acknowledged after their valid samples were stored and any invalid ones quarantined");
+    QUARANTINED = Counter::new("ceilometer_ha_deliveries_quarantined_total", &["topic", "reason"],
+        "RabbitMQ messages copied to the quarantine queue, by the first reason for refusal")
+        .last_label_is(|| Refusal::ALL.map(Refusal::as_str).into());
+    LOST = Counter::new("ceilometer_ha_deliveries_lost_total", &["topic"],
+        "RabbitMQ messages with invalid content that could not be quarantined; their valid samples are stored");
+    UNACKNOWLEDGED = Gauge::new("ceilometer_ha_deliveries_unacknowledged", &["topic"],
+        "RabbitMQ messages currently being stored or quarantined");
+    CONNECTED = Gauge::new("ceilometer_ha_broker_connected", &["topic"],
+        "1 while the collector is consuming the topic from RabbitMQ");
+}
+
+/// Logs and counts the events of one topic's consumer.
+pub struct ConsumerEvents {
+    topic: String,
+    pub(super) verdicts: Verdicts,
+    pub(super) health: Arc<ReceiverHealth>,
+}
+
+impl ConsumerEvents {
+    /// Initializes the metrics and health state of a topic that is not being consumed yet.
+    pub fn new(topic: &str, health: &Arc<ReceiverHealth>, now: Instant) -> Self {
+        metrics::begin(&[METRICS], &[("topic", topic)]);
+        health.expect_topic(topic, now);
+        let events = ConsumerEvents {
+            topic: topic.to_owned(),
+            verdicts: Verdicts::of("amqp"),
+            health: Arc::clone(health),
+        };
+        events.disconnected();
+        events
+    }
+
+    /// Records that the topic is being consumed from this cluster node.
+    pub fn connected(&self, member: &str) {
+        CONNECTED.set(&[&self.topic], true);
+        self.health.consumed(&self.topic);
+        tracing::info!(
+            topic = self.topic,
+            broker = member,
+            "consuming from RabbitMQ"
+        );
+    }
+
+    /// Records a lost connection or a failed attempt. Warns once per outage; `/readyz` shows the latest error.
+    pub fn away(&self, error: &dyn Error, now: Instant) {
+        let why = Chain(error).to_string();
+        self.disconnected();
+        if self.health.unconsumed(&self.topic, &why, now) {
+            tracing::warn!(
+                topic = self.topic,
+                "cannot consume from RabbitMQ: {why}; retrying"
+            );
+        } else {
+            tracing::debug!(topic = self.topic, "RabbitMQ is still unavailable: {why}");
+        }
+    }
+
+    /// Records that the connection is closed. RabbitMQ will redeliver its unacknowledged messages.
+    pub fn disconnected(&self) {
+        CONNECTED.set(&[&self.topic], false);
+        UNACKNOWLEDGED.set(&[&self.topic], 0_u32);
+    }
+
+    /// Counts a delivery of this size in bytes.
+    pub fn delivered(&self, bytes: usize, is_redelivered: bool) {
+        DELIVERIES.inc(&[&self.topic]);
+        REDELIVERED.add(&[&self.topic], is_redelivered);
+        UNACKNOWLEDGED.one(&[&self.topic]).inc();
+        self.verdicts.received(bytes);
+    }
+
+    /// Logs and counts the refused messages of a delivery.
+    pub fn refused(&self, refusal: Refusal, messages: usize, now: Instant) {
+        if let Some(kept_back) = self.verdicts.refused(refusal, messages, now) {
+            tracing::warn!(
+                reason = refusal.as_str(),
+                topic = self.topic,
+                messages,
+                kept_back,
+                "message refused: {refusal}"
+            );
+        }
+    }
+
+    /// Counts a delivery as acknowledged, or with `is_lost` as rejected because a part of it is permanently lost.
+    pub fn answered(&self, is_lost: bool) {
+        ACKNOWLEDGED.add(&[&self.topic], !is_lost);
+        UNACKNOWLEDGED.one(&[&self.topic]).dec();
+    }
+
+    /// Counts a message body that was copied to the quarantine queue.
+    pub fn quarantined(&self, reason: Refusal) {
+        QUARANTINED.inc(&[&self.topic, reason.as_str()]);
+    }
+
+    /// Logs and counts an invalid message body that was discarded because it could not be quarantined.
+    pub fn lost(&self, reason: Refusal, error: &dyn Error, now: Instant) {
+        LOST.inc(&[&self.topic]);
+        if let Some(kept_back) = now_and_then("delivery_lost", "", now) {
+            tracing::error!(
+                reason = reason.as_str(),
+                topic = self.topic,
+                kept_back,
+                "failed to quarantine an invalid RabbitMQ message, so it was discarded: {}",
+                Chain(error)
+            );
+        }
+    }
+}

@@ -1,0 +1,81 @@
+//! Consumes the messages that `notifier://` publishers send to RabbitMQ.
+//!
+//! Each topic has two queues, which receive the same messages, and a quarantine:
+//!
+//! ```text
+//! TOPIC.sample      history        acknowledged once stored; applies backpressure
+//! TOPIC.live        current state  acknowledged at once; messages expire after 30 s
+//! TOPIC.quarantine  copies of messages that failed decoding or authentication
+//! ```
+//!
+//! Messages in `TOPIC.sample` may be hours old and never update current state. A backlog there therefore cannot delay
+//! state updates.
+
+mod acks;
+mod consumer;
+pub mod events;
+pub mod nova_events;
+mod quarantine;
+mod queues;
+mod session;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+pub use self::consumer::Consumer;
+use self::consumer::{PAUSE_LIMIT, stopped};
+use self::quarantine::Quarantine;
+use self::session::Session;
+use super::delay::Delays;
+use super::intake::Inlet;
+use crate::support::clock;
+use crate::transport::broker::{Backoff, Broker};
+
+impl Consumer {
+    /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received
+    /// deliveries have been stored and acknowledged, or abandoned by the writer.
+    pub async fn run(self, inlet: Inlet, stop: watch::Receiver<bool>) {
+        let mut quarantine = Quarantine::of(&self);
+        self.consume(inlet, &mut quarantine, stop).await;
+        quarantine.close().await;
+    }
+
+    async fn consume(
+        &self,
+        inlet: Inlet,
+        quarantine: &mut Quarantine<'_>,
+        mut stop: watch::Receiver<bool>,
+    ) {
+        let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
+        let queues = queues::of_topic(&self.topic);
+        let mut inlet = Some(inlet);
+        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        let mut delays = Delays::default();
+        loop {
+            let consuming = async {
+                let link = tokio::select! {
+                    biased;
+                    () = stopped(&mut stop) => return Ok(()),
+                    connected = broker.connect_and_declare(&self.settings.declared, &queues) => connected?,
+                };
+                let (consumer, link) = (self, &link);
+                let session = Session { consumer, link };
+                let (inlet, delays) = (&mut inlet, &mut delays);
+                let ended = session.run(inlet, delays, quarantine, &mut backoff, &mut stop);
+                let ended = ended.await;
+                link.close().await;
+                ended
+            };
+            match consuming.await {
+                Ok(()) => return,
+                Err(error) => self.events.away(&error, clock::now()),
+            }
+            tokio::select! {
+                biased;
+                () = stopped(&mut stop) => return,
+                () = tokio::time::sleep(backoff.pause()) => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Consumes Nova notifications from a dedicated queue, so that other listeners still receive all of them.
+
+use std::convert::Infallible;
+use std::error::Error;
+use std::iter;
+use std::sync::Arc;
+use std::time::Duration;
+
+use lapin::ErrorKind;
+use lapin::message::Delivery;
+use tokio::sync::watch;
+
+use super::consumer::{PAUSE_LIMIT, stopped};
+use super::queues;
+use super::session::Subscription;
+use crate::config::BrokerSettings;
+use crate::model::NovaNotification;
+use crate::support::clock;
+use crate::support::log::{Chain, now_and_then};
+use crate::support::metrics::metrics;
+use crate::transport::broker::{Backoff, Broker, BrokerError, Link};
+use crate::transport::wire::nova;
+
+/// Maximum number of unacknowledged notifications. It is low because each may be large.
+const PREFETCH: u16 = 20;
+
+/// The longest pause between attempts on a virtual host that has no `nova` exchange.
+const NO_EXCHANGE_PAUSE_LIMIT: Duration = Duration::from_secs(60);
+
+/// AMQP's reply code for a missing exchange.
+const NOT_FOUND: u16 = 404;
+
+metrics! {
+    /// Metrics of Nova notifications.
+    METRICS:
+    NOTIFICATIONS = Counter::new("ceilometer_ha_notifications_total", &["result"],
+        "Nova notifications by result: stored, ignored as irrelevant, or refused as malformed")
+        .last_label_is(|| vec!["stored", "ignored", "refused"]);
+}
+
+/// Consumes Nova's notification topics.
+pub struct NotificationListener {
+    /// The topic names.
+    pub topics: Vec<String>,
+    /// The RabbitMQ connection settings.
+    pub settings: Arc<BrokerSettings>,
+    /// The connection name shown in RabbitMQ's management tools.
+    pub name: String,
+}
+
+/// Why listening ended unexpectedly. It is only logged.
+type Interrupted = Box<dyn Error + Send + Sync>;
+
+impl NotificationListener {
+    /// Listens until `stop` is set. Notifications stay in RabbitMQ, and are retried, until `store` succeeds.
+    pub async fn run<E, F>(
+        self,
+        store: impl Fn(Vec<NovaNotification>) -> F,
+        stop: watch::Receiver<bool>,
+    ) where
+        E: Error + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>>,
+    {
+        self.run_on("nova".to_owned(), store, stop).await;
+    }
+
+    /// Like [`Self::run`], for an exchange other than Nova's default.
+    pub(crate) async fn run_on<E, F>(
+        self,
+        exchange: String,
+        store: impl Fn(Vec<NovaNotification>) -> F,
+        mut stop: watch::Receiver<bool>,
+    ) where
+        E: Error + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>>,
+    {
+        let broker = Broker::new(Arc::clone(&self.settings), self.name.clone());
+        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        let (declared, queues) =
+            queues::notifications(&exchange, &self.topics, &self.settings.declared);
+        let mut waiting_for_nova: Option<Backoff> = None;
+        let vhost = self.settings.virtual_host.as_str();
+        loop {
+            let listening = async {
+                let link = broker.connect_and_declare(&declared, &queues).await?;
+                let ended = self.listen(&link, &store, &mut backoff).await;
+                link.close().await;
+                ended
+            };
+            let ended: Result<Infallible, Interrupted> = tokio::select! {
+                biased;
+                () = stopped(&mut stop) => return,
+                ended = listening => ended,
+            };
+            let Err(error) = ended;
+            // A copied ceilometer.conf also lists the virtual hosts of other services, so this is logged only once.
+            if is_missing_exchange(&error) {
+                if waiting_for_nova.is_none() {
+                    tracing::warn!(
+                        vhost,
+                        "no {exchange} exchange on this virtual host; waiting for Nova to create it"
+                    );
+                    waiting_for_nova = Some(Backoff::up_to(NO_EXCHANGE_PAUSE_LIMIT));
+                }
+            } else {
+                waiting_for_nova = None;
+            }
+            if waiting_for_nova.is_none()
+                && let Some(kept_back) = now_and_then("notifications_away", vhost, clock::now())
+            {
+                tracing::warn!(
+                    vhost,
+                    kept_back,
+                    "cannot consume Nova notifications: {}; retrying",
+                    Chain(&*error)
+                );
+            }
+            let pause = waiting_for_nova.as_mut().unwrap_or(&mut backoff).pause();
+            tokio::select! {
+                biased;
+                () = stopped(&mut stop) => return,
+                () = tokio::time::sleep(pause) => {}
+            }
+        }
+    }
+
+    async fn listen<E, F>(
+        &self,
+        link: &Link,
+        store: &impl Fn(Vec<NovaNotification>) -> F,
+        backoff: &mut Backoff,
+    ) -> Result<Infallible, Interrupted>
+    where
+        E: Error + Send + Sync + 'static,
+        F: Future<Output = Result<(), E>>,
+    {
+        let mut from = Subscription::begin(link, queues::NOTIFICATIONS, PREFETCH).await?;
+        tracing::info!(
+            broker = link.member(),
+            vhost = self.settings.virtual_host,
+            "listening to Nova's notifications"
+        );
+        loop {
+            let first = from.next(link).await?;
+            let mut last = first.delivery_tag;
+            let mut kept = Vec::from_iter(read(&first));
+            // Store the deliveries that have already arrived in one batch.
+            for delivery in iter::from_fn(|| from.ready()).take(PREFETCH.into()) {
+                last = delivery.delivery_tag;
+                kept.extend(read(&delivery));
+            }
+            let count = kept.len();
+            if count > 0 {
+                store_with_retries(store, kept).await;
+                NOTIFICATIONS.add(&["stored"], count);
+            }
+            from.acknowledge_up_to(last).await?;
+            backoff.worked();
+        }
+    }
+}
+
+fn is_missing_exchange(error: &Interrupted) -> bool {
+    let Some(BrokerError::Failed { source, .. }) = error.downcast_ref() else {
+        return false;
+    };
+    matches!(source.kind(), ErrorKind::ProtocolError(reply)
+        if reply.get_id() == NOT_FOUND && reply.get_message().as_str().contains("no exchange"))
+}
+
+/// Retries until the notifications are stored. They stay unacknowledged meanwhile: returning them to the broker after
+/// each failure would use up a quorum queue's delivery limit, and RabbitMQ would drop them.
+async fn store_with_retries<E, F>(
+    store: &impl Fn(Vec<NovaNotification>) -> F,
+    notifications: Vec<NovaNotification>,
+) where
+    E: Error + Send + Sync + 'static,
+    F: Future<Output = Result<(), E>>,
+{
+    let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+    while let Err(error) = store(notifications.clone()).await {
+        if let Some(kept_back) = now_and_then("notifications_not_stored", "", clock::now()) {
+            tracing::warn!(
+                kept_back,
+                "failed to store Nova notifications: {}; retrying",
+                Chain(&error)
+            );
+        }
+        tokio::time::sleep(backoff.pause()).await;
+    }
+}
+
+/// Parses a delivery. Counts it and returns `None` if it is irrelevant or malformed.
+fn read(delivery: &Delivery) -> Option<NovaNotification> {
+    match nova::read(&delivery.data) {
+        Ok(Some(notification)) => return Some(notification),
+        Ok(None) => NOTIFICATIONS.inc(&["ignored"]),
+        Err(refusal) => {
+            NOTIFICATIONS.inc(&["refused"]);
+            if let Some(kept_back) = now_and_then("notification_refused", "", clock::now()) {
+                let reason = refusal.as_str();
+                tracing::warn!(reason, kept_back, "Nova notification refused: {refusal}");
+            }
+        }
+    }
+    None
+}

@@ -1,0 +1,130 @@
+//! Moves messages that fail decoding or authentication to a bounded quarantine queue.
+//!
+//! The reason goes into a header. The original is acknowledged once RabbitMQ has confirmed the copy.
+//!
+//! It uses a separate connection: during a memory or disk alarm RabbitMQ blocks every connection that publishes, which
+//! would also block acknowledgements.
+
+use std::sync::Arc;
+
+use lapin::message::Delivery;
+use lapin::options::BasicPublishOptions;
+use lapin::types::AMQPValue;
+use lapin::{Channel, Confirmation};
+
+use super::super::receipt::Receipt;
+use super::consumer::{Consumer, PAUSE_LIMIT};
+use super::queues;
+use crate::support::clock;
+use crate::transport::broker::{Backoff, Broker, BrokerError, Link, REPLY_LIMIT, in_time};
+use crate::transport::wire::Refusal;
+
+/// Maximum number of attempts to quarantine a message. After that, the delivery is rejected and counted as lost.
+const TRIES_MAX: u32 = 3;
+
+/// The header that holds the reason for the refusal.
+const REASON: &str = "ha_reason";
+/// The header that holds the topic that the message was consumed from.
+const TOPIC: &str = "ha_topic";
+
+/// Publishes invalid message bodies to a topic's quarantine queue.
+pub(super) struct Quarantine<'a> {
+    consumer: &'a Consumer,
+    broker: Broker,
+    connection: Option<(Link, Channel)>,
+}
+
+/// Why a message could not be quarantined.
+#[derive(Debug, thiserror::Error)]
+enum QuarantineError {
+    #[error(transparent)]
+    Broker(#[from] BrokerError),
+    #[error("queue {0} does not exist")]
+    NoQueue(String),
+    #[error("RabbitMQ rejected the message for queue {0}")]
+    Refused(String),
+}
+
+impl<'a> Quarantine<'a> {
+    /// Creates the quarantine of a consumer's topic. It connects on first use.
+    pub(super) fn of(consumer: &'a Consumer) -> Self {
+        let name = format!("{} quarantine", consumer.name);
+        Quarantine {
+            broker: Broker::new(Arc::clone(&consumer.settings), name),
+            consumer,
+            connection: None,
+        }
+    }
+
+    /// Quarantines the body of a delivery, and settles its receipt.
+    pub(super) async fn keep(&mut self, delivery: &Delivery, reason: Refusal, receipt: Receipt) {
+        let events = &self.consumer.events;
+        let mut backoff = Backoff::up_to(PAUSE_LIMIT);
+        for last in (0..TRIES_MAX).rev() {
+            match self.publish(delivery, reason).await {
+                Ok(()) => {
+                    events.quarantined(reason);
+                    return receipt.settle();
+                }
+                Err(error) => {
+                    self.connection = None;
+                    if last == 0 {
+                        events.lost(reason, &error, clock::now());
+                        return receipt.lose();
+                    }
+                }
+            }
+            tokio::time::sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Closes the connection, if one is open.
+    pub(super) async fn close(self) {
+        if let Some((link, _)) = self.connection {
+            link.close().await;
+        }
+    }
+
+    async fn publish(
+        &mut self,
+        delivery: &Delivery,
+        reason: Refusal,
+    ) -> Result<(), QuarantineError> {
+        let open = match self.connection.take() {
+            Some(open) => open,
+            None => self.connect().await?,
+        };
+        let (_, channel) = self.connection.insert(open);
+        let topic = &self.consumer.topic;
+        let queue = format!("{topic}.quarantine");
+        let properties = delivery.properties.clone();
+        let mut headers = properties.headers().clone().unwrap_or_default();
+        for (name, text) in [(REASON, reason.as_str()), (TOPIC, topic)] {
+            headers.insert(name.into(), AMQPValue::LongString(text.into()));
+        }
+        let options = BasicPublishOptions {
+            mandatory: true,
+            ..BasicPublishOptions::default()
+        };
+        let (key, data) = (queue.as_str().into(), &delivery.data);
+        let properties = properties.with_headers(headers);
+        let publishing = channel.basic_publish("".into(), key, options, data, properties);
+        let publishing = async { publishing.await?.await };
+        let doing = format!("failed to publish to queue {queue}");
+        match in_time(doing, REPLY_LIMIT, publishing).await? {
+            Confirmation::Ack(None) => Ok(()),
+            Confirmation::Ack(Some(_)) => Err(QuarantineError::NoQueue(queue)),
+            Confirmation::Nack(_) | Confirmation::NotRequested => {
+                Err(QuarantineError::Refused(queue))
+            }
+        }
+    }
+
+    async fn connect(&self) -> Result<(Link, Channel), BrokerError> {
+        let declared = &self.broker.settings().declared;
+        let queue = queues::quarantine(&self.consumer.topic, declared);
+        let link = self.broker.connect_and_declare(declared, &[queue]).await?;
+        let channel = link.confirming_channel().await?;
+        Ok((link, channel))
+    }
+}

@@ -1,0 +1,131 @@
+//! Defines the names, limits and arguments of the collector's RabbitMQ queues.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use lapin::options::QueueDeclareOptions;
+use lapin::types::{AMQPValue, FieldTable};
+
+use crate::config::Declared;
+use crate::transport::broker::Queue;
+
+/// The message TTL of the live queue. An older message is stored only as history, from the history queue.
+const LIVE_AGE_MAX: Duration = Duration::from_secs(30);
+/// How long the live queue outlives the last collector.
+const LIVE_IDLE_MAX: Duration = Duration::from_secs(60);
+/// Maximum number of messages in the live queue: 1,000 hosts at one per second for about half the TTL. Beyond it
+/// RabbitMQ drops the oldest, which newer ones have superseded.
+const LIVE_LENGTH_MAX: u32 = 20_000;
+/// Maximum size of the live queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+const LIVE_BYTES_MAX: u32 = 64 << 20;
+
+/// Maximum number of messages in the quarantine queue. Beyond it RabbitMQ drops the oldest.
+const QUARANTINE_LENGTH_MAX: u32 = 1000;
+/// Maximum size of the quarantine queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+const QUARANTINE_BYTES_MAX: u32 = 64 << 20;
+
+/// The queue for Nova's notifications. All collectors share it, so each notification is delivered once.
+pub(super) const NOTIFICATIONS: &str = "ceilometer_ha.notifications";
+/// How long the queue of Nova's notifications outlives the last collector.
+const NOTIFICATIONS_IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// Maximum number of queued notifications, enough for a few thousand instances. Beyond it RabbitMQ drops the oldest.
+const NOTIFICATIONS_LENGTH_MAX: u32 = 50_000;
+/// Maximum size of the notification queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+const NOTIFICATIONS_BYTES_MAX: u32 = 256 << 20;
+
+/// The history queue and the live queue of a topic.
+pub(super) fn of_topic(topic: &str) -> [Queue; 2] {
+    [Queue::of_topic(topic), live(topic)]
+}
+
+/// The live queue of a topic, from which collectors update the current state.
+fn live(topic: &str) -> Queue {
+    let arguments = [
+        ("x-message-ttl", millis(LIVE_AGE_MAX)),
+        ("x-expires", millis(LIVE_IDLE_MAX)),
+        ("x-max-length", LIVE_LENGTH_MAX),
+        ("x-max-length-bytes", LIVE_BYTES_MAX),
+    ];
+    Queue {
+        name: format!("{topic}.live"),
+        routing_key: Queue::of_topic(topic).routing_key,
+        own: Some((QueueDeclareOptions::default(), bounded(&arguments))),
+    }
+}
+
+/// The queue for messages that fail decoding or authentication. Its durability follows the configuration.
+pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
+    Queue {
+        name: format!("{topic}.quarantine"),
+        routing_key: None,
+        own: Some(with_configured_durability(
+            declared,
+            &[
+                ("x-max-length", QUARANTINE_LENGTH_MAX),
+                ("x-max-length-bytes", QUARANTINE_BYTES_MAX),
+            ],
+        )),
+    }
+}
+
+/// The declaration of Nova's exchange, and one entry of the notification queue for each routing key to bind.
+pub(super) fn notifications(
+    exchange: &str,
+    topics: &[String],
+    declared: &Declared,
+) -> (Declared, Vec<Queue>) {
+    let own = with_configured_durability(
+        declared,
+        &[
+            ("x-expires", millis(NOTIFICATIONS_IDLE_MAX)),
+            ("x-max-length", NOTIFICATIONS_LENGTH_MAX),
+            ("x-max-length-bytes", NOTIFICATIONS_BYTES_MAX),
+        ],
+    );
+    let keys = topics.iter();
+    let keys =
+        keys.flat_map(|topic| ["info", "error"].map(|priority| format!("{topic}.{priority}")));
+    let queue = |key| Queue {
+        name: NOTIFICATIONS.to_owned(),
+        routing_key: Some(key),
+        own: Some(own.clone()),
+    };
+    let declared = Declared {
+        exchange: exchange.to_owned(),
+        ..declared.clone()
+    };
+    (declared, keys.map(queue).collect())
+}
+
+/// The properties of a bounded queue with the configured durability and queue type.
+fn with_configured_durability(
+    declared: &Declared,
+    numbers: &[(&str, u32)],
+) -> (QueueDeclareOptions, FieldTable) {
+    let mut arguments = bounded(numbers);
+    if declared.quorum {
+        let quorum = AMQPValue::LongString("quorum".into());
+        arguments.insert("x-queue-type".into(), quorum);
+    }
+    let options = QueueDeclareOptions {
+        durable: declared.durable,
+        ..QueueDeclareOptions::default()
+    };
+    (options, arguments)
+}
+
+/// Queue arguments with these limits, plus the policy to drop the oldest message on overflow.
+fn bounded(numbers: &[(&str, u32)]) -> FieldTable {
+    let mut arguments = FieldTable::default();
+    for (name, number) in numbers {
+        arguments.insert((*name).into(), AMQPValue::LongLongInt(i64::from(*number)));
+    }
+    let oldest = AMQPValue::LongString("drop-head".into());
+    arguments.insert("x-overflow".into(), oldest);
+    arguments
+}
+
+fn millis(time: Duration) -> u32 {
+    u32::try_from(time.as_millis()).unwrap_or(u32::MAX)
+}

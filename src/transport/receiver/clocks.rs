@@ -1,0 +1,155 @@
+//! Tracks hosts whose timestamps show clock skew, and reports when the skew starts and ends.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::{Duration, Instant};
+
+use super::ttl_map::TtlMap;
+use crate::model::{ClockOff, Identity, Standing};
+
+/// Maximum number of observers tracked with clock skew, far above what a fleet should have. Readings of further ones
+/// are counted but not logged individually.
+const CLOCKS_MAX: usize = 1024;
+
+/// How long an observer is reported as skewed after such a reading; long enough for the reading to be stored.
+const REPORTED_FOR: Duration = Duration::from_secs(5);
+
+/// Tracks the observers with clock skew: its direction, and the agent's epoch.
+#[derive(Debug, Default)]
+pub struct Clocks(TtlMap<(Standing, u64), CLOCKS_MAX>);
+
+impl Clocks {
+    /// Records the standing of an observer's reading. Returns a log message if it differs from the previous one.
+    pub fn judged(
+        &mut self,
+        identity: &Identity,
+        standing: Standing,
+        now: Instant,
+    ) -> Option<&'static str> {
+        let observer = &identity.observer;
+        let message = match standing {
+            Standing::Live => {
+                let was_off = self.0.forget(observer);
+                return was_off
+                    .then_some("the host's timestamps are within the allowed clock skew again");
+            }
+            // A backlog reading's timestamp is no evidence of clock skew.
+            Standing::Backlog => return None,
+            Standing::Ancient => {
+                "the host's readings are too old to update its current state: its clock is behind, \
+                 or they were delayed or replayed"
+            }
+            Standing::Future => {
+                "the host's readings are dated in the future and do not update its current state: its clock is ahead; check NTP"
+            }
+        };
+        let off = (standing, identity.epoch);
+        self.0.note(observer, off, now).then_some(message)
+    }
+
+    /// The observers that sent a reading with a skewed timestamp in the last few seconds.
+    pub fn off(&self, now: Instant) -> Vec<ClockOff> {
+        let all = self.0.all(now).map(|(observer, (_, epoch), age)| ClockOff {
+            observer: observer.to_owned(),
+            epoch: *epoch,
+            age,
+        });
+        all.filter(|off| off.age < REPORTED_FOR).collect()
+    }
+
+    /// Returns a warning about the collector's own clock if most recently seen hosts are skewed. `recently_seen` lists
+    /// the hosts that recently sent a reading with a valid timestamp.
+    pub fn trouble<'h>(
+        &self,
+        recently_seen: impl Iterator<Item = &'h str>,
+        now: Instant,
+    ) -> Option<String> {
+        let off = self.0.all(now).count();
+        let others = match off {
+            0 => return None,
+            _ => recently_seen.filter(|name| !self.0.has(name)).count(),
+        };
+        (off > others).then(|| {
+            let all = off + others;
+            format!(
+                "the clocks of {off} of {all} reporting hosts differ too much from this collector's; check NTP on this machine"
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::ttl_map::TTL;
+    use super::*;
+    use crate::support::clock;
+    use Standing::{Ancient, Backlog, Future, Live};
+
+    fn identity_of(observer: &str, seq: u64) -> Identity {
+        Identity {
+            observer: observer.to_owned(),
+            epoch: 1,
+            seq,
+        }
+    }
+
+    #[test]
+    fn clock_skew_is_logged_only_when_it_changes() {
+        let (mut clocks, now) = (Clocks::default(), clock::now());
+        let standings = [
+            Live, Ancient, Ancient, Backlog, Ancient, Future, Live, Live, Backlog,
+        ];
+        let messages = standings.into_iter().zip(1..);
+        let messages =
+            messages.map(|(standing, seq)| clocks.judged(&identity_of("n", seq), standing, now));
+        let messages: Vec<bool> = messages.map(|message| message.is_some()).collect();
+        let expected = [false, true, false, false, false, true, true, false, false];
+        assert_eq!(messages, expected);
+    }
+
+    #[test]
+    fn skewed_host_is_reported_for_five_seconds() {
+        let (mut clocks, began) = (Clocks::default(), clock::now());
+        clocks.judged(&identity_of("n", 1), Ancient, began);
+        clocks.judged(&identity_of("right", 1), Live, began);
+        let later = began + Duration::from_secs(2);
+        let named = ClockOff {
+            observer: "n".to_owned(),
+            epoch: 1,
+            age: later - began,
+        };
+        assert_eq!(clocks.off(later), [named]);
+        assert_eq!(clocks.off(began + REPORTED_FOR), []);
+    }
+
+    #[test]
+    fn skew_of_most_hosts_points_to_the_collectors_clock() {
+        let (mut clocks, now) = (Clocks::default(), clock::now());
+        assert_eq!(clocks.trouble([].into_iter(), now), None);
+        for host in ["a", "b"] {
+            clocks.judged(&identity_of(host, 1), Ancient, now);
+        }
+        // Hosts that were seen before their skew began are not also counted as correct.
+        let messages = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
+        assert!(
+            messages.starts_with("the clocks of 2 of 3 reporting hosts"),
+            "{messages}"
+        );
+        assert_eq!(clocks.trouble(["c", "d"].into_iter(), now), None);
+        assert_eq!(clocks.trouble([].into_iter(), now + TTL), None);
+    }
+
+    #[test]
+    fn skewed_hosts_beyond_the_limit_are_not_logged() {
+        let (mut clocks, now) = (Clocks::default(), clock::now());
+        for n in 0..CLOCKS_MAX {
+            let identity = identity_of(&n.to_string(), 1);
+            assert!(clocks.judged(&identity, Ancient, now).is_some());
+        }
+        assert_eq!(
+            clocks.judged(&identity_of("one more", 1), Ancient, now),
+            None
+        );
+        assert_eq!(clocks.off(now).len(), CLOCKS_MAX);
+    }
+}

@@ -1,0 +1,354 @@
+//! Estimates how long a reading was in transit.
+//!
+//! Time in the socket buffer comes from the kernel's timestamp. Time in the network or broker comes from the sender's
+//! timestamp: the minimum delay seen during one run of an agent is taken as its clock offset, and any excess as transit
+//! time. The monotonic clock is used throughout, so stepping the collector's clock does not age readings.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::HashMap;
+use std::time::Instant;
+
+use crate::model::{Identity, Received, Standing, UtcTime, meters};
+
+/// A sender's clock may run slow by up to one part in `DRIFT`; chrony slews a fast clock by one twelfth. As a result, a
+/// constant delay is mistaken for a clock offset after ten times its length.
+const DRIFT: i64 = 10;
+
+/// Maximum drift allowed for since a sender's last reading, in microseconds. After a long silence, a late reading is
+/// delayed rather than from a slow clock.
+const DRIFT_MAX: i64 = 1_000_000;
+
+/// Tolerance in microseconds for timestamps that are out of sequence, because two sources of an agent may number
+/// simultaneous readings in either order.
+const SAME_MOMENT: i64 = 100_000;
+
+/// Maximum number of observers whose clocks are tracked, at about 150 bytes each. Beyond it all offsets are reset, and
+/// readings are dated by their arrival until the offsets are learnt again.
+const OBSERVERS_MAX: usize = 65_536;
+
+/// Maximum number of epochs tracked per observer. Two agents with the same name have one each. The oldest are dropped.
+const EPOCHS_MAX: usize = 4;
+
+/// Maximum time in the socket buffer, in microseconds, for a reading to update a clock offset. That time is measured
+/// with the wall clock, which may just have been stepped.
+const IN_SOCKET_MAX: i64 = 1_000_000;
+
+/// A live reading's identity, its timestamp, and what [`is_heartbeat`] returns for it.
+type LiveReading<'a> = (&'a Identity, UtcTime, Option<bool>);
+
+/// The estimated clock offsets of all senders.
+#[derive(Debug, Default)]
+pub struct Delays {
+    began: Option<Instant>,
+    /// Each observer's clocks, sorted by epoch. There is usually one.
+    epochs: HashMap<String, Vec<(u64, Clock)>>,
+}
+
+/// The clock of one agent epoch, estimated from one pollster's readings. These are produced in sequence, so a timestamp
+/// that goes backwards means that the clock was set back. All times are in microseconds.
+#[derive(Debug, Clone, Copy)]
+struct Clock {
+    /// An upper bound for the collector's monotonic time minus the agent's time.
+    offset: i64,
+    /// The monotonic time at which `offset` was estimated.
+    known_at: i64,
+    /// The last reading's sequence number; `observed_at` is its timestamp.
+    seq: u64,
+    observed_at: i64,
+    is_heartbeat: bool,
+}
+
+impl Delays {
+    /// Whether no sender's clock offset is known yet, in which case readings are dated by their arrival.
+    pub fn is_empty(&self) -> bool {
+        self.epochs.is_empty()
+    }
+
+    /// Backdates a message's arrival time by its estimated transit delay. `wall` is the wall-clock time, read
+    /// immediately before `now`.
+    pub fn date(&mut self, message: &mut Received, now: Instant, wall: UtcTime) {
+        let is_live = message.evidence.standing == Standing::Live;
+        let reading = message.identity.as_ref().zip(message.timestamp);
+        let reading = reading.filter(|_| is_live);
+        let reading = reading.map(|(identity, at)| (identity, at, is_heartbeat(message)));
+        message.arrived_at = Some(self.arrival(reading, message.arrived_at, now, wall));
+    }
+
+    /// The time at which a message would have arrived without any transit delay.
+    pub(super) fn arrival(
+        &mut self,
+        reading: Option<LiveReading<'_>>,
+        arrived_at: Option<UtcTime>,
+        now: Instant,
+        wall: UtcTime,
+    ) -> UtcTime {
+        let wall = wall.unix_micros();
+        let arrived_at = arrived_at.map_or(wall, UtcTime::unix_micros);
+        let arrived_at = arrived_at.min(wall);
+        let began = *self.began.get_or_insert(now);
+        let monotonic = i64::try_from(now.saturating_duration_since(began).as_micros());
+        let in_socket = wall.saturating_sub(arrived_at);
+        let monotonic = monotonic.unwrap_or(i64::MAX).saturating_sub(in_socket);
+        let shows_clock = in_socket < IN_SOCKET_MAX;
+        let waited = reading.and_then(|reading| self.waited(reading, monotonic, shows_clock));
+        UtcTime::from_unix_micros(arrived_at.saturating_sub(waited.unwrap_or(0)))
+    }
+
+    /// The transit delay of a message that arrived at `monotonic`, or `None` if its sender's clock offset is unknown.
+    fn waited(
+        &mut self,
+        reading: LiveReading<'_>,
+        monotonic: i64,
+        shows_clock: bool,
+    ) -> Option<i64> {
+        let (identity, observed_at, is_heartbeat) = reading;
+        let observed_at = observed_at.unix_micros();
+        let delay = monotonic.saturating_sub(observed_at);
+        if let Some(is_heartbeat) = is_heartbeat
+            && shows_clock
+        {
+            let estimate = Clock {
+                offset: delay,
+                known_at: monotonic,
+                seq: identity.seq,
+                observed_at,
+                is_heartbeat,
+            };
+            self.learn(identity, estimate);
+        }
+        let epochs = self.epochs.get(&identity.observer)?;
+        let (_, clock) = epochs.iter().find(|(epoch, _)| *epoch == identity.epoch)?;
+        Some(delay.saturating_sub(clock.offset_at(monotonic)).max(0))
+    }
+
+    fn learn(&mut self, identity: &Identity, estimate: Clock) {
+        let observer = &identity.observer;
+        if !self.epochs.contains_key(observer) {
+            if self.epochs.len() >= OBSERVERS_MAX {
+                self.epochs.clear();
+            }
+            self.epochs.insert(observer.clone(), Vec::with_capacity(1));
+        }
+        let Some(epochs) = self.epochs.get_mut(observer) else {
+            return;
+        };
+        match epochs.binary_search_by_key(&identity.epoch, |(epoch, _)| *epoch) {
+            Ok(at) => {
+                if let Some((_, clock)) = epochs.get_mut(at) {
+                    *clock = clock.then(estimate);
+                }
+            }
+            Err(at) => epochs.insert(at, (identity.epoch, estimate)),
+        }
+        if epochs.len() > EPOCHS_MAX {
+            epochs.remove(0);
+        }
+    }
+}
+
+impl Clock {
+    fn offset_at(&self, monotonic: i64) -> i64 {
+        let since = monotonic.saturating_sub(self.known_at).max(0);
+        self.offset.saturating_add((since / DRIFT).min(DRIFT_MAX))
+    }
+
+    /// Updates the estimate with another reading. Ignores out-of-order readings, and other meters once the heartbeat
+    /// has been seen.
+    fn then(self, next: Clock) -> Clock {
+        let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
+        if is_weaker_source || self.seq >= next.seq {
+            return self;
+        }
+        let is_set_back = self.is_heartbeat == next.is_heartbeat
+            && next.observed_at.saturating_add(SAME_MOMENT) < self.observed_at;
+        let offset = match is_set_back {
+            true => next.offset,
+            false => next.offset.min(self.offset_at(next.known_at)),
+        };
+        Clock { offset, ..next }
+    }
+}
+
+/// For a reading that is used to estimate its sender's clock, whether it is the heartbeat. `None` for other readings.
+pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
+    let identity = message.identity.as_ref()?;
+    let meter = &message.meter.name;
+    let is_heartbeat = *meter == meters::HEARTBEAT.name;
+    let is_clock_source = is_heartbeat || *meter == meters::STORAGE_CONNECTIVITY.name;
+    (is_clock_source && message.resource_id == identity.observer).then_some(is_heartbeat)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Evidence, ReceivedMeter, Value};
+    use crate::support::clock;
+    use std::time::Duration;
+
+    const SECOND: i64 = 1_000_000;
+
+    fn message(meter: &str, epoch: u64, seq: u64, observed: i64) -> Received {
+        Received {
+            identity: Some(Identity {
+                observer: "n".into(),
+                epoch,
+                seq,
+            }),
+            path: None,
+            evidence: Evidence::default(),
+            arrived_at: None,
+            message_id: String::new(),
+            signature: String::new(),
+            source: String::new(),
+            meter: ReceivedMeter {
+                name: meter.into(),
+                kind: None,
+                unit: None,
+            },
+            volume: None,
+            resource_id: "n".into(),
+            user_id: None,
+            project_id: None,
+            timestamp: Some(UtcTime::from_unix_micros(observed * SECOND)),
+            metadata: Value::Null.into(),
+        }
+    }
+
+    /// Takes messages as (meter, epoch, seq, timestamp, arrival time, read time), and returns each one's estimated
+    /// delay in seconds. The collector's wall clock starts at 1,000 s; the sender's clock is independent.
+    fn waited(messages: &[(&str, u64, u64, i64, i64, i64)]) -> Vec<i64> {
+        let began = clock::now();
+        let mut delays = Delays::default();
+        let waited = messages
+            .iter()
+            .map(|(meter, epoch, seq, made, arrived, read)| {
+                let mut message = message(meter, *epoch, *seq, *made);
+                let arrived = UtcTime::from_unix_micros((1000 + arrived) * SECOND);
+                message.arrived_at = Some(arrived);
+                let now = began + Duration::from_secs(read.unsigned_abs());
+                let wall = UtcTime::from_unix_micros((1000 + read) * SECOND);
+                delays.date(&mut message, now, wall);
+                let dated = message.arrived_at.unwrap();
+                (arrived.unix_micros() - dated.unix_micros()) / SECOND
+            });
+        waited.collect()
+    }
+
+    const BEAT: &str = "compute.heartbeat";
+    const STORAGE: &str = "storage_connectivity";
+
+    #[test]
+    fn delay_is_the_excess_over_the_minimum_seen() {
+        type Case<'a> = (&'a str, &'a [(&'a str, u64, u64, i64, i64, i64)], &'a [i64]);
+        let cases: [Case<'_>; 9] = [
+            (
+                "a clock that is off is no delay",
+                &[(BEAT, 1, 1, 7000, 0, 0), (BEAT, 1, 2, 7001, 1, 1)],
+                &[0, 0],
+            ),
+            (
+                "delayed in transit",
+                &[
+                    (BEAT, 1, 1, 0, 0, 0),
+                    (BEAT, 1, 2, 1, 61, 61),
+                    (STORAGE, 1, 3, 2, 62, 62),
+                ],
+                &[0, 59, 58],
+            ),
+            (
+                "time in the socket buffer is no transit delay",
+                &[(BEAT, 1, 1, 0, 0, 0), (BEAT, 1, 2, 1, 1, 61)],
+                &[0, 0],
+            ),
+            (
+                "the clock was set back",
+                &[
+                    (BEAT, 1, 1, 100, 0, 0),
+                    (BEAT, 1, 2, 41, 1, 1),
+                    (STORAGE, 1, 3, 42, 2, 2),
+                ],
+                &[0, 0, 0],
+            ),
+            (
+                "a probe that began before the clock was set back",
+                &[
+                    (BEAT, 1, 1, 100, 0, 0),
+                    (BEAT, 1, 2, 41, 1, 1),
+                    (STORAGE, 1, 3, 101, 1, 1),
+                    (BEAT, 1, 4, 42, 2, 2),
+                ],
+                &[0, 0, 0, 0],
+            ),
+            (
+                "the clock was set forward",
+                &[
+                    (BEAT, 1, 1, 0, 0, 0),
+                    (BEAT, 1, 2, 61, 1, 1),
+                    (BEAT, 1, 3, 62, 2, 2),
+                ],
+                &[0, 0, 0],
+            ),
+            (
+                "a copy that comes late by another path",
+                &[
+                    (BEAT, 1, 1, 0, 0, 0),
+                    (BEAT, 1, 2, 30, 30, 30),
+                    (BEAT, 1, 1, 0, 30, 30),
+                    (BEAT, 1, 3, 31, 31, 31),
+                ],
+                &[0, 0, 30, 0],
+            ),
+            (
+                "each epoch has its own clock",
+                &[
+                    (BEAT, 1, 1, 100, 0, 0),
+                    (BEAT, 2, 1, 0, 1, 1),
+                    (BEAT, 1, 2, 101, 1, 1),
+                ],
+                &[0, 0, 0],
+            ),
+            (
+                "without a heartbeat",
+                &[(STORAGE, 1, 1, 0, 0, 0), (STORAGE, 1, 2, 30, 90, 90)],
+                &[0, 59],
+            ),
+        ];
+        for (case, messages, expected) in cases {
+            assert_eq!(waited(messages), expected, "{case}");
+        }
+    }
+
+    /// This is the cost of tolerating slewed clocks: a constant delay is eventually treated as a clock offset.
+    #[test]
+    fn constant_delay_becomes_a_clock_offset_after_ten_times_its_length() {
+        let all: Vec<_> = (1..80_i64)
+            .map(|second| {
+                let arrived = if second < 10 { second } else { second + 6 };
+                (BEAT, 1, second.unsigned_abs(), second, arrived, arrived)
+            })
+            .collect();
+        let waited = waited(&all);
+        assert_eq!((waited[8], waited[9], waited[40], waited[78]), (0, 5, 2, 0));
+    }
+
+    #[test]
+    fn tracked_observers_and_epochs_are_bounded() {
+        let mut delays = Delays::default();
+        for number in 0..=OBSERVERS_MAX {
+            let mut message = message(BEAT, 1, 1, 0);
+            message.resource_id = number.to_string();
+            message.identity.as_mut().unwrap().observer = number.to_string();
+            delays.date(&mut message, clock::now(), UtcTime::from_unix_micros(0));
+        }
+        assert_eq!(delays.epochs.len(), 1);
+        for epoch in 0..9 {
+            delays.date(
+                &mut message(BEAT, epoch, 1, 0),
+                clock::now(),
+                UtcTime::from_unix_micros(0),
+            );
+        }
+        assert_eq!(delays.epochs["n"].len(), EPOCHS_MAX);
+    }
+}

@@ -1,0 +1,591 @@
+//! The queue between the receivers and the database writer.
+//!
+//! The UDP receiver never blocks on it. RabbitMQ consumers wait for free space, and the writer waits until a batch or a
+//! state update is due.
+
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
+
+use super::fair_queue::Sender;
+use super::latest_state::Arrived;
+use super::receipt::Receipt;
+use super::repeat_queue::{QueuedFrame, RepeatBatch, RepeatQueue};
+use super::senders::Senders;
+use super::write_queue::{Batch, Due, Limits, States, Waiting};
+use crate::model::Received;
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::support::metrics::metrics;
+use crate::transport::wire::RepeatedFrame;
+
+metrics! {
+    /// Metrics of the write queue.
+    METRICS:
+    QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
+        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 220,000 in unchanged compact frames");
+    pub(crate) DROPPED = Counter::new("ceilometer_ha_messages_dropped_total", &["reason"],
+        "Accepted messages dropped before they were stored, by reason")
+        .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
+}
+
+/// The maximum time between commits of a busy but working database. After it the database counts as stalled, and the
+/// UDP receiver stops waiting for free space.
+const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
+
+/// How many other messages may wait while repeated frames are backed up. They cost several times as much, but changes
+/// and new hosts must still get their turn.
+const BESIDE_REPEATS_MAX: usize = 1000;
+
+/// How many transactions of repeated frames go before one of other messages while they are backed up. A host whose
+/// repeats are dropped becomes expensive itself, so with equal turns an overload would never end.
+const BACKED_UP_TURNS: usize = 4;
+
+/// Creates the queue and returns its two ends.
+pub fn intake() -> (Inlet, Outlet) {
+    let shared = Arc::new(Intake::default());
+    shared.state.lock().inlets = 1;
+    (Inlet(Arc::clone(&shared)), Outlet(shared))
+}
+
+/// The receivers' end of the queue. Dropping the last clone closes the queue.
+#[derive(Debug)]
+pub struct Inlet(Arc<Intake>);
+
+/// The writer's end of the queue, also used to report its length.
+#[derive(Debug, Clone)]
+pub struct Outlet(Arc<Intake>);
+
+/// The number of messages dropped because the queue was full.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Lost {
+    /// Messages whose history was lost, without the loss of a newer state.
+    pub history: usize,
+    /// Readings whose current-state update was lost as well.
+    pub states: usize,
+}
+
+impl Lost {
+    /// Logs and counts the losses.
+    pub(super) fn record(&self, now: Instant) {
+        let Lost { history, states } = self;
+        DROPPED.add(&["queue_full"], *history);
+        DROPPED.add(&["state_lost"], *states);
+        if let Some(kept_back) = now_and_then("queue_full", "", now) {
+            tracing::warn!(
+                messages = history,
+                states,
+                kept_back,
+                "messages dropped: the database can't keep up and the queue is full"
+            );
+        }
+    }
+}
+
+/// A unit of work for the writer.
+#[derive(Debug)]
+pub enum Work {
+    /// Store these messages as history and as current state.
+    Batch(Batch),
+    /// Store only the current state of these readings.
+    States(States),
+}
+
+/// Like [`Work`], with an additional case for undecoded repeated frames.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Work(Work),
+    /// Store these frames, which repeat earlier ones.
+    Repeats(RepeatBatch),
+}
+
+#[derive(Debug, Default)]
+struct Intake {
+    senders: Senders,
+    state: Mutex<IntakeState>,
+    /// Wakes the writer when enough messages are queued or the queue is closed.
+    wake_writer: Notify,
+    /// Wakes the producers that wait for free space, after a batch was taken.
+    room: Notify,
+}
+
+#[derive(Debug, Default)]
+struct IntakeState {
+    waiting: Waiting,
+    repeats: RepeatQueue,
+    /// How many jobs in a row came from `repeats`. The two queues take turns.
+    repeat_turns: usize,
+    /// The number of live [`Inlet`] handles.
+    inlets: usize,
+    /// The number of queued messages at which the writer is woken before its deadline.
+    wanted: usize,
+    /// When the writer last committed.
+    committed_at: Option<Instant>,
+}
+
+impl IntakeState {
+    /// Moves the heartbeats that have passed the repeats into the ordinary queue. The writer finishes one job before it
+    /// takes the next, so they come out only after those frames are stored.
+    fn forward_heartbeats(&mut self) {
+        while let Some(number) = self.repeats.pop_heartbeat() {
+            self.waiting.push_heartbeat(number);
+        }
+    }
+
+    /// Takes repeats if it is their turn. Urgent ones go ahead of a due batch, which may hold their hosts' later frames.
+    fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
+        let (is_closed, is_other_due) = (self.inlets == 0, matches!(due, Due::Batch | Due::States));
+        let is_due = self
+            .repeats
+            .due_at(limits.timeout)
+            .is_some_and(|at| at <= now);
+        let has_turn = match is_other_due {
+            true if self.repeats.is_backed_up() => self.repeat_turns < BACKED_UP_TURNS,
+            true => self.repeat_turns == 0,
+            false => is_due || is_closed,
+        };
+        let batch = has_turn
+            .then(|| self.repeats.take(is_closed, now))
+            .flatten();
+        self.repeat_turns = batch.as_ref().map_or(0, |_| self.repeat_turns + 1);
+        self.forward_heartbeats();
+        batch
+    }
+}
+
+impl Intake {
+    /// Changes the queue of repeats, and wakes the writer if they are now due earlier.
+    fn with_repeats<T>(&self, change: impl FnOnce(&mut RepeatQueue) -> T) -> T {
+        let mut state = self.state.lock();
+        let before = state.repeats.deadlines();
+        let result = change(&mut state.repeats);
+        if state.repeats.deadlines() != before {
+            self.wake_writer.notify_one();
+        }
+        result
+    }
+
+    fn queue(&self, arrived: Arrived) -> Result<(), Arrived> {
+        let mut state = self.state.lock();
+        let queued = state.waiting.queue(arrived);
+        self.notify_writer(state);
+        queued
+    }
+
+    /// Wakes the writer if enough messages are queued.
+    fn notify_writer(&self, state: MutexGuard<'_, IntakeState>) {
+        let is_wanted = state.waiting.fills(state.wanted);
+        drop(state);
+        if is_wanted {
+            self.wake_writer.notify_one();
+        }
+    }
+
+    fn arrived(
+        &self,
+        message: Received,
+        from: Option<IpAddr>,
+        at: Instant,
+        receipt: Option<Receipt>,
+    ) -> Arrived {
+        Arrived {
+            sender: self.senders.of(&message, from),
+            message: Arc::new(message),
+            at,
+            receipt,
+        }
+    }
+}
+
+impl Inlet {
+    /// The fair-queue sender for a source address.
+    pub(super) fn sender_at(&self, from: IpAddr) -> Sender {
+        self.0.senders.of_address(from)
+    }
+
+    /// Whether the queue is nearly full while the writer is still committing, so that space will free up soon. New
+    /// datagrams should then wait: verifying them only to drop them would take CPU time from the writer.
+    pub(super) fn is_congested(&self, now: Instant) -> bool {
+        let state = self.0.state.lock();
+        let is_draining = state
+            .committed_at
+            .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
+        let has_its_share =
+            state.repeats.is_backed_up() && state.waiting.only_here() >= BESIDE_REPEATS_MAX;
+        is_draining && (state.waiting.is_nearly_full() || has_its_share)
+    }
+
+    /// Whether the queue of repeated frames has room to spare.
+    pub(super) fn accepts_repeats(&self) -> bool {
+        !self.0.state.lock().repeats.is_nearly_full()
+    }
+
+    /// Queues the messages of one datagram, up to the sender's share of the capacity. Returns what was dropped.
+    pub fn push(
+        &self,
+        messages: impl IntoIterator<Item = Received>,
+        from: Option<IpAddr>,
+        at: Instant,
+    ) -> Lost {
+        let mut lost = Lost::default();
+        let mut state = self.0.state.lock();
+        for message in messages {
+            let arrived = self.0.arrived(message, from, at, None);
+            if let Err(arrived) = state.waiting.queue(arrived) {
+                match state.waiting.keep_state(arrived) {
+                    true => lost.history += 1,
+                    false => lost.states += 1,
+                }
+            }
+        }
+        self.0.notify_writer(state);
+        lost
+    }
+
+    /// Queues a frame that repeats an earlier one, or gives it back if there is no room.
+    pub(super) fn push_repeat(
+        &self,
+        frame: RepeatedFrame,
+        from: Option<IpAddr>,
+        is_urgent: bool,
+        at: Instant,
+    ) -> Option<RepeatedFrame> {
+        let senders = &self.0.senders;
+        let host = senders.host(&frame.observer);
+        let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
+        self.0.with_repeats(|repeats| {
+            let without_room = repeats.push(QueuedFrame {
+                frame,
+                sender,
+                host,
+                at,
+            });
+            if is_urgent {
+                repeats.mark_urgent(host, at);
+            }
+            without_room
+        })
+    }
+
+    /// Marks a host's queued repeats as urgent, so that they are stored without further delay.
+    pub(super) fn mark_urgent(&self, observer: &str, now: Instant) {
+        let host = self.0.senders.host(observer);
+        self.0
+            .with_repeats(|repeats| repeats.mark_urgent(host, now));
+    }
+
+    /// Queues a collector heartbeat, which reaches the writer after every sender queued before it has had a turn.
+    pub fn sign(&self, sign: u64) {
+        let mut state = self.0.state.lock();
+        state.repeats.push_heartbeat(sign);
+        state.forward_heartbeats();
+        drop(state);
+        self.0.wake_writer.notify_one();
+    }
+
+    /// Queues messages that RabbitMQ retains until their receipts are settled, waiting for free space. If the future is
+    /// dropped, the remaining receipts stay unsettled.
+    pub async fn deliver(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
+        for (message, receipt) in messages {
+            let mut next = self.0.arrived(message, None, at, Some(receipt));
+            loop {
+                let mut room = pin!(self.0.room.notified());
+                // Register before trying, so that no notification is missed.
+                room.as_mut().enable();
+                match self.0.queue(next) {
+                    Ok(()) => break,
+                    Err(back) => next = back,
+                }
+                room.await;
+            }
+        }
+    }
+
+    /// Queues readings for a current-state update only; their history arrives separately. Returns the number of updates
+    /// dropped for lack of space.
+    pub fn show(&self, messages: impl IntoIterator<Item = Received>, at: Instant) -> usize {
+        let mut state = self.0.state.lock();
+        let mut lost = 0;
+        for message in messages {
+            let arrived = self.0.arrived(message, None, at, None);
+            lost += usize::from(!state.waiting.keep_state(arrived));
+        }
+        drop(state);
+        self.0.wake_writer.notify_one();
+        lost
+    }
+}
+
+impl Clone for Inlet {
+    fn clone(&self) -> Self {
+        self.0.state.lock().inlets += 1;
+        Inlet(Arc::clone(&self.0))
+    }
+}
+
+impl Drop for Inlet {
+    fn drop(&mut self) {
+        self.0.state.lock().inlets -= 1;
+        self.0.wake_writer.notify_one();
+    }
+}
+
+impl Outlet {
+    /// Waits for work, calling `limits` at each check. Returns `None` once the queue is closed and empty.
+    pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
+        Some(match self.next_job(limits).await? {
+            Job::Work(work) => work,
+            Job::Repeats(RepeatBatch { frames, since }) => Work::Batch(Batch {
+                messages: Vec::from_iter(frames.iter().flat_map(|it| it.readings()).map(Arc::new)),
+                receipts: Vec::new(),
+                since,
+                sign: None,
+            }),
+        })
+    }
+
+    /// Like [`Outlet::next`], but leaves repeated frames undecoded.
+    pub(crate) async fn next_job(&self, limits: impl Fn() -> Limits) -> Option<Job> {
+        loop {
+            let wake_at = {
+                let (limits, now) = (limits(), clock::now());
+                let mut state = self.0.state.lock();
+                let is_closed = state.inlets == 0;
+                let due = state.waiting.due(limits, is_closed, now);
+                if let Some(repeats) = state.take_repeats(due, limits, now) {
+                    return Some(Job::Repeats(repeats));
+                }
+                let batch_at = match due {
+                    Due::Batch => {
+                        self.0.room.notify_waiters();
+                        let size = match state.repeats.is_backed_up() {
+                            true => limits.size.min(BESIDE_REPEATS_MAX),
+                            false => limits.size,
+                        };
+                        return Some(Job::Work(Work::Batch(state.waiting.take(size)?)));
+                    }
+                    Due::States => {
+                        return Some(Job::Work(Work::States(state.waiting.states(limits))));
+                    }
+                    Due::Nothing if is_closed => return None,
+                    Due::Nothing => {
+                        state.wanted = 1;
+                        None
+                    }
+                    Due::At(at) => {
+                        state.wanted = limits.size;
+                        Some(at)
+                    }
+                };
+                let repeats_at = state.repeats.due_at(limits.timeout);
+                [batch_at, repeats_at].into_iter().flatten().min()
+            };
+            let notified = self.0.wake_writer.notified();
+            match wake_at {
+                Some(at) => drop(tokio::time::timeout_at(at.into(), notified).await),
+                None => notified.await,
+            }
+        }
+    }
+
+    /// Records a commit. State-only commits count too: otherwise, once states had piled up, the receivers would never
+    /// pause, and would keep adding them faster than they are stored.
+    pub fn committed(&self, now: Instant) {
+        self.0.state.lock().committed_at = Some(now);
+    }
+
+    /// Requeues states that could not be stored. Returns the number dropped for lack of space.
+    pub fn take_back(&self, states: States) -> usize {
+        self.0.state.lock().waiting.take_back(states)
+    }
+
+    /// The number of queued messages that have no copy in RabbitMQ.
+    pub fn only_here(&self) -> usize {
+        let state = self.0.state.lock();
+        state.waiting.only_here() + state.repeats.len()
+    }
+
+    /// The number of queued messages.
+    pub fn waiting(&self) -> usize {
+        let state = self.0.state.lock();
+        state.waiting.len() + state.repeats.len()
+    }
+
+    /// Updates the queue length gauge.
+    pub fn measure(&self) {
+        QUEUED.set(&[], self.waiting());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::write_queue::WAITING_MAX;
+    use super::*;
+    use crate::model::{Identity, ReceivedMeter, Value};
+    use std::net::Ipv4Addr;
+
+    const LONG_TIMEOUT: Limits = Limits {
+        size: 3,
+        timeout: Duration::from_secs(3600),
+        states_first: true,
+    };
+
+    fn message(seq: u64) -> Received {
+        Received {
+            identity: Some(Identity {
+                observer: "o".into(),
+                epoch: 1,
+                seq,
+            }),
+            path: None,
+            evidence: crate::model::Evidence::default(),
+            arrived_at: None,
+            message_id: seq.to_string(),
+            signature: String::new(),
+            source: String::new(),
+            meter: ReceivedMeter {
+                name: "m".into(),
+                kind: None,
+                unit: None,
+            },
+            volume: None,
+            resource_id: "r".into(),
+            user_id: None,
+            project_id: None,
+            timestamp: None,
+            metadata: Value::Null.into(),
+        }
+    }
+
+    fn ids(messages: &[Arc<Received>]) -> Vec<&str> {
+        let ids = messages.iter().map(|message| message.message_id.as_str());
+        ids.collect()
+    }
+
+    async fn next(outlet: &Outlet, limits: Limits) -> String {
+        match outlet.next(|| limits).await {
+            Some(Work::Batch(batch)) => format!("batch {}", ids(&batch.messages).join(" ")),
+            Some(Work::States(states)) => format!("states {}", ids(&states.waiting).join(" ")),
+            None => "over".to_owned(),
+        }
+    }
+
+    /// The batch timeout never expires in this test, so the writer must be woken by other events.
+    #[tokio::test]
+    async fn writer_wakes_for_a_full_batch_due_states_and_shutdown() {
+        let (inlet, outlet) = intake();
+        let limits = LONG_TIMEOUT;
+        let fill = async { inlet.push((1..=3).map(message), None, clock::now()) };
+        let (work, _) = tokio::join!(next(&outlet, limits), fill);
+        assert_eq!(work, "batch 1 2 3");
+        let one = async { inlet.push([message(4)], None, clock::now()) };
+        let (work, _) = tokio::join!(next(&outlet, limits), one);
+        assert_eq!(work, "states 4");
+        let end = async { drop(inlet) };
+        let (work, ()) = tokio::join!(next(&outlet, limits), end);
+        assert_eq!(work, "batch 4");
+        assert_eq!(next(&outlet, limits).await, "over");
+    }
+
+    /// If the database is stalled, receivers must go on, so that the newest states are kept.
+    #[tokio::test]
+    async fn receivers_wait_for_room_only_while_the_writer_commits() {
+        let (inlet, outlet) = intake();
+        let now = clock::now();
+        for n in 1..=u64::try_from(WAITING_MAX).unwrap() {
+            let from = Ipv4Addr::from_bits(n.try_into().unwrap()).into();
+            inlet.push([message(n)], Some(from), now);
+        }
+        assert!(!inlet.is_congested(now), "the writer has taken no batch");
+        // Without this, a slow test run would yield states before the batch.
+        let batches = Limits {
+            states_first: false,
+            ..LONG_TIMEOUT
+        };
+        assert!(next(&outlet, batches).await.starts_with("batch"));
+        assert!(
+            !inlet.is_congested(clock::now()),
+            "the writer has not committed"
+        );
+        outlet.committed(now);
+        assert!(inlet.is_congested(now));
+        assert!(!inlet.is_congested(now + NEXT_COMMIT_WITHIN));
+        let half = Limits {
+            size: WAITING_MAX / 2,
+            ..batches
+        };
+        assert!(next(&outlet, half).await.starts_with("batch"));
+        assert!(!inlet.is_congested(now), "there is room");
+    }
+
+    #[tokio::test]
+    async fn backed_up_repeats_get_most_turns_but_not_all() {
+        let (inlet, outlet) = intake();
+        let long_ago = clock::now().checked_sub(Duration::from_secs(1)).unwrap();
+        for host in 0..200 {
+            let frame = super::super::repeat_queue::tests::frame(host, 1000, long_ago).frame;
+            let from = Ipv4Addr::from_bits(host.try_into().unwrap()).into();
+            assert_eq!(inlet.push_repeat(frame, Some(from), false, long_ago), None);
+        }
+        for n in 1..=3000 {
+            let from = Ipv4Addr::from_bits(n).into();
+            inlet.push([message(n.into())], Some(from), long_ago);
+        }
+        let limits = Limits {
+            size: 5000,
+            timeout: Duration::ZERO,
+            states_first: false,
+        };
+        let mut jobs = Vec::new();
+        for _ in 0..13 {
+            jobs.push(match outlet.next_job(|| limits).await.unwrap() {
+                Job::Repeats(_) => "R".to_owned(),
+                Job::Work(Work::Batch(batch)) => batch.messages.len().to_string(),
+                Job::Work(Work::States(_)) => "states".to_owned(),
+            });
+        }
+        assert_eq!(jobs.join(" "), "R R R R 1000 R R R R 1000 R 1000 R");
+    }
+
+    #[tokio::test]
+    async fn full_queue_keeps_the_newest_state_and_reports_lost_history() {
+        let (inlet, outlet) = intake();
+        let most = u64::try_from(WAITING_MAX).unwrap();
+        let now = clock::now();
+        for n in 1..=most {
+            let from = Ipv4Addr::from_bits(n.try_into().unwrap()).into();
+            assert_eq!(inlet.push([message(n)], Some(from), now), Lost::default());
+        }
+        let lost = inlet.push([most + 2, most + 1].map(message), None, now);
+        assert_eq!(
+            lost,
+            Lost {
+                history: 2,
+                states: 0
+            }
+        );
+        assert_eq!(outlet.waiting(), WAITING_MAX + 1);
+        drop(inlet);
+        let limits = Limits {
+            size: WAITING_MAX,
+            ..LONG_TIMEOUT
+        };
+        let (mut history, mut alone) = (0, Vec::new());
+        while let Some(work) = outlet.next(|| limits).await {
+            match work {
+                Work::Batch(batch) => history += batch.messages.len(),
+                Work::States(states) => alone.extend(states.alone),
+            }
+        }
+        assert_eq!(history, WAITING_MAX);
+        let alone: Vec<&str> = alone
+            .iter()
+            .map(|one| one.message.message_id.as_str())
+            .collect();
+        assert_eq!(alone, [(most + 2).to_string()]);
+    }
+}

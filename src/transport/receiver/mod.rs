@@ -1,0 +1,27 @@
+//! Receives, authenticates and decodes metering messages, and batches them for the database writer.
+//!
+//! Invalid input cannot stop a receiver, and a slow database never blocks the UDP socket.
+
+pub mod amqp;
+pub mod clocks;
+pub mod delay;
+mod fair_queue;
+pub mod health;
+pub mod intake;
+pub mod latest_state;
+pub mod receipt;
+mod refused;
+pub(crate) mod repeat_queue;
+mod senders;
+pub mod ttl_map;
+pub mod udp;
+pub mod verdicts;
+pub mod write_queue;
+
+#[doc(hidden)]
+pub mod lately {
+    #[deprecated(note = "use `ttl_map::TtlMap`")]
+    pub type Lately<T, const MOST: usize> = super::ttl_map::TtlMap<T, MOST>;
+    #[deprecated(note = "use `ttl_map::TTL`")]
+    pub const LATELY: std::time::Duration = super::ttl_map::TTL;
+}

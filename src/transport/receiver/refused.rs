@@ -1,0 +1,37 @@
+//! Tracks the hosts whose messages are refused, so that they are not mistaken for silent ones.
+//!
+//! The names are unauthenticated. They can only keep a known host from being reported as silent.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::{Duration, Instant};
+
+use super::ttl_map::TtlMap;
+use crate::model::is_host_name;
+use crate::transport::wire::Refusal;
+
+/// The most hosts tracked at once, which exceeds the largest supported fleet.
+const HOSTS_MAX: usize = 16_384;
+
+/// How long a refusal is reported, which spans several collector heartbeats.
+const REPORTED_FOR: Duration = Duration::from_secs(5);
+
+/// The latest refusal of each host.
+#[derive(Debug, Default)]
+pub(super) struct RefusedHosts(TtlMap<&'static str, HOSTS_MAX>);
+
+impl RefusedHosts {
+    /// Records the refusal of a message that names `host` as its sender.
+    pub(super) fn note(&mut self, host: &str, why: Refusal, now: Instant) {
+        if is_host_name(host) {
+            self.0.note(host, why.as_str(), now);
+        }
+    }
+
+    /// The recent refusals: host, reason and age.
+    pub(super) fn recent(&self, now: Instant) -> Vec<(String, &'static str, Duration)> {
+        let recent = self.0.all(now).filter(|(_, _, age)| *age < REPORTED_FOR);
+        let recent = recent.map(|(host, why, age)| (host.to_owned(), *why, age));
+        recent.collect()
+    }
+}

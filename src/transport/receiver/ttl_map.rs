@@ -1,0 +1,87 @@
+//! A map whose entries expire. Its size is bounded because the keys come from the network.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+/// How long an entry lasts after its last update: four scrapes at a typical Prometheus interval. A dead node disappears
+/// from the counts within a minute.
+pub const TTL: Duration = Duration::from_secs(60);
+
+/// Maps up to `MOST` names to their latest values.
+#[derive(Debug, Default)]
+pub struct TtlMap<T, const MOST: usize>(HashMap<String, (Instant, T)>);
+
+impl<T: PartialEq, const MOST: usize> TtlMap<T, MOST> {
+    /// Inserts or refreshes an entry. Returns true if it is new, had expired or has a different value, and false if it
+    /// is unchanged or the map is full.
+    pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
+        let is_expired = |at: Instant| now.saturating_duration_since(at) >= TTL;
+        if let Some((at, known)) = self.0.get_mut(name) {
+            let is_changed = is_expired(*at) || *known != value;
+            (*at, *known) = (now, value);
+            return is_changed;
+        }
+        if self.0.len() >= MOST {
+            self.0.retain(|_, (at, _)| !is_expired(*at));
+        }
+        let has_room = self.0.len() < MOST;
+        if has_room {
+            self.0.insert(name.to_owned(), (now, value));
+        }
+        has_room
+    }
+
+    /// Removes an entry. Returns false if there was none.
+    pub fn forget(&mut self, name: &str) -> bool {
+        self.0.remove(name).is_some()
+    }
+
+    /// Whether the map has an entry for this name, which may have expired.
+    pub fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// Iterates over the unexpired entries: name, value and time since the last update.
+    pub fn all(&self, now: Instant) -> impl Iterator<Item = (&str, &T, Duration)> {
+        let all = self.0.iter().map(move |(name, (at, value))| {
+            let age = now.saturating_duration_since(*at);
+            (name.as_str(), value, age)
+        });
+        all.filter(|(_, _, age)| *age < TTL)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::support::clock;
+
+    #[test]
+    fn entries_are_new_once_and_expire_a_minute_after_the_last_update() {
+        let start = clock::now();
+        let later = |seconds| start + Duration::from_secs(seconds);
+        let mut map = TtlMap::<(), 9>::default();
+        assert!(map.note("a", (), start));
+        assert!(!map.note("a", (), later(40)));
+        assert!(map.note("b", (), later(50)));
+        assert_eq!(map.all(later(99)).count(), 2);
+        assert_eq!(map.all(later(100)).count(), 1, "a was last noted at 40 s");
+        assert_eq!(map.all(later(110)).count(), 0);
+        assert!(
+            map.note("a", (), later(111)),
+            "an expired entry is new again"
+        );
+    }
+
+    #[test]
+    fn full_map_rejects_new_entries_until_others_expire() {
+        let start = clock::now();
+        let mut map = TtlMap::<(), 9>::default();
+        let noted = (0..20).filter(|n| map.note(&n.to_string(), (), start));
+        assert_eq!(noted.count(), 9);
+        assert!(map.note("new", (), start + TTL));
+        assert_eq!(map.all(start + TTL).count(), 1);
+    }
+}

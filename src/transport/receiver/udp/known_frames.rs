@@ -1,0 +1,248 @@
+//! Remembers the frames that were accepted, to recognise their repeats without decoding them.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::{BuildHasher as _, Hasher as _};
+use std::net::SocketAddr;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use foldhash::quality::RandomState;
+
+use crate::model::{
+    INTERVAL, INTERVAL_SECONDS_MAX, Received, UtcTime, believed_for, declared_interval, meters,
+};
+use crate::transport::receiver::delay;
+use crate::transport::wire::{Frame, Measurement, entry};
+
+/// How long after a change or a gap a host's frames remain urgent. This covers the three polls that
+/// confirm a storage loss.
+const SETTLED_AFTER: Duration = Duration::from_secs(3);
+
+/// Maximum number of intervals between two frames that doesn't count as a gap. After a lost frame the stored state is
+/// close to expiring, so the next one must not wait.
+const INTERVALS_APART_MAX: f64 = 1.5;
+
+/// Maximum number of frame kinds remembered, at about 150 bytes each. A host has up to ten on each path. Frames of
+/// further kinds are decoded in full.
+const KINDS_MAX: usize = 262_144;
+
+/// The minimum time for which a frame kind is remembered after it stops arriving.
+const KEPT_FOR: Duration = Duration::from_secs(60);
+
+/// Identifies frames with one layout that came by one path to one address.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct FrameKind {
+    pub(super) layout: u64,
+    key: u64,
+}
+
+/// The properties of a reading that are needed to process a repeat without decoding it.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Role {
+    is_state: bool,
+    /// See [`delay::is_heartbeat`].
+    pub(super) shows_clock: Option<bool>,
+}
+
+/// The last accepted frame of a kind.
+#[derive(Debug)]
+pub(super) struct KnownFrame {
+    pub(super) roles: Box<[Role]>,
+    /// A hash of the volumes that are states.
+    states: u64,
+    first_seq: u64,
+    observed_at: UtcTime,
+    /// The reload count of the configuration under which the sender's permissions were checked.
+    pub(super) checked_in: u64,
+    gap_max: Duration,
+    /// How long the frame's readings are valid.
+    timeout_seconds: f64,
+    last_at: Instant,
+    /// Since when the frame has repeated without a gap.
+    regular_since: Instant,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct KnownFrames {
+    hasher: RandomState,
+    kinds: HashMap<u64, KnownFrame>,
+    swept_at: Option<Instant>,
+}
+
+impl KnownFrames {
+    pub(super) fn kind_of(&self, frame: &Frame<'_>, to: SocketAddr) -> FrameKind {
+        let layout = frame.layout_id(&self.hasher);
+        let key = self.hasher.hash_one((layout, frame.path, to));
+        FrameKind { layout, key }
+    }
+
+    /// Remembers a frame whose readings were all accepted.
+    pub(super) fn learn(
+        &mut self,
+        kind: FrameKind,
+        readings: &[Received],
+        checked_in: u64,
+        now: Instant,
+    ) -> Option<()> {
+        if self.swept_at.is_none_or(|at| now >= at + KEPT_FOR) {
+            let is_recent = |known: &KnownFrame| now < known.last_at + known.gap_max + KEPT_FOR;
+            self.kinds.retain(|_, known| is_recent(known));
+            self.swept_at = Some(now);
+        }
+        let first = readings.first()?;
+        let first_seq = first.identity.as_ref()?.seq;
+        match self.kinds.get(&kind.key) {
+            // A late or replayed frame must not replace a newer one.
+            Some(known) if known.first_seq >= first_seq => return None,
+            None if self.kinds.len() >= KINDS_MAX => return None,
+            _ => {}
+        }
+        let interval = declared_interval(entry(first.metadata.as_map()?, INTERVAL)?)?;
+        let gap_max = interval.min(INTERVAL_SECONDS_MAX) * INTERVALS_APART_MAX;
+        let role = |reading: &Received| Role {
+            is_state: meters::is_state(&reading.meter.name),
+            shows_clock: delay::is_heartbeat(reading),
+        };
+        let roles: Box<[Role]> = readings.iter().map(role).collect();
+        let volumes = readings.iter().filter_map(|reading| reading.volume);
+        let known = KnownFrame {
+            states: states(&self.hasher, &roles, volumes),
+            roles,
+            first_seq,
+            observed_at: first.timestamp?,
+            checked_in,
+            gap_max: Duration::try_from_secs_f64(gap_max).ok()?,
+            timeout_seconds: believed_for(Some(interval)).as_secs_f64(),
+            last_at: now,
+            regular_since: now,
+        };
+        self.kinds.insert(kind.key, known);
+        Some(())
+    }
+
+    /// The earlier frame, if these measurements are newer and report the same states.
+    ///
+    /// A frame after a timeout is no repeat, because its states must be rewritten. Under overload such
+    /// frames would crowd out the cheap ones, whose hosts would then time out as well.
+    pub(super) fn repeated_by(
+        &mut self,
+        kind: FrameKind,
+        measurements: &[Measurement],
+    ) -> Option<&mut KnownFrame> {
+        let known = self.kinds.get_mut(&kind.key)?;
+        let (first, volumes) = (
+            measurements.first()?,
+            measurements.iter().map(|it| it.volume),
+        );
+        let is_repeat = measurements.len() == known.roles.len()
+            && first.seq > known.first_seq
+            && first.observed_at.seconds_since(known.observed_at) <= known.timeout_seconds
+            && states(&self.hasher, &known.roles, volumes) == known.states;
+        is_repeat.then_some(known)
+    }
+}
+
+impl KnownFrame {
+    /// Records a repeat, and returns whether it is urgent.
+    pub(super) fn repeat(&mut self, first: &Measurement, now: Instant) -> bool {
+        if now > self.last_at + self.gap_max {
+            self.regular_since = now;
+        }
+        (self.first_seq, self.observed_at, self.last_at) = (first.seq, first.observed_at, now);
+        now < self.regular_since + SETTLED_AFTER
+    }
+}
+
+fn states(hasher: &RandomState, roles: &[Role], volumes: impl Iterator<Item = f64>) -> u64 {
+    let mut hasher = hasher.build_hasher();
+    for (_, volume) in roles.iter().zip(volumes).filter(|(role, _)| role.is_state) {
+        hasher.write_u64(volume.to_bits());
+    }
+    hasher.finish()
+}
+
+#[cfg(test)]
+#[cfg(feature = "publisher")]
+mod tests {
+    use super::*;
+    use crate::config::pipeline::Emitter;
+    use crate::model::{Metadata, Proof, Sample, Secret};
+    use crate::support::clock;
+    use crate::transport::wire::{self, Signing};
+
+    struct Host {
+        emitter: Emitter,
+        known: KnownFrames,
+        began: Instant,
+    }
+
+    impl Host {
+        fn frame(&self, storage: i64, second: i64) -> Vec<u8> {
+            let at = UtcTime::from_unix_micros(second * 1_000_000);
+            let sample = |meter, volume| Sample::of_host(meter, volume, "node-1", at);
+            let samples = vec![
+                sample(meters::STORAGE_CONNECTIVITY, storage),
+                sample(meters::GATEWAY_RTT, 100 + second),
+            ];
+            let (signing, mut frames) = (Signing::new("test", Secret::new("secret")), Vec::new());
+            self.emitter.emit(Duration::from_secs(1), samples, |it| {
+                frames = wire::frames(&it, "udp://test", &signing, 1200);
+            });
+            frames.remove(0).bytes
+        }
+
+        fn receive(&mut self, datagram: &[u8], second: u64) -> &'static str {
+            let now = self.began + Duration::from_secs(second);
+            let frame = Frame::open(datagram).unwrap();
+            let kind = self.known.kind_of(&frame, ([127, 0, 0, 1], 1).into());
+            let measurements = frame.measurements().unwrap();
+            let known = self.known.repeated_by(kind, &measurements);
+            match known.map(|known| known.repeat(&measurements[0], now)) {
+                Some(true) => "urgent",
+                Some(false) => "waits",
+                None => {
+                    let readings = frame.readings(Proof::SharedSecret).unwrap();
+                    self.known.learn(kind, &readings, 0, now);
+                    "decoded"
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn only_regular_repeats_of_the_same_states_wait() {
+        let mut host = Host {
+            emitter: Emitter::new("node-1", 1, Metadata::new()),
+            known: KnownFrames::default(),
+            began: clock::now(),
+        };
+        let replayed = host.frame(0, 0);
+        for (second, storage, expected) in [
+            (0_u8, 1, "decoded"),
+            (1, 1, "urgent"),
+            (2, 1, "urgent"),
+            (3, 1, "waits"),
+            // One frame is lost.
+            (5, 1, "urgent"),
+            (6, 1, "urgent"),
+            (7, 1, "urgent"),
+            (8, 1, "waits"),
+            (9, 0, "decoded"),
+            (10, 0, "urgent"),
+            (11, 1, "decoded"),
+            (14, 1, "urgent"),
+            // The stored states have expired.
+            (18, 1, "decoded"),
+        ] {
+            let frame = host.frame(storage, second.into());
+            assert_eq!(
+                host.receive(&frame, second.into()),
+                expected,
+                "at {second} s"
+            );
+            assert_eq!(host.receive(&frame, second.into()), "decoded");
+            assert_eq!(host.receive(&replayed, second.into()), "decoded");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! Receives metering messages over UDP.
+//!
+//! One thread reads datagrams (`socket`), buffers them per sender and drops some under overload (`shedding`), then
+//! authenticates them and queues them for the database writer (`verification`). A compact frame that repeats an earlier
+//! one (`known_frames`) is queued without being decoded.
+
+mod known_frames;
+mod shedding;
+mod socket;
+mod verification;
+
+use std::io;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use nix::sys::socket::MsgFlags;
+
+use self::shedding::LoadShedder;
+use self::socket::Socket;
+use self::verification::DatagramVerifier;
+use super::health::ReceiverHealth;
+use super::intake::Inlet;
+use crate::model::Shared;
+use crate::support::clock;
+use crate::support::metrics::metrics;
+use crate::transport::wire::Verifier;
+
+/// The value of the `transport` metric label.
+pub const TRANSPORT: &str = "udp";
+
+metrics! {
+    /// Metrics of the UDP socket.
+    METRICS:
+    DATAGRAMS = Counter::new("ceilometer_ha_datagrams_total", &["transport"], "UDP datagrams received");
+    DROPPED = Counter::new("ceilometer_ha_datagrams_dropped_total", &["transport"],
+        "UDP datagrams dropped before verification because of overload, a full socket buffer or a flooding sender");
+    ERRORS = Counter::new("ceilometer_ha_receive_errors_total", &["transport"],
+        "Errors reading from the UDP socket");
+    BUFFER = Gauge::new("ceilometer_ha_receive_buffer_bytes", &[],
+        "Size of the UDP socket's receive buffer in bytes");
+}
+
+/// The maximum size of a UDP datagram in bytes.
+const DATAGRAM_MAX: usize = 65_536;
+/// How long the socket buffer is still read during shutdown. A full buffer takes half a second; anything beyond that
+/// comes from senders that are still active, and is lost.
+const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// How many datagrams are read before some are verified, so that the kernel drops none when they arrive faster than
+/// they can be verified.
+const READ_AHEAD: usize = 256;
+/// How many datagrams are verified before more are read.
+const VERIFIED_AT_ONCE: usize = 16;
+
+/// The pause after reading nothing but repeated frames. Waking up for each would cost more than verifying it.
+const PAUSE_AFTER_REPEATS: Duration = Duration::from_millis(5);
+
+/// The UDP receiver of a collector.
+pub struct UdpReceiver {
+    socket: Socket,
+}
+
+impl UdpReceiver {
+    /// Wraps a bound socket and requests a large receive buffer. Without `CAP_NET_ADMIN`, the kernel limits it to
+    /// `net.core.rmem_max`.
+    pub fn new(socket: UdpSocket) -> io::Result<Self> {
+        Socket::new(socket).map(|socket| UdpReceiver { socket })
+    }
+
+    /// A non-blocking socket for sending collector heartbeats to this receiver.
+    pub fn own_sender(&mut self) -> io::Result<UdpSocket> {
+        self.socket.own_sender()
+    }
+
+    /// The listening address.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    /// Logs the listening address and the size of the receive buffer.
+    pub fn tell(&self) {
+        self.socket.log_listening();
+    }
+
+    /// Blocks the thread and receives until `stop` is set, then drains the socket buffer. Each datagram is verified
+    /// with the configuration in effect when it is processed.
+    pub fn run(
+        mut self,
+        verifier: &Shared<Verifier>,
+        out: &Inlet,
+        health: &ReceiverHealth,
+        stop: &AtomicBool,
+    ) {
+        let mut buffer = vec![0; DATAGRAM_MAX];
+        let mut pending = LoadShedder::new(out, health);
+        let mut verifier = DatagramVerifier::new(verifier, out, health);
+        let mut deadline = None;
+        while deadline.is_none_or(|deadline| clock::now() < deadline) {
+            if deadline.is_none() && stop.load(Ordering::Relaxed) {
+                deadline = Some(clock::now() + DRAIN_MAX);
+            }
+            let now = clock::now();
+            let is_congested = deadline.is_none() && out.is_congested(now);
+            let accepts_repeats = out.accepts_repeats();
+            let (mut read, mut repeats) = (0, 0);
+            for n in 0..READ_AHEAD {
+                let has_time = pending.is_empty() || is_congested;
+                let flags = match n == 0 && has_time && deadline.is_none() {
+                    true => MsgFlags::empty(),
+                    false => MsgFlags::MSG_DONTWAIT,
+                };
+                let Some(arrived) = self.socket.next(&mut buffer, flags, health) else {
+                    break;
+                };
+                let datagram = buffer.get(..arrived.length).unwrap_or_default();
+                // Repeats are cheap to store, but only without gaps. Under overload they therefore
+                // overtake the other datagrams, and the hosts become cheap one after another.
+                let may_pass = is_congested || !pending.holds_sender_of(&arrived);
+                match accepts_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
+                    true => repeats += 1,
+                    false => pending.push(datagram, arrived),
+                }
+                read += 1;
+            }
+            if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
+                #[allow(clippy::disallowed_methods)]
+                // the kernel timestamps datagrams that arrive during the pause
+                std::thread::sleep(PAUSE_AFTER_REPEATS);
+            }
+            if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {
+                return;
+            }
+            if !is_congested {
+                for (arrived, datagram) in
+                    std::iter::from_fn(|| pending.pop()).take(VERIFIED_AT_ONCE)
+                {
+                    verifier.verify(&datagram, &arrived);
+                }
+            }
+        }
+        let datagrams = pending.len();
+        if datagrams > 0 {
+            DROPPED.add(&[TRANSPORT], datagrams);
+            tracing::error!(
+                datagrams,
+                "shutdown timed out; dropping unprocessed UDP datagrams"
+            );
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Buffers unverified datagrams per sender and sheds load fairly when too many arrive.
+//!
+//! A full kernel buffer drops datagrams of all hosts alike. Here a flooding sender loses only its own, and under
+//! general overload the hosts take turns losing theirs.
+
+use std::time::{Duration, Instant};
+
+use super::socket::DatagramInfo;
+use super::{DROPPED, TRANSPORT};
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::transport::receiver::fair_queue::{FairQueue, Load, Sender};
+use crate::transport::receiver::health::ReceiverHealth;
+use crate::transport::receiver::intake::Inlet;
+
+/// The maximum size in bytes of one storage poll of a host with up to eight gateways.
+const USUAL_MAX: usize = 16_384;
+/// How long a datagram may wait unverified while many senders are queued. A longer wait indicates overload, and load is
+/// shed.
+const LATE_AFTER: Duration = Duration::from_secs(1);
+/// Maximum number of unverified datagrams, about as many as the kernel's buffer holds. A flooding sender can fill only
+/// its share; when the whole buffer is full, datagrams are dropped.
+const UNREAD_MAX: usize = 65_536;
+/// Maximum total size of the unverified datagrams in bytes.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
+/// How many datagrams of one address are verified in a row. This keeps one second of a host's traffic in one batch;
+/// spread over several, it would cost several times as much.
+const TURN: usize = 8;
+/// A sender with more queued datagrams than this is flooding: no agent sends as many in several seconds. It delays only
+/// itself, and no other sender's datagrams are dropped for it.
+const FLOOD: usize = 256;
+/// The minimum number of queued addresses for a delay to count as overload. A backlog from fewer is a burst, and is
+/// processed in full.
+const OVERLOAD_SENDERS_MIN: usize = 16;
+
+/// The datagrams that were read from the socket and are not verified yet.
+pub(super) struct LoadShedder<'a> {
+    out: &'a Inlet,
+    health: &'a ReceiverHealth,
+    unread: FairQueue<(DatagramInfo, Vec<u8>)>,
+}
+
+impl<'a> LoadShedder<'a> {
+    pub(super) fn new(out: &'a Inlet, health: &'a ReceiverHealth) -> Self {
+        LoadShedder {
+            out,
+            health,
+            unread: unread(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.unread.load().count
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.unread.is_empty()
+    }
+
+    /// The next datagram to verify. Sheds load if it has waited too long.
+    pub(super) fn pop(&mut self) -> Option<(DatagramInfo, Vec<u8>)> {
+        let (arrived, datagram) = self.unread.pop()?;
+        let now = clock::now();
+        let is_late =
+            now > arrived.read_at + LATE_AFTER && self.unread.senders() >= OVERLOAD_SENDERS_MIN;
+        if is_late && !self.is_flooded_by(self.sender(&arrived)) {
+            self.shed(now);
+        }
+        Some((arrived, datagram))
+    }
+
+    /// Whether an earlier datagram of this sender is still queued.
+    pub(super) fn holds_sender_of(&self, arrived: &DatagramInfo) -> bool {
+        !self.is_empty() && self.unread.count_of(self.sender(arrived)) > 0
+    }
+
+    /// Buffers a datagram. Sheds load if the buffer is full.
+    pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
+        let sender = self.sender(&arrived);
+        let free = self.unread.free();
+        // Shed even for a small datagram: if only small ones fit, every host would lose its storage readings.
+        if (free.count == 0 || free.bytes < USUAL_MAX) && !self.is_flooded_by(sender) {
+            self.shed(arrived.read_at);
+        }
+        let kept = (arrived, datagram.to_vec());
+        if self.unread.push(sender, datagram.len(), kept).is_ok() {
+            return;
+        }
+        if !self.is_flooded_by(sender) {
+            return self.dropped(1, arrived.read_at);
+        }
+        DROPPED.inc(&[TRANSPORT]);
+        let kept_back = now_and_then("over_share", "", arrived.read_at);
+        if let (Some(kept_back), Some(from)) = (kept_back, arrived.from) {
+            tracing::warn!(
+                %from,
+                kept_back,
+                "dropped UDP datagrams from a sender that exceeds its share of the receive queue"
+            );
+        }
+    }
+
+    fn sender(&self, arrived: &DatagramInfo) -> Sender {
+        arrived.from.map_or(0, |from| self.out.sender_at(from.ip()))
+    }
+
+    fn is_flooded_by(&self, sender: Sender) -> bool {
+        self.unread.count_of(sender) > FLOOD
+    }
+
+    /// Drops all queued datagrams of one address, rotating through the addresses. A host that loses one second of
+    /// readings causes no load, and is seen again in the next second.
+    fn shed(&mut self, now: Instant) {
+        let datagrams = self.unread.drop_one();
+        self.dropped(datagrams, now);
+    }
+
+    /// Logs and counts datagrams dropped from a sender that is not flooding.
+    fn dropped(&self, datagrams: usize, now: Instant) {
+        DROPPED.add(&[TRANSPORT], datagrams);
+        self.health.dropped_unread(now);
+        if let Some(kept_back) = now_and_then("dropped_unread", "", now) {
+            tracing::warn!(
+                datagrams,
+                kept_back,
+                "dropped UDP datagrams because the collector is overloaded"
+            );
+        }
+    }
+}
+
+/// Creates the round-robin queue for unverified datagrams.
+fn unread<T>() -> FairQueue<T> {
+    let capacity = Load {
+        count: UNREAD_MAX,
+        bytes: UNREAD_BYTES_MAX,
+    };
+    FairQueue::new(capacity, TURN)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+
+    use super::*;
+    use crate::transport::receiver::intake::intake;
+
+    /// Each case varies the age and number of the first host's datagrams, and the number of other hosts.
+    #[test]
+    fn load_is_shed_only_for_late_datagrams_among_many_normal_senders() {
+        let (inlet, _outlet) = intake();
+        let now = clock::now();
+        let long_ago = now.checked_sub(LATE_AFTER * 2).unwrap();
+        for (read_at, datagrams, others, expects_loss) in [
+            (now, 1, OVERLOAD_SENDERS_MIN, false),
+            (long_ago, 1, OVERLOAD_SENDERS_MIN, true),
+            (long_ago, 1, OVERLOAD_SENDERS_MIN - 1, false),
+            (long_ago, 10 * FLOOD, OVERLOAD_SENDERS_MIN, false),
+        ] {
+            let health = ReceiverHealth::default();
+            let mut pending = LoadShedder::new(&inlet, &health);
+            let others = (1..=others).map(|_| (now, 1));
+            for (host, (read_at, datagrams)) in
+                (1..).zip([(read_at, datagrams)].into_iter().chain(others))
+            {
+                let from = (Ipv4Addr::new(192, 0, 2, host), 1).into();
+                let arrived = DatagramInfo {
+                    length: 1,
+                    from: Some(from),
+                    is_own: false,
+                    to: from,
+                    at: None,
+                    read_at,
+                };
+                (0..datagrams).for_each(|_| pending.push(&[0], arrived));
+            }
+            for _ in 0..super::super::VERIFIED_AT_ONCE {
+                pending.pop();
+            }
+            assert_eq!(health.lost().is_some(), expects_loss, "{datagrams}");
+        }
+    }
+
+    /// In each second 100 hosts send in the same order, and there is capacity for 90.
+    #[test]
+    fn shedding_drops_all_senders_equally_often() {
+        let mut unread = unread();
+        let mut dropped = [0; 100];
+        for _ in 0..100 {
+            for sender in (0..100).chain(0..100) {
+                assert!(unread.push(sender, 1, sender).is_ok());
+            }
+            for _ in 0..10 {
+                assert_eq!(unread.drop_one(), 2);
+            }
+            unread.assert_bounds();
+            dropped.iter_mut().for_each(|times| *times += 2);
+            while let Some(sender) = unread.pop() {
+                dropped[usize::try_from(sender).unwrap()] -= 1;
+            }
+        }
+        assert_eq!(dropped, [20; 100]);
+    }
+
+    #[test]
+    fn flooding_sender_is_limited_to_its_share_and_turn() {
+        let mut unread = unread();
+        let kept = (0..2 * UNREAD_MAX).filter(|_| unread.push(1, 100, 1).is_ok());
+        assert_eq!(kept.count(), UNREAD_MAX * 4 / 5 + 1);
+        for sender in 2..1000 {
+            assert!(unread.push(sender, 1000, sender).is_ok(), "{sender}");
+        }
+        let first: Vec<u64> = (0..1000).filter_map(|_| unread.pop()).collect();
+        assert_eq!(first.iter().filter(|sender| **sender == 1).count(), TURN);
+        while unread.pop().is_some() {}
+        assert!(unread.is_empty());
+        let large = (0..1000).filter(|_| unread.push(1, 65_000, 1).is_ok());
+        assert_eq!(large.count(), (UNREAD_BYTES_MAX * 4 / 5).div_ceil(65_000));
+    }
+}

@@ -1,0 +1,187 @@
+//! Reads datagrams from the socket, with the kernel's timestamp, destination address and drop count.
+
+use std::io::{self, IoSliceMut};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::os::fd::AsRawFd;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::sys::socket::{
+    ControlMessageOwned, MsgFlags, SockaddrStorage, getsockopt, recvmsg, setsockopt, sockopt,
+};
+use nix::sys::time::TimeValLike;
+
+use super::{BUFFER, DROPPED, ERRORS, TRANSPORT};
+use crate::config::RECEIVE_BUFFER;
+use crate::model::UtcTime;
+use crate::support::clock;
+use crate::support::log::now_and_then;
+use crate::transport::receiver::health::ReceiverHealth;
+
+/// The read timeout, which bounds how late a stop request is noticed on an idle socket.
+const STOP_CHECK: Duration = Duration::from_millis(100);
+
+/// An open socket.
+pub(super) struct Socket {
+    socket: UdpSocket,
+    local: SocketAddr,
+    control: Vec<u8>,
+    dropped: u32,
+    /// The address of [`Socket::own_sender`].
+    own: Option<SocketAddr>,
+}
+
+impl Socket {
+    pub(super) fn new(socket: UdpSocket) -> io::Result<Self> {
+        let local = socket.local_addr()?;
+        if setsockopt(&socket, sockopt::RcvBufForce, &RECEIVE_BUFFER).is_err() {
+            setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
+        }
+        setsockopt(&socket, sockopt::RxqOvfl, &1)?;
+        // Kernel timestamps keep the true age of datagrams that wait in the buffer while this process is stalled.
+        setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
+        // A socket bound to a wildcard address needs this to learn each datagram's destination address.
+        match local.ip() {
+            IpAddr::V4(_) => setsockopt(&socket, sockopt::Ipv4PacketInfo, &true)?,
+            IpAddr::V6(_) => setsockopt(&socket, sockopt::Ipv6RecvPacketInfo, &true)?,
+        }
+        socket.set_read_timeout(Some(STOP_CHECK))?;
+        Ok(Socket {
+            local,
+            socket,
+            control: nix::cmsg_space!(u32, libc::in_pktinfo, libc::in6_pktinfo, libc::timespec),
+            dropped: 0,
+            own: None,
+        })
+    }
+
+    pub(super) fn own_sender(&mut self) -> io::Result<UdpSocket> {
+        let mut to = self.local;
+        match to.ip() {
+            IpAddr::V4(any) if any.is_unspecified() => to.set_ip(Ipv4Addr::LOCALHOST.into()),
+            IpAddr::V6(any) if any.is_unspecified() => to.set_ip(Ipv6Addr::LOCALHOST.into()),
+            _ => {}
+        }
+        let mut from = to;
+        from.set_port(0);
+        let socket = UdpSocket::bind(from)?;
+        socket.connect(to)?;
+        socket.set_nonblocking(true)?;
+        self.own = socket.local_addr().ok();
+        Ok(socket)
+    }
+
+    pub(super) fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.socket.local_addr()
+    }
+
+    pub(super) fn log_listening(&self) {
+        let (address, wanted_bytes) = (self.local, RECEIVE_BUFFER);
+        let buffer_bytes = getsockopt(&self.socket, sockopt::RcvBuf).unwrap_or(0);
+        BUFFER.set(&[], buffer_bytes);
+        tracing::info!(%address, buffer_bytes, "listening for UDP");
+        if buffer_bytes < wanted_bytes {
+            tracing::warn!(
+                buffer_bytes,
+                wanted_bytes,
+                "the receive buffer is small, bursts may be lost: raise net.core.rmem_max or grant CAP_NET_ADMIN"
+            );
+        }
+    }
+
+    /// Reads the next datagram into `buffer`. Returns `None` if none is available or reading fails.
+    pub(super) fn next(
+        &mut self,
+        buffer: &mut [u8],
+        flags: MsgFlags,
+        health: &ReceiverHealth,
+    ) -> Option<DatagramInfo> {
+        match self.receive(buffer, flags, health) {
+            Ok(arrived) => Some(arrived),
+            Err(Errno::EAGAIN | Errno::EINTR) => None,
+            Err(errno) => {
+                ERRORS.inc(&[TRANSPORT]);
+                if let Some(kept_back) = now_and_then("receive_failed", "", clock::now()) {
+                    let error = io::Error::from(errno);
+                    tracing::warn!(%error, kept_back, "failed to read from the UDP socket");
+                }
+                None
+            }
+        }
+    }
+
+    fn receive(
+        &mut self,
+        buffer: &mut [u8],
+        flags: MsgFlags,
+        health: &ReceiverHealth,
+    ) -> nix::Result<DatagramInfo> {
+        let mut parts = [IoSliceMut::new(buffer)];
+        let fd = self.socket.as_raw_fd();
+        let message = recvmsg::<SockaddrStorage>(fd, &mut parts, Some(&mut self.control), flags)?;
+        let mut to = self.local;
+        let mut at = None;
+        for control in message.cmsgs().into_iter().flatten() {
+            match control {
+                ControlMessageOwned::RxqOvfl(total) if total != self.dropped => {
+                    let datagrams = total.wrapping_sub(self.dropped);
+                    self.dropped = total;
+                    DROPPED.add(&[TRANSPORT], datagrams);
+                    let now = clock::now();
+                    health.dropped_unread(now);
+                    if let Some(kept_back) = now_and_then("kernel_dropped", "", now) {
+                        tracing::warn!(
+                            datagrams,
+                            kept_back,
+                            "the kernel dropped datagrams: the receive buffer was full"
+                        );
+                    }
+                }
+                ControlMessageOwned::Ipv4PacketInfo(info) => {
+                    to.set_ip(Ipv4Addr::from(info.ipi_addr.s_addr.to_ne_bytes()).into());
+                }
+                ControlMessageOwned::Ipv6PacketInfo(info) => {
+                    to.set_ip(Ipv6Addr::from(info.ipi6_addr.s6_addr).into());
+                }
+                ControlMessageOwned::ScmTimestampns(stamp) => {
+                    at = Some(UtcTime::from_unix_micros(stamp.num_microseconds()));
+                }
+                _ => {}
+            }
+        }
+        let from = message.address.as_ref().and_then(address_of);
+        Ok(DatagramInfo {
+            length: message.bytes,
+            is_own: from.is_some() && from == self.own,
+            from,
+            to,
+            at,
+            read_at: clock::now(),
+        })
+    }
+}
+
+/// The metadata of a received datagram.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct DatagramInfo {
+    pub(super) length: usize,
+    pub(super) from: Option<SocketAddr>,
+    /// Whether this process sent the datagram.
+    pub(super) is_own: bool,
+    /// The local address that the datagram was sent to.
+    pub(super) to: SocketAddr,
+    /// The kernel's receive timestamp, in wall-clock time.
+    pub(super) at: Option<UtcTime>,
+    /// When the datagram was read from the socket.
+    pub(super) read_at: Instant,
+}
+
+fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
+    let v4 = address
+        .as_sockaddr_in()
+        .map(|v4| SocketAddr::V4((*v4).into()));
+    let v6 = address
+        .as_sockaddr_in6()
+        .map(|v6| SocketAddr::V6((*v6).into()));
+    v4.or(v6)
+}

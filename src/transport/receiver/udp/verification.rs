@@ -1,0 +1,210 @@
+//! Decodes and authenticates datagrams, checks their timestamps, and queues the accepted messages for storage.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::known_frames::KnownFrames;
+use super::socket::DatagramInfo;
+use super::{DATAGRAMS, TRANSPORT};
+use crate::model::{Identity, Received, Shared, Standing};
+use crate::support::clock;
+use crate::transport::receiver::delay::Delays;
+use crate::transport::receiver::health::ReceiverHealth;
+use crate::transport::receiver::intake::{Inlet, Lost};
+use crate::transport::receiver::verdicts::Verdicts;
+use crate::transport::wire::{self, Frame, Refusal, RepeatedFrame, Verifier, Via};
+
+/// Verifies the datagrams of one socket.
+pub(super) struct DatagramVerifier<'a> {
+    configured: &'a Shared<Verifier>,
+    /// The verifier in effect; `reloads` counts how often it was replaced.
+    verifier: Arc<Verifier>,
+    reloads: u64,
+    out: &'a Inlet,
+    health: &'a ReceiverHealth,
+    verdicts: Verdicts,
+    datagrams: prometheus::Counter,
+    delays: Delays,
+    known: KnownFrames,
+}
+
+impl<'a> DatagramVerifier<'a> {
+    pub(super) fn new(
+        configured: &'a Shared<Verifier>,
+        out: &'a Inlet,
+        health: &'a ReceiverHealth,
+    ) -> Self {
+        DatagramVerifier {
+            configured,
+            verifier: configured.get(),
+            reloads: 0,
+            out,
+            health,
+            verdicts: Verdicts::of(TRANSPORT),
+            datagrams: DATAGRAMS.one(&[TRANSPORT]),
+            delays: Delays::default(),
+            known: KnownFrames::default(),
+        }
+    }
+
+    /// Verifies and decodes one datagram, then queues its messages or counts their refusals. Never blocks.
+    pub(super) fn verify(&mut self, datagram: &[u8], arrived: &DatagramInfo) {
+        if self.take_repeat(datagram, arrived) {
+            return;
+        }
+        if arrived.is_own {
+            let (messages, _) = wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
+            let heartbeats = messages
+                .iter()
+                .filter_map(|message| message.identity.as_ref());
+            return heartbeats.for_each(|heartbeat| self.out.sign(heartbeat.seq));
+        }
+        self.count(datagram);
+        let messages = self.decode(datagram, arrived);
+        self.push(messages, arrived);
+    }
+
+    /// Like [`Self::verify`] if the datagram repeats an accepted frame. Otherwise it does nothing and returns false.
+    pub(super) fn take_repeat(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> bool {
+        let verifier = self.configured.get();
+        if !Arc::ptr_eq(&verifier, &self.verifier) {
+            (self.verifier, self.reloads) = (verifier, self.reloads + 1);
+        }
+        let Some((frame, is_urgent)) = self.as_repeat(datagram, arrived) else {
+            return false;
+        };
+        self.count(datagram);
+        self.verdicts.accepted(frame.measurements.len());
+        let from = arrived.from.map(|from| from.ip());
+        if let Some(without_room) = self.out.push_repeat(frame, from, is_urgent, clock::now()) {
+            self.push(without_room.readings(), arrived);
+        }
+        true
+    }
+
+    fn count(&self, datagram: &[u8]) {
+        self.datagrams.inc();
+        self.verdicts.received(datagram.len());
+    }
+
+    fn push(&self, messages: Vec<Received>, arrived: &DatagramInfo) {
+        let (from, now) = (arrived.from.map(|from| from.ip()), clock::now());
+        let lost = self.out.push(messages, from, now);
+        if lost != Lost::default() {
+            self.health.queue_full(lost.states, now);
+            lost.record(now);
+        }
+    }
+
+    /// Accepts a frame that repeats an accepted one, and returns it and whether it is
+    /// urgent. Anything else, including any reason for a refusal, is left to [`Self::decode`].
+    fn as_repeat(
+        &mut self,
+        datagram: &[u8],
+        arrived: &DatagramInfo,
+    ) -> Option<(RepeatedFrame, bool)> {
+        let frame = Frame::open(datagram).ok()?;
+        let kind = self.known.kind_of(&frame, arrived.to);
+        let measurements = frame.measurements().ok()?;
+        let known = self.known.repeated_by(kind, &measurements)?;
+        let proof = frame.authenticate(&self.verifier).ok()?;
+        if known.checked_in != self.reloads {
+            let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
+            known.checked_in = refusals.is_empty().then_some(self.reloads)?;
+        }
+        // Read the wall clock first: a stall between the two reads then only ages a reading, and doesn't distort a
+        // clock offset.
+        let wall = clock::utc();
+        let now = clock::now();
+        let mut times = measurements.iter().map(|it| it.observed_at);
+        if !times.all(|at| (self.verifier).is_live(frame.epoch, at, arrived.at.unwrap_or(wall))) {
+            return None;
+        }
+        let mut identity = Identity {
+            observer: frame.observer.to_owned(),
+            epoch: frame.epoch,
+            seq: measurements.first()?.seq,
+        };
+        let is_urgent = known.repeat(measurements.first()?, now);
+        self.health.in_time(&identity, now);
+        let mut dated: Vec<(wire::Measurement, _)> = Vec::with_capacity(measurements.len());
+        for (measurement, role) in measurements.into_iter().zip(&known.roles) {
+            let is_same_poll = |(it, _): &&(wire::Measurement, _)| {
+                it.observed_at == measurement.observed_at && role.shows_clock.is_none()
+            };
+            let arrived_at = dated.last().filter(is_same_poll).map(|(_, at)| *at);
+            identity.seq = measurement.seq;
+            let reading = Some((&identity, measurement.observed_at, role.shows_clock));
+            let arrived_at =
+                arrived_at.unwrap_or_else(|| self.delays.arrival(reading, arrived.at, now, wall));
+            dated.push((measurement, arrived_at));
+        }
+        let frame = RepeatedFrame {
+            datagram: datagram.into(),
+            observer: identity.observer,
+            epoch: frame.epoch,
+            path: frame.path.to_owned(),
+            proof,
+            layout: kind.layout,
+            measurements: dated,
+        };
+        Some((frame, is_urgent))
+    }
+
+    /// Decodes a datagram in full, and returns the accepted messages.
+    fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
+        let verifier = &*self.verifier;
+        let (messages, mut refusals) = wire::receive(datagram, verifier, Via::Udp(arrived.to));
+        // Read the wall clock first, for the same reason as in `as_repeat`.
+        let wall = clock::utc();
+        let now = clock::now();
+        let mut dated = Vec::with_capacity(messages.len());
+        for mut message in messages {
+            let judged = verifier.judge(&mut message, arrived.at.unwrap_or(wall));
+            self.health.dated(&message, now);
+            match judged {
+                Ok(()) => {
+                    message.arrived_at = arrived.at;
+                    self.delays.date(&mut message, now, wall);
+                    dated.push(message);
+                }
+                Err(refusal) => refusals.push(refusal),
+            }
+        }
+        let frame = Frame::open(datagram).ok();
+        if let Some(frame) = frame.as_ref().filter(|_| !dated.is_empty()) {
+            // The host's earlier frames must be stored first.
+            self.out.mark_urgent(frame.observer, now);
+            let is_live = |it: &Received| it.evidence.standing == Standing::Live;
+            if refusals.is_empty() && dated.iter().all(is_live) {
+                let kind = self.known.kind_of(frame, arrived.to);
+                self.known.learn(kind, &dated, self.reloads, now);
+            }
+        }
+        if let Some(why) = refusals.first().filter(|_| dated.is_empty()) {
+            if let Some(frame) = frame {
+                self.health.refused_host(frame.observer, *why, now);
+            } else if let Some(Ok(first)) = wire::msgpack::messages(datagram).first() {
+                self.health.refused(first, *why, now);
+            }
+        }
+        self.verdicts.accepted(dated.len());
+        self.report(refusals, arrived, now);
+        dated
+    }
+
+    fn report(&self, refusals: Vec<Refusal>, arrived: &DatagramInfo, now: Instant) {
+        for refusal in refusals {
+            if let Some(kept_back) = self.verdicts.refused(refusal, 1, now) {
+                let from = arrived.from.map(|from| from.to_string());
+                let from = from.unwrap_or_else(|| "an unknown address".to_owned());
+                tracing::warn!(
+                    reason = refusal.as_str(),
+                    from,
+                    kept_back,
+                    "message refused: {refusal}"
+                );
+            }
+        }
+    }
+}

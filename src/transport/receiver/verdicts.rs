@@ -1,0 +1,75 @@
+//! Counts accepted and refused messages per transport.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
+
+use prometheus::Counter;
+
+use crate::support::log::now_and_then;
+use crate::support::metrics::{self, metrics};
+use crate::transport::wire::Refusal;
+
+metrics! {
+    /// Per-transport metrics.
+    METRICS:
+    MESSAGES = Counter::new("ceilometer_ha_messages_total", &["transport", "verdict"],
+        "Metering messages received, by verdict: accepted, or the reason for refusal")
+        .last_label_is(|| ["accepted"].into_iter().chain(Refusal::ALL.map(Refusal::as_str)).collect());
+    RECEIVED_BYTES = Counter::new("ceilometer_ha_received_bytes_total", &["transport"],
+        "Payload bytes received over UDP or from RabbitMQ");
+}
+
+/// The number of messages refused since startup, by reason. The collector heartbeat stores these counts in the
+/// database.
+static REFUSED: [AtomicU64; Refusal::ALL.len()] = [const { AtomicU64::new(0) }; Refusal::ALL.len()];
+
+/// The number of messages refused since startup, by reason.
+pub fn refused_so_far() -> BTreeMap<String, u64> {
+    let counts = Refusal::ALL.iter().zip(&REFUSED);
+    let counts = counts.map(|(why, count)| (why.as_str(), count.load(Ordering::Relaxed)));
+    let some = counts.filter(|(_, count)| *count > 0);
+    some.map(|(why, count)| (why.to_owned(), count)).collect()
+}
+
+/// Counts the messages of one transport. The series are looked up once, because a lookup by label takes about 0.1 µs of
+/// the 3 µs that receiving a datagram costs.
+pub(super) struct Verdicts {
+    bytes: Counter,
+    accepted: Counter,
+    refused: [Counter; Refusal::ALL.len()],
+}
+
+impl Verdicts {
+    pub(super) fn of(transport: &str) -> Self {
+        metrics::begin(&[METRICS], &[("transport", transport)]);
+        let verdict = |verdict| MESSAGES.one(&[transport, verdict]);
+        Verdicts {
+            bytes: RECEIVED_BYTES.one(&[transport]),
+            accepted: verdict("accepted"),
+            refused: Refusal::ALL.map(|refusal| verdict(refusal.as_str())),
+        }
+    }
+
+    /// Counts received payload bytes.
+    pub(super) fn received(&self, bytes: usize) {
+        self.bytes.inc_by(bytes as f64);
+    }
+
+    /// Counts accepted messages.
+    pub(super) fn accepted(&self, messages: usize) {
+        self.accepted.inc_by(messages as f64);
+    }
+
+    /// Counts refused messages. Any sender can cause these at any rate, so logging is rate-limited: returns the number
+    /// of suppressed lines if a line should be logged now.
+    pub(super) fn refused(&self, refusal: Refusal, messages: usize, now: Instant) -> Option<u64> {
+        if let Some(counter) = self.refused.get(refusal.index()) {
+            counter.inc_by(messages as f64);
+        }
+        if let Some(count) = REFUSED.get(refusal.index()) {
+            count.fetch_add(messages as u64, Ordering::Relaxed);
+        }
+        now_and_then(refusal.as_str(), "", now)
+    }
+}

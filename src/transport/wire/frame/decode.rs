@@ -1,0 +1,190 @@
+//! Authenticates untrusted compact frames and turns them into readings.
+//!
+//! Pure: no I/O and no clock.
+
+use std::hash::BuildHasher;
+
+use hmac::Mac;
+
+use super::input::Input;
+use super::layout::LayoutReader;
+use super::{MAC_BYTES, MALFORMED, MARKER, READINGS_MAX, VERSION, mac, step, time_base};
+use crate::model::{Evidence, Identity, Proof, Received, UtcTime, is_host_name};
+use crate::transport::wire::msgpack::DATAGRAM_BYTES_MAX;
+use crate::transport::wire::{Refusal, Verifier, Via};
+
+/// A frame split into its parts. The contents are untrusted until the frame is authenticated.
+pub(crate) struct Frame<'a> {
+    pub(crate) observer: &'a str,
+    pub(crate) epoch: u64,
+    pub(crate) path: &'a str,
+    key_number: u32,
+    layout: &'a [u8],
+    measurements: &'a [u8],
+    /// The bytes that the MAC covers: everything before it.
+    covered: &'a [u8],
+    mac: &'a [u8; MAC_BYTES],
+}
+
+/// The part of a reading that changes from poll to poll.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(crate) struct Measurement {
+    pub(crate) seq: u64,
+    pub(crate) observed_at: UtcTime,
+    pub(crate) volume: f64,
+}
+
+impl<'a> Frame<'a> {
+    /// Reads the header.
+    pub(crate) fn open(datagram: &'a [u8]) -> Result<Self, Refusal> {
+        if datagram.len() > DATAGRAM_BYTES_MAX {
+            return Err(Refusal::TooLarge);
+        }
+        let (covered, mac) = datagram.split_last_chunk().ok_or(MALFORMED)?;
+        let [MARKER, VERSION, rest @ ..] = covered else {
+            return Err(Refusal::NotMsgpack);
+        };
+        let mut input = Input(rest);
+        let key_number = input.number()?.try_into().map_err(|_| MALFORMED)?;
+        let (observer, epoch, path) = (input.literal()?, input.number()?, input.literal()?);
+        let length = input.number()?;
+        Ok(Frame {
+            observer,
+            epoch,
+            path,
+            key_number,
+            layout: input.bytes(length)?,
+            measurements: input.0,
+            covered,
+            mac,
+        })
+    }
+
+    /// Returns the bytes of the header and the layout.
+    #[cfg(feature = "decider")]
+    pub(super) fn before_measurements(&self) -> &'a [u8] {
+        let length = self.covered.len() - self.measurements.len();
+        self.covered.get(..length).unwrap_or_default()
+    }
+
+    /// Checks the MAC.
+    pub(crate) fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
+        verifier.check_frame(self.observer, self.key_number, |key| {
+            // Constant-time comparison.
+            let sum = mac(key, self.covered);
+            sum.verify_truncated_left(self.mac).is_ok()
+        })
+    }
+
+    /// Authenticates the frame, then decodes it. A reading that the sender is not authorised to report is rejected
+    /// individually; any other error rejects the whole frame.
+    pub(crate) fn receive(
+        &self,
+        verifier: &Verifier,
+        via: Via<'_>,
+    ) -> (Vec<Received>, Vec<Refusal>) {
+        let proof = self.authenticate(verifier);
+        let mut readings = match proof.and_then(|proof| self.readings(proof)) {
+            Ok(readings) => readings,
+            Err(refusal) => return (Vec::new(), vec![refusal]),
+        };
+        let mut refusals = Vec::new();
+        readings.retain(|reading| {
+            let refusal = verifier.check_origin(reading, via).err();
+            refusals.extend(refusal);
+            refusal.is_none()
+        });
+        (readings, refusals)
+    }
+
+    /// A hash that is equal for frames whose readings differ only in their measurements and path.
+    pub(crate) fn layout_id(&self, hasher: &impl BuildHasher) -> u64 {
+        hasher.hash_one((self.observer, self.epoch, self.key_number, self.layout))
+    }
+
+    /// Decodes the changing part of each reading.
+    pub(crate) fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
+        let mut input = Input(self.measurements);
+        let (mut seq, mut micros) = (0_u64, time_base(self.epoch));
+        let mut all = Vec::with_capacity(16);
+        while !input.0.is_empty() {
+            let [steps] = input.fixed()?;
+            if steps & !(step::SEQ | step::TIMESTAMP) != 0 {
+                return Err(MALFORMED);
+            }
+            if all.len() == READINGS_MAX {
+                return Err(Refusal::TooManyMessages);
+            }
+            seq = match steps & step::SEQ {
+                0 => seq.wrapping_add(1),
+                _ => input.number()?,
+            };
+            if seq == 0 {
+                return Err(Refusal::BadIdentity);
+            }
+            if steps & step::TIMESTAMP != 0 {
+                let zigzag = input.number()?;
+                let step = (zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed();
+                micros = micros.wrapping_add(step);
+            }
+            let head = input.head()?;
+            let volume = input.scalar(head)?.and_then(|volume| volume.as_f64());
+            all.push(Measurement {
+                seq,
+                observed_at: UtcTime::from_unix_micros(micros),
+                volume: volume.ok_or(Refusal::BadField("counter_volume"))?,
+            });
+        }
+        Ok(all)
+    }
+
+    /// Decodes the readings without checking the MAC.
+    pub(crate) fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
+        self.first_readings(proof, READINGS_MAX)
+    }
+
+    /// Like [`Self::readings`], but ignores all after the first `count`.
+    pub(super) fn first_readings(
+        &self,
+        proof: Proof,
+        count: usize,
+    ) -> Result<Vec<Received>, Refusal> {
+        if !is_host_name(self.observer) {
+            return Err(Refusal::NotAHost);
+        }
+        let mut layout = LayoutReader::new(self.layout, self.observer, self.path)?;
+        let signature = base16ct::lower::encode_string(self.mac);
+        let reading = |measurement: Measurement| {
+            let (series, message_id) = layout.next_series()?;
+            let identity = Identity {
+                observer: self.observer.to_owned(),
+                epoch: self.epoch,
+                seq: measurement.seq,
+            };
+            Ok(Received {
+                message_id: message_id.unwrap_or_else(|| identity.message_id()),
+                identity: Some(identity),
+                path: Some(self.path.to_owned()),
+                evidence: Evidence {
+                    proof,
+                    ..Evidence::default()
+                },
+                arrived_at: None,
+                signature: signature.clone(),
+                source: series.source,
+                meter: series.meter,
+                volume: Some(measurement.volume),
+                resource_id: series.resource_id,
+                user_id: series.user_id,
+                project_id: series.project_id,
+                timestamp: Some(measurement.observed_at),
+                metadata: series.metadata,
+            })
+        };
+        let mut measurements = self.measurements()?.into_iter();
+        let readings = measurements.by_ref().take(count).map(reading);
+        let readings = readings.collect::<Result<_, Refusal>>()?;
+        let is_consistent = layout.is_finished() == (measurements.len() == 0);
+        is_consistent.then_some(readings).ok_or(MALFORMED)
+    }
+}

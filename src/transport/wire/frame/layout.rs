@@ -1,0 +1,240 @@
+//! Decodes a frame's layout: the meter, resource, owner and metadata of each reading.
+//!
+//! Back-references let a small layout expand into much data, so everything decoded is charged to a memory budget.
+//!
+//! Pure: no I/O and no clock.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use super::input::Input;
+use super::tags::{self, WORDS, special};
+use super::{MALFORMED, field};
+use crate::model::{ReceivedMeter, Value, hyphenated};
+use crate::transport::wire::Refusal;
+use crate::transport::wire::msgpack::{DEPTH_MAX, ENTRIES_MAX};
+
+/// Maximum memory for one frame's decoded strings and values, the same as for a msgpack datagram. A frame that needs
+/// more is rejected entirely.
+const DECODED_BYTES_MAX: usize = 4 << 20;
+
+/// The part of a reading that stays the same from poll to poll.
+#[derive(Clone)]
+pub(super) struct Series {
+    pub(super) source: String,
+    pub(super) meter: ReceivedMeter,
+    pub(super) resource_id: String,
+    pub(super) user_id: Option<String>,
+    pub(super) project_id: Option<String>,
+    pub(super) metadata: Arc<Value>,
+}
+
+pub(super) struct LayoutReader<'a> {
+    input: Input<'a>,
+    observer: &'a str,
+    texts: Vec<Cow<'a, str>>,
+    /// The metadata entries defined so far, each with the bytes charged for it.
+    entries: Vec<((String, Value), usize)>,
+    /// The previous reading's fields, which the next reading inherits unless it overrides them.
+    previous: Series,
+    /// Bytes charged in total, for the current metadata, and for the header's strings.
+    charged: usize,
+    metadata_bytes: usize,
+    header_bytes: usize,
+}
+
+impl<'a> LayoutReader<'a> {
+    pub(super) fn new(layout: &'a [u8], observer: &'a str, path: &str) -> Result<Self, Refusal> {
+        let mut texts = Vec::with_capacity(32);
+        texts.push(Cow::Borrowed(observer));
+        let mut reader = LayoutReader {
+            input: Input(layout),
+            observer,
+            texts,
+            entries: Vec::with_capacity(16),
+            previous: Series {
+                source: String::new(),
+                meter: ReceivedMeter {
+                    name: String::new(),
+                    kind: None,
+                    unit: None,
+                },
+                resource_id: observer.to_owned(),
+                user_id: None,
+                project_id: None,
+                metadata: Arc::new(Value::Map(Vec::new())),
+            },
+            charged: 0,
+            metadata_bytes: 0,
+            header_bytes: observer.len() + path.len(),
+        };
+        reader.previous.source = reader.text()?;
+        Ok(reader)
+    }
+
+    pub(super) fn is_finished(&self) -> bool {
+        self.input.0.is_empty()
+    }
+
+    /// Reads the next reading's layout entry, and its message ID if the frame includes one.
+    pub(super) fn next_series(&mut self) -> Result<(Series, Option<String>), Refusal> {
+        let [fields] = self.input.fixed()?;
+        let has = |field: u8| fields & field != 0;
+        let lacks_meter = self.previous.meter.kind.is_none() && !has(field::METER);
+        if has(field::RESERVED) || lacks_meter {
+            return Err(MALFORMED);
+        }
+        if has(field::METER) {
+            self.previous.meter = ReceivedMeter {
+                name: self.text()?,
+                kind: Some(self.text()?),
+                unit: Some(self.text()?),
+            };
+        }
+        if has(field::RESOURCE) {
+            self.previous.resource_id = self.text()?;
+        }
+        if has(field::OWNER) {
+            self.previous.user_id = self.optional_text()?;
+            self.previous.project_id = self.optional_text()?;
+        }
+        if has(field::METADATA) {
+            let before = self.charged;
+            self.previous.metadata = Arc::new(self.metadata()?);
+            self.metadata_bytes = self.charged - before;
+        }
+        let message_id = has(field::MESSAGE_ID).then(|| self.text()).transpose()?;
+        // Each reading gets its own copy of the strings, and its metadata is processed again.
+        let (series, meter) = (&self.previous, &self.previous.meter);
+        let optional = [
+            &meter.kind,
+            &meter.unit,
+            &series.user_id,
+            &series.project_id,
+        ];
+        let texts = optional.into_iter().flatten();
+        let texts = texts.chain([&series.source, &meter.name, &series.resource_id]);
+        self.charge(
+            texts.map(String::len).sum::<usize>() + self.metadata_bytes + self.header_bytes,
+        )?;
+        Ok((self.previous.clone(), message_id))
+    }
+
+    fn metadata(&mut self) -> Result<Value, Refusal> {
+        let (tags::MAP, count) = self.input.head()? else {
+            return Err(Refusal::BadField("resource_metadata"));
+        };
+        self.map(count, |reader| match reader.input.head()? {
+            (tags::KNOWN_ENTRY, index) => {
+                let index = usize::try_from(index).ok();
+                let known = index.and_then(|index| reader.entries.get(index));
+                let (entry, bytes) = known.cloned().ok_or(MALFORMED)?;
+                reader.charge(bytes).map(|()| entry)
+            }
+            head => {
+                let before = reader.charged;
+                let entry = (reader.text_after(head)?, reader.value(DEPTH_MAX - 2)?);
+                let bytes = reader.charged - before;
+                reader.entries.push((entry.clone(), bytes));
+                Ok(entry)
+            }
+        })
+    }
+
+    fn map(
+        &mut self,
+        count: u64,
+        mut entry: impl FnMut(&mut Self) -> Result<(String, Value), Refusal>,
+    ) -> Result<Value, Refusal> {
+        let count = self.reserve(count, size_of::<(String, Value)>())?;
+        let mut entries: Vec<(String, Value)> = Vec::with_capacity(count);
+        for _ in 0..count {
+            entries.push(entry(self)?);
+        }
+        if !entries.is_sorted_by(|a, b| a.0 < b.0) {
+            let mut keys: Vec<&str> = entries.iter().map(|(key, _)| key.as_str()).collect();
+            keys.sort_unstable();
+            if !keys.is_sorted_by(|a, b| a < b) {
+                return Err(Refusal::DuplicateKey);
+            }
+        }
+        Ok(Value::Map(entries))
+    }
+
+    /// Reads a value that may contain `depth` levels of lists and maps.
+    fn value(&mut self, depth: usize) -> Result<Value, Refusal> {
+        let below = depth.checked_sub(1).ok_or(Refusal::TooDeep);
+        let head = self.input.head()?;
+        if let Some(scalar) = self.input.scalar(head)? {
+            return Ok(scalar);
+        }
+        Ok(match head {
+            (tags::LIST, count) => {
+                let (below, count) = (below?, self.reserve(count, size_of::<Value>())?);
+                let items = (0..count).map(|_| self.value(below));
+                Value::List(items.collect::<Result<_, _>>()?)
+            }
+            (tags::MAP, count) => {
+                let below = below?;
+                self.map(count, |reader| Ok((reader.text()?, reader.value(below)?)))?
+            }
+            head => Value::Text(self.text_after(head)?),
+        })
+    }
+
+    fn optional_text(&mut self) -> Result<Option<String>, Refusal> {
+        match self.input.head()? {
+            (tags::SPECIAL, special::NULL) => Ok(None),
+            head => self.text_after(head).map(Some),
+        }
+    }
+
+    fn text(&mut self) -> Result<String, Refusal> {
+        let head = self.input.head()?;
+        self.text_after(head)
+    }
+
+    fn text_after(&mut self, head: (u64, u64)) -> Result<String, Refusal> {
+        let literal_text: Cow<'a, str> = match head {
+            (tags::KNOWN_TEXT, index) => {
+                let index = usize::try_from(index).map_err(|_| MALFORMED)?;
+                let known = match index.checked_sub(WORDS.len()) {
+                    Some(index) => self.texts.get(index).map(AsRef::as_ref),
+                    None => WORDS.get(index).copied(),
+                };
+                let text = known.ok_or(MALFORMED)?.to_owned();
+                return self.charge(text.len()).map(|()| text);
+            }
+            (tags::TEXT, length) => self.input.utf8(length)?.into(),
+            (tags::SPECIAL, special::UUID) => {
+                hyphenated(u128::from_be_bytes(self.input.fixed()?)).into()
+            }
+            (tags::SPECIAL, special::BELOW_OBSERVER) => {
+                let rest = self.input.literal()?;
+                self.texts.push(rest.into());
+                [self.observer, rest].join("/").into()
+            }
+            _ => return Err(MALFORMED),
+        };
+        let text = literal_text.as_ref().to_owned();
+        self.texts.push(literal_text);
+        self.charge(text.len()).map(|()| text)
+    }
+
+    /// Charges the memory budget for the items of a list or map, and returns their count.
+    fn reserve(&mut self, count: u64, bytes_each: usize) -> Result<usize, Refusal> {
+        let count = self.input.count(count)?;
+        if count > ENTRIES_MAX {
+            return Err(Refusal::TooManyEntries);
+        }
+        self.charge(count * bytes_each).map(|()| count)
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
+        self.charged += bytes;
+        match self.charged <= DECODED_BYTES_MAX {
+            true => Ok(()),
+            false => Err(Refusal::TooLarge),
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Writes a frame's numbers and strings.
+//!
+//! Pure: no I/O and no clock.
+
+use super::tags::{self, TAG_BITS, special};
+use super::{step, time_base};
+use crate::model::{UtcTime, Value, Volume, as_count, leb128};
+use crate::transport::wire::message::portable_float;
+
+/// The bytes written so far.
+pub(super) struct Output(pub(super) Vec<u8>);
+
+/// A reading's sequence number and timestamp.
+pub(crate) type Position = (u64, UtcTime);
+
+impl Output {
+    /// Writes a measurement, relative to the previous one if there is one.
+    pub(super) fn measurement(
+        &mut self,
+        epoch: u64,
+        (previous, (seq, at)): (Option<Position>, Position),
+        volume: Volume,
+    ) {
+        let jumps = previous.map_or(Some(1), |(seq, _)| seq.checked_add(1)) != Some(seq);
+        let base = previous.map_or(time_base(epoch), |(_, at)| at.unix_micros());
+        let micros = at.unix_micros().wrapping_sub(base);
+        let steps = (u8::from(jumps) * step::SEQ) | (u8::from(micros != 0) * step::TIMESTAMP);
+        self.0.push(steps);
+        if jumps {
+            self.number(seq);
+        }
+        if micros != 0 {
+            // Zigzag encoding keeps small negative deltas short.
+            self.number(((micros << 1) ^ (micros >> 63)).cast_unsigned());
+        }
+        match volume {
+            Volume::Int(number) => self.integer(number.into()),
+            Volume::Float(number) => self.rounded(number),
+        }
+    }
+
+    /// Writes a float, rounded as in Ceilometer's format.
+    pub(super) fn rounded(&mut self, number: f64) {
+        match portable_float(number) {
+            Value::Int(whole) => self.integer(whole),
+            other => self.float(other.as_f64().unwrap_or(number)),
+        }
+    }
+
+    pub(super) fn float(&mut self, number: f64) {
+        match as_count(number) {
+            Some(whole) => self.head(tags::WHOLE_FLOAT, whole.into()),
+            None => self.fixed(special::FLOAT, &number.to_be_bytes()),
+        }
+    }
+
+    /// Writes an integer that fits 64 bits, signed or unsigned.
+    pub(super) fn integer(&mut self, number: i128) {
+        match (u64::try_from(number), i64::try_from(number)) {
+            (Ok(small), _) if small.leading_zeros() >= TAG_BITS => self.head(tags::INTEGER, small),
+            (Ok(large), _) => self.fixed(special::UNSIGNED, &large.to_be_bytes()),
+            (_, signed) => self.fixed(special::SIGNED, &signed.unwrap_or_default().to_be_bytes()),
+        }
+    }
+
+    pub(super) fn literal(&mut self, text: &str) {
+        self.count(tags::TEXT, text.len());
+        self.0.extend_from_slice(text.as_bytes());
+    }
+
+    pub(super) fn fixed(&mut self, kind: u64, bytes: &[u8]) {
+        self.head(tags::SPECIAL, kind);
+        self.0.extend_from_slice(bytes);
+    }
+
+    pub(super) fn count(&mut self, tag: u64, count: usize) {
+        self.head(tag, count as u64);
+    }
+
+    pub(super) fn head(&mut self, tag: u64, argument: u64) {
+        self.number(argument << TAG_BITS | tag);
+    }
+
+    pub(super) fn number(&mut self, number: u64) {
+        leb128::write(&mut self.0, number);
+    }
+}

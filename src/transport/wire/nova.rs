@@ -1,0 +1,168 @@
+//! Extracts instance lifecycle events and compute service changes from Nova's notifications.
+//!
+//! Versioned notifications provide both; unversioned ones provide only instance events.
+//!
+//! Pure: no I/O and no clock.
+
+use super::{Refusal, entry, envelope, json};
+use crate::model::{NovaDetail, NovaEvent, NovaNotification, UtcTime, Value};
+
+/// Maximum number of characters kept of a string, which is the column width. Nova sends no longer strings.
+const TEXT_CHARS_MAX: usize = 255;
+
+/// Parses the notification in an AMQP body. Returns `None` for irrelevant notifications, which are the majority.
+pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
+    let text = envelope::notification(body)?;
+    let entries = json::message(&text)?;
+    let payload = entry(&entries, "payload").and_then(Value::as_map);
+    let payload = payload.unwrap_or_default();
+    let versioned = entry(payload, "nova_object.data").and_then(Value::as_map);
+    let head = |name: &str| text_of(entry(&entries, name));
+    Ok(relevant_event(head, versioned.unwrap_or(payload)))
+}
+
+fn relevant_event(
+    head: impl Fn(&str) -> Option<String>,
+    payload: &[(String, Value)],
+) -> Option<NovaNotification> {
+    let text = |name| text_of(entry(payload, name));
+    let is = |name| entry(payload, name) == Some(&Value::Bool(true));
+    let detailed = |detail: NovaDetail| (detail.event(), Some(detail));
+    let name = head("event_type")?;
+    if name.starts_with("service.") && text("binary")? != "nova-compute" {
+        return None;
+    }
+    let (event, detail) = match name.as_str() {
+        "service.update" | "service.create" => match (is("forced_down"), is("disabled")) {
+            (true, true) if text("disabled_reason").is_none() => detailed(NovaDetail::AlsoDisabled),
+            (true, _) => (NovaEvent::ForcedDown, None),
+            (false, true) => (NovaEvent::Disabled, None),
+            (false, false) => (NovaEvent::Enabled, None),
+        },
+        name => {
+            let name = normalized(name);
+            let event = NovaEvent::ALL
+                .into_iter()
+                .find(|it| normalized(it.as_str()) == name);
+            match event {
+                // A `create.end` notification with priority ERROR means that the build failed.
+                Some(NovaEvent::Created) if head("priority").as_deref() == Some("ERROR") => {
+                    (NovaEvent::CreateFailed, None)
+                }
+                Some(event) => (event, None),
+                None => detailed(
+                    NovaDetail::ALL
+                        .into_iter()
+                        .find(|it| normalized(it.as_str()) == name)?,
+                ),
+            }
+        }
+    };
+    // The publisher ID is `nova-compute:HOST`, or `compute.HOST` in the unversioned format.
+    let publisher = head("publisher_id")?;
+    let publisher = publisher.split_once([':', '.']);
+    let publisher = publisher.map(|(_, host)| host.to_owned());
+    // A move involves two hosts: the publisher is one, and the payload names the other.
+    let (host, destination) = match (event, detail) {
+        // The payload of an offloaded instance has no host.
+        (_, Some(NovaDetail::Offloaded)) => (publisher, None),
+        (_, Some(NovaDetail::ResizeReverted | NovaDetail::Unshelved)) => {
+            (None, text("host").or(publisher))
+        }
+        (NovaEvent::LiveMigrated | NovaEvent::Evacuated, _) => (text("host"), publisher),
+        (NovaEvent::Migrated, _) => (publisher, text("host")),
+        _ => (text("host"), None),
+    };
+    if destination.is_some() && destination == host {
+        // The instance was rebuilt or resized on the same host.
+        return None;
+    }
+    // A service's payload also has a `uuid`, which is not an instance ID.
+    let ids: &[&str] = match text("binary") {
+        Some(_) => &[],
+        None => &["instance_id", "instance_uuid", "uuid"],
+    };
+    Some(NovaNotification {
+        message_id: head("message_id")?,
+        sent_at: UtcTime::parse(&head("timestamp")?).ok()?,
+        event,
+        host,
+        destination,
+        instance_id: ids.iter().copied().find_map(text),
+        display_name: text("display_name"),
+        reason: detail
+            .map(|detail| detail.as_str().to_owned())
+            .or_else(|| text("disabled_reason").filter(|_| is("disabled"))),
+    })
+}
+
+/// Normalises an event type so that both formats compare equal. For example,
+/// `compute.instance.live_migration.post.dest.start` matches `instance.live_migration_post_dest.start`. Only versioned
+/// failures end in `.error`.
+fn normalized(name: &str) -> String {
+    let name = name.trim_start_matches("compute.");
+    name.trim_end_matches(".error").replace(['.', '_'], "")
+}
+
+fn text_of(value: Option<&Value>) -> Option<String> {
+    let text = value?.as_str()?;
+    Some(text.chars().take(TEXT_CHARS_MAX).collect()).filter(|text: &String| !text.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Notifications recorded from Nova 34 on RabbitMQ while an instance moved across three hosts. Contexts, request
+    /// specifications and tracebacks are removed.
+    const RECORDED: &str = include_str!("../../../tests/fixtures/nova-notifications.jsonl");
+
+    #[test]
+    fn recorded_notifications_yield_instance_and_service_events() {
+        let mut events = Vec::new();
+        for line in RECORDED.lines() {
+            let line: serde_json::Value = serde_json::from_str(line).unwrap();
+            let body = line["body"].as_str().unwrap();
+            let Some(one) = read(body.as_bytes()).unwrap() else {
+                continue;
+            };
+            let about = one.display_name.or(one.instance_id);
+            let texts = [about, one.host, one.destination, one.reason];
+            let texts: Vec<String> = texts.into_iter().flatten().collect();
+            events.push(format!("{:?} {}", one.event, texts.join(" ")));
+        }
+        assert_eq!(events.len(), 15);
+        // Instance events arrive in both formats, service events only in the versioned one.
+        events.dedup();
+        assert_eq!(
+            events,
+            [
+                "Created web-1 cmp1",
+                "LiveMigrated web-1 cmp1 cmp2",
+                "Disabled cmp2 maintenance",
+                "Enabled cmp2",
+                "ForcedDown cmp2",
+                "Evacuated web-1 cmp2 cmp3",
+                "Migrated web-1 cmp3 cmp1",
+                "CreateRefused c3bca259-d0dc-4656-ae6c-bb7413beecf1",
+                "Deleted web-1 cmp1",
+            ]
+        );
+    }
+
+    #[test]
+    fn invalid_bodies_are_rejected_and_incomplete_ones_ignored() {
+        for (body, expected) in [
+            ("", Err(Refusal::NotJson)),
+            ("[]", Err(Refusal::NotAnEnvelope)),
+            (
+                r#"{"oslo.version": "2.0", "oslo.message": "x"}"#,
+                Err(Refusal::NotAMap),
+            ),
+            (r#"{"event_type": "instance.create.end"}"#, Ok(None)),
+            (r#"{"event_type": 7, "payload": []}"#, Ok(None)),
+        ] {
+            assert_eq!(read(body.as_bytes()), expected, "{body}");
+        }
+    }
+}

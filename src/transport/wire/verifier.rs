@@ -1,0 +1,494 @@
+//! Verifies a received message: its signature, per-host authentication code, sender's rights, epoch (run ID) and time.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeSet, HashMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+
+use super::keys::{self, HostKey, KeyRing};
+use super::legacy::LegacyHosts;
+use super::origin::{self, Via};
+use super::proof::{self, Claimed};
+use super::{Refusal, entry, signature};
+use crate::model::{Proof, Received, Secret, Standing, UtcTime, Value};
+
+/// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after it has verified a MAC, so a
+/// sender without valid keys cannot fill the cache. A full cache is cleared, which costs one key derivation per host.
+const KEY_CACHE_MAX: usize = 65_536;
+
+/// Maximum number of hosts remembered as having their own key, far more than any fleet has. Further hosts may still
+/// authenticate with the shared secret, unless host keys are required.
+const OWNERS_MAX: usize = 65_536;
+
+/// The checks that a message must pass besides the signature.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// The issued host keys. Without any, every host may report on every other host.
+    pub keys: KeyRing,
+    /// Whether every observer must authenticate with its own host key.
+    pub require_proof: bool,
+    /// Hosts that may report external probes of other hosts.
+    pub observers: BTreeSet<String>,
+    /// Paths that are accepted on any address or topic.
+    pub accept_paths: BTreeSet<String>,
+    /// Maximum clock offset for a reading's timestamp, and for an epoch in the future. `None` disables the check.
+    pub clock_tolerance: Option<Duration>,
+}
+
+/// Verifies messages against the shared secrets and a [`Policy`].
+#[derive(Debug, Clone)]
+pub struct Verifier {
+    primary: SharedSecret,
+    secondary: Option<(SharedSecret, OnUse)>,
+    policy: Arc<Policy>,
+    owners: KeyOwners,
+    accept_legacy: Option<bool>,
+    legacy_hosts: LegacyHosts,
+}
+
+/// Called with the observer, if any, of each message that is signed with the secondary secret.
+type OnUse = fn(Option<&str>);
+
+/// A secret with its own cache of host keys, so that a MAC derived from one secret is never valid with the other.
+#[derive(Debug, Clone)]
+struct SharedSecret {
+    secret: Secret,
+    key_cache: Arc<RwLock<HashMap<String, HostKey>>>,
+}
+
+impl Verifier {
+    /// Creates a verifier that accepts signatures and MACs based on the fleet's shared secret.
+    pub fn new(secret: Secret) -> Self {
+        Verifier::with(secret, Policy::default(), &KeyOwners::default())
+    }
+
+    /// Creates a verifier that also enforces `policy`. `owners` is shared so that it survives a configuration reload.
+    pub fn with(secret: Secret, policy: Policy, owners: &KeyOwners) -> Self {
+        Verifier {
+            primary: SharedSecret::new(secret),
+            secondary: None,
+            policy: Arc::new(policy),
+            owners: owners.clone(),
+            accept_legacy: None,
+            legacy_hosts: LegacyHosts::default(),
+        }
+    }
+
+    /// Accepts agents of release 0.1 on all hosts (`Some(true)`), on none (`Some(false)`) or on `hosts` (`None`).
+    pub(crate) fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
+        Verifier {
+            accept_legacy: accept,
+            legacy_hosts: hosts.clone(),
+            ..self
+        }
+    }
+
+    /// Also accepts signatures and derived MACs of a second secret.
+    pub(crate) fn with_secondary(self, secret: Option<Secret>, on_use: OnUse) -> Self {
+        Verifier {
+            secondary: secret.map(|secret| (SharedSecret::new(secret), on_use)),
+            ..self
+        }
+    }
+
+    /// Returns the secret that signed the message.
+    fn signer<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<&SharedSecret, Refusal> {
+        match (
+            signature::verify(message, &self.primary.secret),
+            &self.secondary,
+        ) {
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                signature::verify(message, &secondary.secret)?;
+                on_use(entry(message, "ha_observer").and_then(Value::as_str));
+                Ok(secondary)
+            }
+            (result, _) => result.map(|()| &self.primary),
+        }
+    }
+
+    /// Authenticates a message and returns how it was authenticated. The signature is checked first, so that only
+    /// senders with the shared secret can trigger key derivation, and so that an outsider can be distinguished from a
+    /// host that impersonates another. The same signature can fit a message with different entry boundaries, so a
+    /// message that names an observer must also have a MAC.
+    pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
+        let signer = self.signer(message)?;
+        let Some(observer) = entry(message, "ha_observer") else {
+            return Ok(Proof::SharedSecret);
+        };
+        let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
+        let text = entry(message, proof::KEY).and_then(Value::as_str);
+        let Some(text) = text.filter(|text| !text.is_empty()) else {
+            return match self.has_own_key(observer) {
+                true => Err(Refusal::NoProof),
+                false => self.admit_legacy(observer),
+            };
+        };
+        let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
+        let is_valid_for = |key: &HostKey| claimed.is_valid_for(key, message);
+        match self.check_claim(signer, observer, claimed.number, is_valid_for) {
+            Err(Refusal::BadProof) => return self.check_legacy_claim(observer, &claimed, message),
+            result => result?,
+        }
+        self.admit(observer, claimed.number)
+    }
+
+    /// Authenticates a compact frame, given a check of its MAC under a key. A wrong MAC under the
+    /// shared key means a wrong secret, which Ceilometer's format reports as a bad signature.
+    pub(super) fn check_frame(
+        &self,
+        observer: &str,
+        number: u32,
+        is_valid_for: impl Fn(&HostKey) -> bool,
+    ) -> Result<Proof, Refusal> {
+        let check = |secret| match self.check_claim(secret, observer, number, &is_valid_for) {
+            Err(Refusal::BadProof) if number == keys::SHARED => Err(Refusal::BadSignature),
+            result => result,
+        };
+        match (check(&self.primary), &self.secondary) {
+            (Err(Refusal::BadSignature), Some((secondary, on_use))) => {
+                check(secondary)?;
+                on_use(Some(observer));
+            }
+            (result, _) => result?,
+        }
+        self.admit(observer, number)
+    }
+
+    /// Accepts a valid MAC under the key of this number, unless the host must use its own key.
+    fn admit(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
+        let proof = match number {
+            keys::SHARED if self.has_own_key(observer) => return Err(Refusal::SharedProof),
+            keys::SHARED => Proof::SharedSecret,
+            number => Proof::HostKey(number),
+        };
+        self.legacy_hosts.remove(observer);
+        Ok(proof)
+    }
+
+    fn check_legacy_claim<K: AsRef<str>>(
+        &self,
+        observer: &str,
+        claimed: &Claimed,
+        message: &[(K, Value)],
+    ) -> Result<Proof, Refusal> {
+        let key = self.policy.keys.find(observer, claimed.number);
+        if !key.is_some_and(|key| claimed.is_valid_legacy_for(&key, message)) {
+            return Err(Refusal::BadProof);
+        }
+        self.owners.add([observer]);
+        self.admit_legacy(observer)
+    }
+
+    fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
+        let is_listed = || self.legacy_hosts.contains(observer);
+        let is_accepted = self.accept_legacy.unwrap_or_else(is_listed);
+        is_accepted.then_some(Proof::LEGACY).ok_or(Refusal::NoProof)
+    }
+
+    fn check_claim(
+        &self,
+        signer: &SharedSecret,
+        observer: &str,
+        number: u32,
+        is_valid_for: impl Fn(&HostKey) -> bool,
+    ) -> Result<(), Refusal> {
+        if self.policy.keys.is_retired(observer, number) {
+            return Err(Refusal::ExpiredKey);
+        }
+        if let Some(is_valid) = signer.check_with_cached_key(observer, number, &is_valid_for) {
+            return is_valid.then_some(()).ok_or(Refusal::BadProof);
+        }
+        let key = match number {
+            keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
+            _ => (self.policy.keys.find(observer, number)).ok_or(Refusal::UnknownKey)?,
+        };
+        if !is_valid_for(&key) {
+            return Err(Refusal::BadProof);
+        }
+        if number != keys::SHARED {
+            self.owners.add([observer]);
+        }
+        signer.cache_key(key);
+        Ok(())
+    }
+
+    /// Whether an observer has, or may have, its own key. Until the list of key owners is loaded, any host may have
+    /// one.
+    fn has_own_key(&self, observer: &str) -> bool {
+        let policy = &*self.policy;
+        let is_known = policy.keys.is_empty() || self.owners.are_loaded();
+        policy.require_proof || !is_known || self.owners.contains_host(observer)
+    }
+
+    /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
+    pub(crate) fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
+        let Some(identity) = &received.identity else {
+            return Ok(());
+        };
+        // Allow only printable ASCII, because a database's collation could treat any other name as equal to a protected
+        // meter's.
+        let mut name = received.meter.name.bytes();
+        if !name.all(|byte| byte.is_ascii_graphic()) {
+            return Err(Refusal::BadField("counter_name"));
+        }
+        let policy = &*self.policy;
+        if !origin::path_matches(received.path.as_deref(), via, &policy.accept_paths) {
+            return Err(Refusal::OtherPath);
+        }
+        let checks_hosts = policy.require_proof || !policy.keys.is_empty();
+        if checks_hosts && !origin::may_report(&identity.observer, received, &policy.observers) {
+            return Err(Refusal::WrongHost);
+        }
+        Ok(())
+    }
+
+    /// Whether [`Verifier::judge`] would classify a reading with this epoch and timestamp as live.
+    pub(crate) fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
+        self.policy.clock_tolerance.is_none_or(|tolerance| {
+            !is_ahead(epoch, now, tolerance) && standing(at, now, tolerance) == Standing::Live
+        })
+    }
+
+    /// Checks a reading's epoch and timestamp against the collector's clock, before anything is stored.
+    ///
+    /// An epoch in the future is rejected, because the agent's later readings would be ordered before it once its clock
+    /// is corrected. A reading whose timestamp is outside the tolerance is marked as future or ancient and does not
+    /// count as current. A reading that is already not live keeps its standing.
+    pub fn judge(&self, received: &mut Received, now: UtcTime) -> Result<(), Refusal> {
+        let Some(tolerance) = self.policy.clock_tolerance else {
+            return Ok(());
+        };
+        let epoch = received.identity.as_ref().map(|identity| identity.epoch);
+        if is_ahead(epoch.unwrap_or(0), now, tolerance) {
+            received.evidence.standing = Standing::Future;
+            return Err(Refusal::EpochAhead);
+        }
+        if let (Some(_), Some(at), Standing::Live) =
+            (epoch, received.timestamp, received.evidence.standing)
+        {
+            received.evidence.standing = standing(at, now, tolerance);
+        }
+        Ok(())
+    }
+}
+
+impl SharedSecret {
+    fn new(secret: Secret) -> Self {
+        SharedSecret {
+            secret,
+            key_cache: Arc::default(),
+        }
+    }
+
+    /// Verifies the MAC with a cached key. Returns `None` if the key is not cached.
+    fn check_with_cached_key(
+        &self,
+        observer: &str,
+        number: u32,
+        is_valid_for: impl Fn(&HostKey) -> bool,
+    ) -> Option<bool> {
+        let key_cache = self.key_cache.read();
+        let key = key_cache.get(observer)?;
+        (key.number() == number).then(|| is_valid_for(key))
+    }
+
+    fn cache_key(&self, key: HostKey) {
+        let mut key_cache = self.key_cache.write();
+        if key_cache.len() >= KEY_CACHE_MAX {
+            key_cache.clear();
+        }
+        key_cache.insert(key.host().to_owned(), key);
+    }
+}
+
+fn is_ahead(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
+    u128::from(epoch.saturating_sub(now.unix_millis())) > tolerance.as_millis()
+}
+
+fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
+    let off = at.unix_micros().saturating_sub(now.unix_micros());
+    match u128::from(off.unsigned_abs()) > tolerance.as_micros() {
+        false => Standing::Live,
+        true if off > 0 => Standing::Future,
+        true => Standing::Ancient,
+    }
+}
+
+/// The hosts that have authenticated with their own key and must therefore keep using one. Names are compared
+/// case-insensitively, like the least strict database collation.
+#[derive(Debug, Clone, Default)]
+pub struct KeyOwners(Arc<Mutex<Owners>>);
+
+#[derive(Debug, Default)]
+struct Owners {
+    hosts: HashSet<String>,
+    /// Whether the set includes the hosts that authenticated before this process started or with another collector.
+    are_loaded: bool,
+}
+
+impl KeyOwners {
+    /// Adds the key owners recorded in the database and marks the set as loaded.
+    pub fn load<'h>(&self, hosts: impl IntoIterator<Item = &'h str>) {
+        self.add(hosts);
+        self.0.lock().are_loaded = true;
+    }
+
+    /// Whether the key owners recorded in the database have been loaded.
+    pub fn are_loaded(&self) -> bool {
+        self.0.lock().are_loaded
+    }
+
+    fn add<'h>(&self, hosts: impl IntoIterator<Item = &'h str>) {
+        let mut owners = self.0.lock();
+        for host in hosts {
+            if owners.hosts.len() < OWNERS_MAX {
+                owners.hosts.insert(host.to_ascii_lowercase());
+            }
+        }
+    }
+
+    fn contains_host(&self, host: &str) -> bool {
+        let hosts = &self.0.lock().hosts;
+        !hosts.is_empty() && hosts.contains(&host.to_ascii_lowercase())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verifier(keys: &str) -> Verifier {
+        let policy = Policy {
+            keys: KeyRing::parse(keys).unwrap(),
+            ..Policy::default()
+        };
+        Verifier::with(Secret::new("s"), policy, &KeyOwners::default())
+    }
+
+    fn authenticated(host: &str, number: u32, secret: [u8; 32]) -> Vec<(&'static str, Value)> {
+        let mut message = vec![("ha_observer", Value::from(host))];
+        let proof = proof::make(&message, &HostKey::new(host, number, secret));
+        message.push((proof::KEY, proof.into()));
+        let signature = signature::sign(&message, &Secret::new("s"));
+        message.push((signature::KEY, signature.into()));
+        message
+    }
+
+    fn hex(byte: u8) -> String {
+        format!("{byte:02x}").repeat(32)
+    }
+
+    #[test]
+    fn invalid_mac_caches_no_key_and_records_no_key_owner() {
+        let verifier = verifier(&format!("master 1 {}", hex(1)));
+        for host in ["a", "b", "c"] {
+            let message = authenticated(host, 1, [2; 32]);
+            assert_eq!(verifier.check(&message), Err(Refusal::BadProof));
+            assert!(!verifier.owners.contains_host(host));
+        }
+        assert!(verifier.primary.key_cache.read().is_empty());
+    }
+
+    /// Builds a message as release 0.1 sends it, with or without host key 1.
+    fn legacy(host: &str, key: Option<[u8; 32]>) -> Vec<(&'static str, Value)> {
+        let observer = Value::from(host);
+        let proof = key.map_or(String::new(), |key| {
+            let mac = HostKey::new(host, 1, key).mac();
+            let mac = crate::transport::wire::legacy::digest(vec![("ha_observer", &observer)], mac);
+            let sum = hmac::Mac::finalize(mac).into_bytes();
+            format!("1:{}", base16ct::lower::encode_string(&sum))
+        });
+        let mut message = vec![("ha_observer", observer), (proof::KEY, proof.into())];
+        let signature = signature::sign(&message, &Secret::new("s"));
+        message.push((signature::KEY, signature.into()));
+        message
+    }
+
+    #[test]
+    fn accept_legacy_option_overrides_the_list_of_legacy_hosts() {
+        let hosts = LegacyHosts::default();
+        hosts.load(&["listed".to_owned()]);
+        let (accepted, refused) = (Ok(Proof::LEGACY), Err(Refusal::NoProof));
+        for (option, expected) in [
+            (None, [accepted, refused]),
+            (Some(true), [accepted, accepted]),
+            (Some(false), [refused, refused]),
+        ] {
+            let verifier = Verifier::new(Secret::new("s")).accepting_legacy(option, &hosts);
+            let found = ["listed", "other"].map(|host| verifier.check(&legacy(host, None)));
+            assert_eq!(found, expected, "{option:?}");
+        }
+    }
+
+    #[test]
+    fn a_legacy_host_needs_its_key_and_is_accepted_until_it_authenticates() {
+        let (hosts, listed) = (LegacyHosts::default(), ["a".to_owned()]);
+        hosts.load(&listed);
+        let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);
+        verifier.owners.load(["a"]);
+        let check = |key| verifier.check(&legacy("a", key));
+        assert_eq!(check(None), Err(Refusal::NoProof));
+        assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
+        assert_eq!(check(Some([1; 32])), Ok(Proof::LEGACY));
+
+        assert!(verifier.check(&authenticated("a", 1, [1; 32])).is_ok());
+        // The database has not recorded the authentication yet.
+        hosts.load(&listed);
+        assert_eq!(check(Some([1; 32])), Err(Refusal::NoProof));
+    }
+
+    #[test]
+    fn mac_and_signature_must_use_the_same_secret() {
+        let verifier =
+            Verifier::new(Secret::new("new")).with_secondary(Some(Secret::new("old")), |_| {});
+        for (signer, mac_secret, expected) in [
+            ("new", "new", Ok(Proof::SharedSecret)),
+            ("old", "old", Ok(Proof::SharedSecret)),
+            ("new", "old", Err(Refusal::BadProof)),
+            ("old", "new", Err(Refusal::BadProof)),
+            ("other", "new", Err(Refusal::BadSignature)),
+        ] {
+            let mut message = vec![("ha_observer", Value::from("a"))];
+            let key = HostKey::shared(&Secret::new(mac_secret), "a").unwrap();
+            message.push((proof::KEY, proof::make(&message, &key).into()));
+            let signature = signature::sign(&message, &Secret::new(signer));
+            message.push((signature::KEY, signature.into()));
+            assert_eq!(verifier.check(&message), expected, "{signer} {mac_secret}");
+        }
+    }
+
+    #[test]
+    fn key_cache_is_bounded() {
+        let keys: String = (1..=6)
+            .map(|number| format!("key a {number} {}\n", hex(number)))
+            .collect();
+        let verifier = verifier(&keys);
+        for _ in 0..2 {
+            for number in 1..=6 {
+                let message = authenticated("a", u32::from(number), [number; 32]);
+                let proof = Proof::HostKey(number.into());
+                assert_eq!(verifier.check(&message), Ok(proof));
+            }
+        }
+        assert_eq!(verifier.primary.key_cache.read().len(), 1);
+        for number in 0..KEY_CACHE_MAX {
+            verifier
+                .primary
+                .cache_key(HostKey::new(&format!("h{number}"), 1, [0; 32]));
+        }
+        assert!(verifier.primary.key_cache.read().len() <= KEY_CACHE_MAX);
+    }
+
+    #[test]
+    fn key_owner_set_is_bounded_and_case_insensitive() {
+        let owners = KeyOwners::default();
+        let hosts: Vec<String> = (0..=OWNERS_MAX)
+            .map(|number| format!("h{number}"))
+            .collect();
+        owners.load(hosts.iter().map(String::as_str));
+        assert!(owners.contains_host("H0") && !owners.contains_host(&format!("h{OWNERS_MAX}")));
+    }
+}
