@@ -33,7 +33,7 @@ use std::time::{Duration, Instant};
 
 use ceilometer_ha::agent::pollsters::libvirt::link::LibvirtLink;
 use ceilometer_ha::agent::pollsters::libvirt::sys::LibvirtConnection;
-use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
 use support::guest::Guest;
 use support::hypervisor::Hypervisor;
 use support::process::{Process, ticks};

@@ -53,4 +53,4 @@ pub mod standalone;
 
 mod compat;
 
-pub use self::compat::*;
+pub use crate::compat::*;

@@ -35,6 +35,7 @@ use parking_lot::Mutex;
 use self::clock_watch::ClockWatch;
 use self::health::AgentHealth;
 use self::lost_storage::NfsServers;
+use self::pollsters::storage::io_probe;
 use self::privileges::RawSockets;
 use self::publishers::{PublisherMap, Publishers};
 use self::realtime::Realtime;
@@ -44,7 +45,8 @@ use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Task, TaskConfig};
 use crate::agent::pollsters::schedule::Schedule;
-use crate::agent::pollsters::storage::{SharedMemory, VERDICT, names};
+use crate::agent::pollsters::storage::{VERDICT, names};
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::agent::pollsters::{
     Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
 };
@@ -60,7 +62,7 @@ use crate::app::{
     process_metrics, reload, secret, signals,
 };
 use crate::config::pipeline::{Emitter, Source, tags};
-use crate::config::{Purpose, StorageProbeSettings};
+use crate::config::{Scope, StorageProbeSettings};
 use crate::model::{Secret, Shared, meters};
 use crate::support::clock;
 use crate::support::metrics::Metrics;
@@ -89,12 +91,27 @@ pub const METRICS: &[Metrics] = &[
     publisher::udp::METRICS,
 ];
 
+/// Runs the I/O probe helper and exits, if the process was started as that. Every program that can run an agent calls
+/// this before it parses its arguments.
+#[doc(hidden)]
+pub fn run_helper_if_requested() {
+    if std::env::args_os().skip(1).eq([io_probe::HELPER_FLAG]) {
+        io_probe::helper::run();
+        std::process::exit(0);
+    }
+}
+
+/// Returns the reader of an agent's configuration.
+pub(crate) fn reader(args: &ConfigArgs) -> Reader {
+    Reader::new(args, Scope::Agent).with_pipeline(pipeline_file::load)
+}
+
 /// Runs the agent until it receives a termination signal.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
-    let reader = Reader::new(args, Purpose::Agent);
+    let reader = reader(args);
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
@@ -213,7 +230,7 @@ impl Agent {
                 pollsters: Workers::default(),
                 publishers: Publishers {
                     workers: Workers::default(),
-                    settings: Arc::clone(settings),
+                    settings: Arc::clone(&settings.base),
                     common: Arc::clone(&common),
                 },
                 savers,
@@ -303,7 +320,7 @@ impl Agent {
             {
                 Some(handle) => {
                     let context = self.context(&handle.mailbox, source, configuration);
-                    let probes = &configuration.storage_probes;
+                    let probes = &configuration.settings.storage_probes;
                     let is_same = handle.context.says_the_same(&context)
                         && (handle.probes == *probes || pollster.name() != VERDICT);
                     let pollster = (!is_same).then(|| pollster.build_with(&context, probes));
@@ -348,7 +365,7 @@ impl Agent {
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
-        let probes = configuration.storage_probes.clone();
+        let probes = configuration.settings.storage_probes.clone();
         let task = Task {
             pollster: pollster.build_with(&context, &probes),
             rounds,
@@ -414,7 +431,7 @@ pub(crate) fn context(
 ) -> Context {
     Context {
         interval: source.interval,
-        settings: Arc::clone(&configuration.settings),
+        settings: Arc::clone(&configuration.settings.base),
         resources: source.resources.clone(),
         memory: memory.clone(),
         bell: Arc::new(|| {}),
@@ -507,7 +524,7 @@ fn task_config(
     TaskConfig {
         interval: pollster.interval(source),
         meters: source.meters.clone(),
-        settings: Arc::clone(&configuration.settings),
+        settings: Arc::clone(&configuration.settings.base),
         publisher_handles: of_source
             .map(|(_, publisher_handle)| Arc::clone(publisher_handle))
             .collect(),

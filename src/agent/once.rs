@@ -11,16 +11,16 @@ use super::privileges::RawSockets;
 use super::state;
 use super::task::wants;
 use super::{context, plan, signing, wanted};
-use crate::agent::pollsters::storage::{SharedMemory, StoragePollster, VERDICT, names};
+use crate::agent::pollsters::storage::{StoragePollster, VERDICT, names};
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::app::format::{Format, print_result};
-use crate::app::reload::Reader;
 use crate::app::sender::CommandPublishers;
 use crate::app::workers::{begin, within};
 use crate::app::{
     ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
 };
+use crate::config::Settings;
 use crate::config::pipeline::{Emitter, tags};
-use crate::config::{Purpose, Settings};
 use crate::model::{Sample, Value, meters};
 use crate::support::clock;
 use crate::transport::publisher::queue::Batch;
@@ -103,7 +103,7 @@ struct Published {
 pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), DaemonError> {
     // Drop privileges as the daemon does, so that polling has the same permissions. The outcome is not logged.
     RawSockets::give_up();
-    let configuration = Reader::new(args, Purpose::Agent).read()?;
+    let configuration = super::reader(args).read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
@@ -162,7 +162,7 @@ fn poll_all(
         let context = context(configuration, source, memory, stop);
         let mut built = match pollster.name() {
             VERDICT => {
-                let probes = &configuration.storage_probes;
+                let probes = &configuration.settings.storage_probes;
                 Box::new(StoragePollster::with_probes(&context, probes).one_shot())
             }
             _ => pollster.build(&context),

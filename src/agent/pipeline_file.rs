@@ -4,16 +4,16 @@ use crate::agent::pollsters::hosts::NAME;
 use crate::agent::pollsters::hosts::list::{HostAddress, List};
 use crate::agent::pollsters::ping::round::PROBES_MAX;
 use crate::agent::pollsters::{known_meters, pollsters_of};
-use crate::app::loader::files;
+use crate::app::files;
 use crate::app::{DaemonError, output};
+use crate::config::AllSettings;
 use crate::config::pipeline::{self, Against, Pipeline, Publisher, Source};
-use crate::config::{Namespace, Problem, Settings, Severity, StorageProbeSettings, settle};
+use crate::config::{Namespace, Problem, Settings, Severity, settle};
 use crate::model::meters;
 
 /// Loads the pipeline, and appends its non-fatal problems to `warnings`.
 pub(crate) fn load(
-    settings: &Settings,
-    probes: &StorageProbeSettings,
+    settings: &AllSettings,
     strict: bool,
     warnings: &mut Vec<Problem>,
 ) -> Result<Pipeline, DaemonError> {
@@ -36,7 +36,7 @@ pub(crate) fn load(
         pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
     };
     if gateways == 0
-        && probes.storage_paths.is_empty()
+        && settings.storage_probes.storage_paths.is_empty()
         && pipeline.sources.iter().any(probes_storage)
     {
         let message = "no storage gateways are configured, so this node cannot detect a storage outage; \

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::state_format::Saved;
-use crate::agent::pollsters::storage::SharedMemory;
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::app::Stop;
 use crate::app::workers::within;
 use crate::model::UtcTime;
@@ -285,7 +285,7 @@ mod tests {
         #[derive(serde::Deserialize)]
         struct Released {
             epoch: u64,
-            gateways: crate::agent::pollsters::storage::AgentMemory,
+            gateways: crate::agent::pollsters::storage_memory::AgentMemory,
         }
         for (text, key) in [
             (

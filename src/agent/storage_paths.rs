@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use crate::agent::pollsters::ping::path::Subnet;
 use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
-use crate::agent::pollsters::storage::SharedMemory;
-use crate::agent::pollsters::storage::memory::gateway_key;
+use crate::agent::pollsters::storage_memory::SharedMemory;
+use crate::agent::pollsters::storage_memory::gateway_key;
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::{LOST_STORAGE, is_ping};
 use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};

@@ -6,7 +6,8 @@
 //! | `credentials` | the telemetry secret and host key files |
 //! | `daemon` | process setup, instance lock, reloads, systemd and the health endpoint |
 //! | `error` | the top-level error and exit codes |
-//! | `loader` | reading the configuration and pipeline files |
+//! | `health` | the answers to `/healthz`, `/readyz` and `/metrics` |
+//! | `loader` | reading the configuration files |
 //! | `logging` | log formats and destinations |
 //! | `runtime` | signals, worker threads and shutdown |
 
@@ -15,7 +16,7 @@ mod credentials;
 mod daemon;
 mod error;
 pub mod health;
-pub(crate) mod loader;
+mod loader;
 pub(crate) mod logging;
 mod runtime;
 
@@ -33,7 +34,7 @@ pub(crate) use cli::sender;
 pub(crate) use cli::{format, output};
 pub(crate) use credentials::{key_files, keys, secret};
 pub(crate) use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
-pub(crate) use loader::configuration::{self, Configuration};
+pub(crate) use loader::configuration::{self, ComponentFiles, Configuration};
 pub(crate) use loader::{check_config, defaults, files};
 pub(crate) use runtime::{signals, stop, workers};
 

@@ -40,6 +40,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
+    ceilometer_ha::agent::run_helper_if_requested();
     let mut args: Args = app::arguments();
     if let Some(listen) = args.demo {
         return app::exit(demo::run(listen));

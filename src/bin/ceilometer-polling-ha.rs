@@ -36,6 +36,7 @@ struct Args {
 }
 
 fn main() -> ExitCode {
+    agent::run_helper_if_requested();
     let args: Args = app::arguments();
     app::exit(if args.once {
         once::run(&args.config, args.publish, args.format)

@@ -73,7 +73,8 @@ impl State {
     fn apply(&self) {
         if let Some((configuration, apply)) = &self.current {
             let mut extended = configuration.clone();
-            let trust = &mut Arc::make_mut(&mut extended.settings).collector.trust;
+            let settings = Arc::make_mut(&mut extended.settings);
+            let trust = &mut Arc::make_mut(&mut settings.base).collector.trust;
             trust.observers.extend(self.hosts.iter().cloned());
             apply(&extended);
         }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::retention;
 use crate::app::{ConfigArgs, DaemonError, check_config, output, signals};
-use crate::config::{Loaded, Problem, Problems, Purpose, Severity};
+use crate::config::{Loaded, Problem, Problems, Scope, Severity};
 use crate::db::{Database, Expired, Reach, StoreError, Sweep};
 use crate::support::clock;
 
@@ -14,7 +14,7 @@ const PROGRESS_EVERY: Duration = Duration::from_secs(5);
 /// Deletes expired history, or with `is_dry` reports what would be deleted. Safe to interrupt, and to run while
 /// collectors are running.
 pub fn run(args: &ConfigArgs, is_dry: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = check_config::load(args, Purpose::Collector)? else {
+    let Some(Loaded { settings, .. }) = check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
     let connection = &settings.database.connection;

@@ -40,8 +40,7 @@ use crate::app::{
     process, process_metrics, reload, secret, signals,
 };
 use crate::config::{
-    CollectorSettings, LearningSettings, LegacySettings, Loaded, Purpose, RotationSettings,
-    Settings, TrustSettings, notification_brokers, nova_exchange,
+    CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers,
 };
 use crate::db::{Database, ListeningCollector};
 use crate::model::{NovaNotification, Secret, Shared};
@@ -80,7 +79,7 @@ pub const METRICS: &[Metrics] = &[
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
-    let reader = Reader::new(args, Purpose::Collector);
+    let reader = Reader::new(args, Scope::Collector);
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
@@ -114,7 +113,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = app::check_config::load(args, Purpose::Collector)? else {
+    let Some(Loaded { settings, .. }) = app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
     process::keep_files_private();
@@ -399,7 +398,11 @@ fn listen(
             let database = Arc::clone(&database);
             async move { database.store_notifications(&notifications).await }
         };
-        tokio::spawn(listener.run_on(nova_exchange(&configuration.texts), store, stopped.clone()))
+        tokio::spawn(listener.run_on(
+            configuration.settings.nova_control_exchange.clone(),
+            store,
+            stopped.clone(),
+        ))
     });
     tasks.collect()
 }
@@ -424,15 +427,15 @@ fn verifier(
         accept_paths: accept_paths.iter().cloned().collect(),
         clock_tolerance: *clock_tolerance,
     };
-    let accept = LegacySettings::from_draft(&configuration.texts).accept_legacy_agents;
-    let secondary = RotationSettings::from_draft(&configuration.texts).secondary_secret;
+    let accept = configuration.settings.accept_legacy_agents;
+    let secondary = configuration.settings.secondary_secret.clone();
     Verifier::with(secret.clone(), policy, owners)
         .accepting_legacy(accept, legacy_hosts)
         .with_secondary(secondary, secondary_secret::record_use)
 }
 
 fn learns_hosts(configuration: &Configuration) -> bool {
-    LearningSettings::from_draft(&configuration.texts).learn_hosts
+    configuration.settings.learn_hosts
 }
 
 fn limits(settings: &CollectorSettings) -> Limits {

@@ -171,9 +171,8 @@ pub mod schedule {
 }
 
 pub mod storage {
-    pub use crate::agent::pollsters::storage::{
-        AgentMemory, SharedMemory, StoragePollster, VERDICT, check_route,
-    };
+    pub use crate::agent::pollsters::storage::{StoragePollster, VERDICT, check_route};
+    pub use crate::agent::pollsters::storage_memory::{AgentMemory, SharedMemory};
 
     pub mod judge {
         pub use crate::agent::pollsters::storage::judge::{
@@ -182,7 +181,7 @@ pub mod storage {
     }
 
     pub mod memory {
-        pub use crate::agent::pollsters::storage::memory::{
+        pub use crate::agent::pollsters::storage_memory::{
             ADDRESSES_MAX, AgentMemory, BestRoute, Compared, SharedMemory, gateway_key,
         };
     }

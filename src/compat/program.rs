@@ -1,5 +1,13 @@
 //! The released paths of `app`.
 
 pub use crate::app::{
-    ConfigArgs, DRAIN_LIMIT, DaemonError, Format, Stop, arguments, exit, load_settings, read_error,
+    ConfigArgs, DRAIN_LIMIT, DaemonError, Format, Stop, exit, load_settings, read_error,
 };
+
+/// Parses the program's arguments, and exits on a usage error or a request for help. If the process was started as the
+/// agent's I/O probe helper, runs the helper and never returns.
+pub fn arguments<Arguments: clap::Parser>() -> Arguments {
+    #[cfg(feature = "agent")]
+    crate::agent::run_helper_if_requested();
+    crate::app::arguments()
+}

@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use super::draft::Draft;
 use super::options::Settings;
 use super::problem::{Problem, Problems, Severity, settle};
+use super::scope::BROKER_OPTIONS;
 use super::secret_text::SecretText;
 use super::settings;
 use super::values::Values;
-use super::{BROKER_OPTIONS, Loaded, Purpose};
+use super::{Loaded, Scope};
 
 impl Draft {
     /// Validates the whole configuration. `host_name` is the default for the `host` option.
@@ -33,7 +34,7 @@ impl Draft {
                 Severity::Warning => self.ignores(problem),
                 Severity::Note => true,
             };
-            !(is_noise && self.purpose == Purpose::Operator)
+            !(is_noise && matches!(self.scope, Scope::Operator | Scope::Decider))
         });
         let is_error = |problem: &&mut Problem| problem.severity == Severity::Error;
         for problem in problems.iter_mut().filter(is_error) {
@@ -54,9 +55,9 @@ impl Draft {
     /// Whether this program can start despite the error. Broker errors are fatal only to programs that consume from the
     /// broker: the agent reports them when its pipeline uses the broker, and a command when it needs one.
     fn tolerates(&self, problem: &Problem, settings: &mut Settings) -> bool {
-        let consumes = match self.purpose {
-            Purpose::Agent | Purpose::Operator | Purpose::Wire => false,
-            Purpose::Collector | Purpose::Everything => {
+        let consumes = match self.scope {
+            Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,
+            Scope::Collector | Scope::Everything => {
                 let topics = [
                     &settings.collector.topics,
                     &settings.collector.notification_topics,

@@ -18,7 +18,7 @@ use super::problem::{Problem, Severity};
 use super::secret_text::SecretText;
 use super::sources::{IniFile, Overrides};
 use super::spec::OptionSpec;
-use super::{ConfigText, FILE_BYTES_MAX, Purpose};
+use super::{ConfigText, FILE_BYTES_MAX, Scope};
 
 /// Returns each option whose value can be read from a file, paired with the `<name>_file` option that gives the path.
 fn file_backed_options() -> impl Iterator<Item = (&'static OptionSpec, &'static OptionSpec)> {
@@ -45,8 +45,8 @@ pub struct Inputs<'a> {
 /// A merged configuration that has not been validated yet.
 #[derive(Clone, Default)]
 pub struct Draft {
-    pub(super) purpose: Purpose,
-    pub(super) is_decider: bool,
+    pub(super) scope: Scope,
+
     pub(super) strict: bool,
     pub(super) files: Vec<PathBuf>,
     pub(super) merged: Merged,
@@ -63,9 +63,11 @@ impl fmt::Debug for Draft {
 }
 
 impl Draft {
-    /// Whether this program runs a decider.
-    pub(crate) fn has_decider(&self) -> bool {
-        self.uses(&super::DeciderSettings::mode.title())
+    /// Whether the problem concerns an option that this program does not use.
+    pub(super) fn ignores(&self, problem: &Problem) -> bool {
+        !self
+            .scope
+            .uses(problem.option.as_deref().unwrap_or_default())
     }
 
     /// Whether an option is set, even to its default. A file that is named explicitly must exist.
@@ -75,7 +77,7 @@ impl Draft {
 
     /// Parses and merges the sources. Problems are collected here and reported by [`Draft::check`], together with
     /// validation problems.
-    pub fn read(purpose: Purpose, inputs: &Inputs<'_>) -> Self {
+    pub fn read(scope: impl Into<Scope>, inputs: &Inputs<'_>) -> Self {
         let mut problems = Vec::new();
         let mut linter = Linter::new(inputs.strict);
         let mut builder = Config::builder();
@@ -103,8 +105,7 @@ impl Draft {
             Merged::default()
         });
         Draft {
-            purpose,
-            is_decider: false,
+            scope: scope.into(),
             strict: inputs.strict,
             files: inputs.files.iter().map(|file| file.path.clone()).collect(),
             merged,
@@ -115,7 +116,7 @@ impl Draft {
 
     /// Returns the paths of the secret files that this program needs to read.
     pub fn secret_files(&self) -> Vec<PathBuf> {
-        let used = file_backed_options().filter(|(secret, _)| self.uses(&secret.title()));
+        let used = file_backed_options().filter(|(secret, _)| self.scope.uses(&secret.title()));
         used.filter_map(|(_, file)| self.named_file(file)).collect()
     }
 

@@ -10,9 +10,11 @@
 
 use std::path::PathBuf;
 
+mod all_settings;
 mod broker;
 mod check;
 mod command;
+mod compat;
 mod connection;
 mod decider;
 mod dns_name;
@@ -34,6 +36,7 @@ mod problem;
 mod quorum;
 mod reload;
 mod rules;
+mod scope;
 mod secret_text;
 mod settings;
 mod sources;
@@ -49,6 +52,7 @@ pub(crate) mod weak_secret;
 #[cfg(test)]
 pub(crate) use command::TAKEN_NAMES;
 pub use command::{CommandLine, PluginFormat, PluginSpec};
+pub use compat::Purpose;
 pub use connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
 };
@@ -65,6 +69,8 @@ pub use origin::{Origin, SetOption};
 pub use problem::{Problem, Problems, Severity};
 pub use quorum::Quorum;
 pub use reload::Change;
+#[doc(hidden)]
+pub use scope::Scope;
 pub use secret_text::{SECRET_BYTES_MAX, SecretText};
 pub use settings::{
     EFFECTIVE_TIMEOUT_MIN, FACILITIES, HistorySettings, RECEIVE_BUFFER, RETENTION_CALM,
@@ -73,10 +79,10 @@ pub use settings::{
 pub use subnet::Subnet;
 pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
 
+pub(crate) use all_settings::AllSettings;
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
-pub(crate) use notification_brokers::{notification_brokers, nova_exchange};
-#[cfg(feature = "agent")]
+pub(crate) use notification_brokers::notification_brokers;
 pub(crate) use options::StorageProbeSettings;
 pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
 pub(crate) use problem::settle;
@@ -119,143 +125,10 @@ pub struct Loaded {
     pub texts: Draft,
 }
 
-/// The kind of program that loads the configuration, which determines the options it uses. A compute node may have a
-/// copy of a controller's file, so errors in unused options are only warnings.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Purpose {
-    /// The agent, which ignores collector and database options.
-    Agent,
-    /// The collector, which ignores probe options.
-    Collector,
-    /// Operator commands, which need only the database.
-    Operator,
-    /// Tools that send or receive messages directly, which ignore probe and database options.
-    Wire,
-    /// A program that uses all options.
-    #[default]
-    Everything,
-}
-
-/// Title prefixes of the options that only agents read.
-const AGENT_OPTIONS: &[&str] = &[
-    "[compute]",
-    "[central]",
-    "[agent]",
-    "[plugins]",
-    "[ipmi]",
-    "[self_fencing]",
-    "[DEFAULT] polling_namespaces",
-    "[DEFAULT] pipeline_",
-    "[DEFAULT] refresh_pipeline_cfg",
-    "[DEFAULT] reserved_metadata_",
-];
-
-/// Title prefixes of the message broker's options.
-const BROKER_OPTIONS: &[&str] = &[
-    "[DEFAULT] transport_url",
-    "[DEFAULT] control_exchange",
-    "[oslo_messaging_rabbit]",
-];
-
-/// Title prefixes of the options that only collectors read.
-const COLLECTOR_OPTIONS: &[&str] = &[
-    "[collector]",
-    "[DEFAULT] meter_dispatchers",
-    "[DEFAULT] nova_control_exchange",
-    "[dispatcher_gnocchi]",
-    "[notification]",
-    "[service_credentials]",
-];
-
-/// Title prefixes of the options that only operator commands read.
-const OPERATOR_OPTIONS: &[&str] = &["[dashboard]"];
-
-/// The section that only the decider reads. [`Purpose`] is released API and cannot gain a variant, so the decider uses
-/// [`Draft::for_decider`].
-const DECIDER_OPTIONS: &[&str] = &["[decider]"];
-
-impl Purpose {
-    /// Returns the name of the program with this purpose.
-    fn program(self) -> &'static str {
-        match self {
-            Purpose::Agent => "ceilometer-polling-ha",
-            Purpose::Collector => "ceilometer-collector-ha",
-            Purpose::Operator | Purpose::Wire => "compute-ha",
-            Purpose::Everything => "ceilometer-ha-standalone",
-        }
-    }
-
-    fn unused(self) -> impl Iterator<Item = &'static str> {
-        let lists: &[&[&str]] = match self {
-            Purpose::Agent => &[
-                COLLECTOR_OPTIONS,
-                OPERATOR_OPTIONS,
-                DECIDER_OPTIONS,
-                &["[database]"],
-            ],
-            Purpose::Collector => &[AGENT_OPTIONS, OPERATOR_OPTIONS, DECIDER_OPTIONS],
-            Purpose::Operator => &[
-                AGENT_OPTIONS,
-                BROKER_OPTIONS,
-                COLLECTOR_OPTIONS,
-                DECIDER_OPTIONS,
-                &["[publisher]"],
-            ],
-            Purpose::Wire => &[
-                AGENT_OPTIONS,
-                OPERATOR_OPTIONS,
-                DECIDER_OPTIONS,
-                &["[database]", "[DEFAULT] meter_dispatchers"],
-            ],
-            Purpose::Everything => &[],
-        };
-        lists.iter().copied().flatten().copied()
-    }
-
-    /// Whether a program reads this section, or the section of this option.
-    fn uses(self, title: &str) -> bool {
-        !self.unused().any(|prefix| title.starts_with(prefix))
-    }
-}
-
-impl Draft {
-    /// Turns an operator's configuration into the decider's, which has `[decider]` in place of `[dashboard]`.
-    #[cfg(feature = "decider")]
-    pub(crate) fn for_decider(self) -> Self {
-        Draft {
-            is_decider: true,
-            ..self
-        }
-    }
-
-    /// Whether this program reads a section, or the section of an option.
-    fn uses(&self, title: &str) -> bool {
-        let is_in = |sections: &[&str]| sections.iter().any(|name| title.starts_with(name));
-        match self.is_decider {
-            true => {
-                is_in(DECIDER_OPTIONS) || (self.purpose.uses(title) && !is_in(OPERATOR_OPTIONS))
-            }
-            false => self.purpose.uses(title),
-        }
-    }
-
-    fn ignores(&self, problem: &Problem) -> bool {
-        !self.uses(problem.option.as_deref().unwrap_or_default())
-    }
-
-    /// The name of this program's log file, without the extension.
-    fn program(&self) -> &'static str {
-        match self.is_decider {
-            true => "compute-ha-decide",
-            false => self.purpose.program(),
-        }
-    }
-}
-
 /// Loads and validates configuration files and `OS_<GROUP>__<OPTION>` variables. Later files override earlier ones, and
 /// variables override all files. To use credentials or secret files, see [`Draft`].
 pub fn load(
-    purpose: Purpose,
+    scope: impl Into<Scope>,
     files: &[ConfigText],
     environment: &[(String, String)],
     host_name: &str,
@@ -267,5 +140,5 @@ pub fn load(
         environment,
         strict,
     };
-    Draft::read(purpose, &inputs).check(host_name, &[])
+    Draft::read(scope, &inputs).check(host_name, &[])
 }

@@ -4,7 +4,7 @@
 
 use super::broker;
 use super::draft::Draft;
-use super::options::{NotificationSettings, NovaExchangeSettings, Settings};
+use super::options::{NotificationSettings, Settings};
 use super::problem::Severity::{Note, Warning};
 use super::problem::{Problem, Severity};
 use super::transport::BrokerSettings;
@@ -30,17 +30,12 @@ pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<Br
     distinct
 }
 
-/// The exchange on which Nova publishes.
-pub(crate) fn nova_exchange(draft: &Draft) -> String {
-    NovaExchangeSettings::from_draft(draft).nova_control_exchange
-}
-
 /// Reports the URLs that will not be used.
 pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
     let option = &NotificationSettings::messaging_urls;
     let draft = values.draft;
     let is_unset = draft.setting(option).iter().all(|url| url.text.is_empty());
-    if is_unset || !draft.uses(&option.title()) {
+    if is_unset || !draft.scope.uses(&option.title()) {
         return;
     }
     if settings.collector.notification_topics.is_empty() {

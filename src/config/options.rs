@@ -2,9 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! [`Settings`] and the structs in it are released with all fields public, so a new field would break
-//! struct literals in other crates. Put new options in a `#[non_exhaustive]` struct beside the others
-//! of their section, and read it with its `from_draft` function.
+//! The structs in [`Settings`] are released with all fields public, so a new field would break struct literals in other
+//! crates. Declare a new option in a `#[non_exhaustive]` struct of its section, and expose it through `AllSettings`.
 
 // The help is plain text for the reference and the manual page, which add type, range and default.
 #![allow(rustdoc::all)]

@@ -24,7 +24,7 @@ impl Draft {
     fn differing(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
         let differ = |spec: &&OptionSpec| {
             spec.reload == reload
-                && new.uses(&spec.title())
+                && new.scope.uses(&spec.title())
                 && self.normalised(spec).ok() != new.normalised(spec).ok()
         };
         OPTIONS.iter().filter(differ).collect()
@@ -58,15 +58,15 @@ impl Loaded {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{ConfigText, Purpose, load};
+    use super::super::{ConfigText, Scope, load};
     use super::*;
 
-    fn loaded(purpose: Purpose, text: &str) -> Loaded {
+    fn loaded(scope: Scope, text: &str) -> Loaded {
         let file = ConfigText {
             path: "/etc/ha.conf".into(),
             text: text.to_owned(),
         };
-        load(purpose, &[file], &[], "n", true).unwrap()
+        load(scope, &[file], &[], "n", true).unwrap()
     }
 
     #[test]
@@ -75,8 +75,8 @@ mod tests {
                     ping_count = 7\nping_ratio_meaning = success\nping_loss_ratio = 0.8\n\
                     [database]\nconnection = sqlite:////tmp/x\n\
                     [publisher]\ntelemetry_secret = 0123456789abcdef\n";
-        let running = loaded(Purpose::Everything, "");
-        let new = loaded(Purpose::Everything, text);
+        let running = loaded(Scope::Everything, "");
+        let new = loaded(Scope::Everything, text);
         let (after, change) = new.after(&running.texts).unwrap();
         let expected = [
             "[DEFAULT] debug",
@@ -106,8 +106,8 @@ mod tests {
         assert!(settings.log.debug);
         assert_eq!(settings.compute.ping_count, 7);
 
-        let agent = loaded(Purpose::Agent, text);
-        let (_, change) = agent.after(&loaded(Purpose::Agent, "").texts).unwrap();
+        let agent = loaded(Scope::Agent, text);
+        let (_, change) = agent.after(&loaded(Scope::Agent, "").texts).unwrap();
         assert!(
             change
                 .pending
@@ -115,7 +115,7 @@ mod tests {
                 .all(|title| !title.contains("database"))
         );
 
-        let again = loaded(Purpose::Everything, text);
+        let again = loaded(Scope::Everything, text);
         let (_, change) = again.after(&after.texts).unwrap();
         assert_eq!(
             (change.live.len(), change.pending.len()),

@@ -246,7 +246,7 @@ fn log_file(log: &LogSettings, values: &Values<'_>) -> Option<PathBuf> {
     let directory = draft.base_of(&LogSettings::log_dir).join(directory);
     Some(match file {
         Some(file) => directory.join(file),
-        None => directory.join(format!("{}.log", draft.program())),
+        None => directory.join(format!("{}.log", draft.scope.program())),
     })
 }
 

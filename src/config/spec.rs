@@ -287,12 +287,6 @@ macro_rules! options {
                     ..OptionSpec::of::<$type>()
                 });)+
 
-                /// Reads these options from a validated configuration, such as `Loaded::texts`.
-                /// Fields derived from several options are set only in `Loaded::settings`.
-                pub fn from_draft(draft: &$crate::config::Draft) -> Self {
-                    Self::read(&$crate::config::values::Values::read(draft))
-                }
-
                 pub(super) fn read(values: &impl Reader) -> Self {
                     $section {
                         $($name: values.get(&Self::$name),)+

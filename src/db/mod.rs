@@ -5,12 +5,10 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `schema` | migrations and views; the table definitions are in `sql/` |
-//! | `write` | the write path: one transaction per batch |
+//! | `migrate`, `schema` | migrations and views; the table definitions are in `sql/` |
+//! | `store`, `write` | the write path: one transaction per batch |
 //! | `plan` | the write path's decisions, as pure functions |
 //! | `queries` | reads of current state and history |
-//! | `evidence` | the decider's reads of host and guest state |
-//! | `journal` | the decider's lease, journal, incidents and operator commands |
 //! | `maintenance` | retention, host removal, quarantine management |
 //! | `session` | connections and SQL dialects |
 
@@ -19,10 +17,12 @@ pub(crate) mod database;
 pub(crate) mod error;
 mod json;
 mod maintenance;
+mod migrate;
 mod plan;
 pub(crate) mod queries;
 pub(crate) mod schema;
 pub(crate) mod session;
+mod store;
 mod write;
 
 pub use self::database::Database;

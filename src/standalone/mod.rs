@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::Agent;
+use crate::agent::pipeline_file;
 use crate::agent::privileges::RawSockets;
 use crate::app::format::table_options;
 use crate::app::instance_lock::Role;
@@ -21,7 +22,8 @@ use crate::app::{
     ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
 };
 use crate::collector::Collector;
-use crate::config::{DeciderSettings, LibvirtSettings, Purpose, Settings};
+use crate::config::{LibvirtSettings, Scope, Settings};
+use crate::failover::daemon::DeciderFiles;
 use crate::failover::daemon::{self, Decider};
 use crate::operator::cli::status;
 use crate::operator::dashboard::Dashboard;
@@ -50,7 +52,9 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         true => None,
         false => Some(Hangups::listen(&runtime)?),
     };
-    let reader = Reader::new(args, Purpose::Everything)
+    let reader = Reader::new(args, Scope::Everything)
+        .with_pipeline(pipeline_file::load)
+        .with_files(DeciderFiles::load)
         .adjusting(|settings| choose_libvirt(&mut settings.libvirt, Path::new(LIBVIRT_SOCKETS)));
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
@@ -73,7 +77,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let collector = Collector::start(&configuration, &secret).await?;
         let agent = Arc::new(Agent::start(&configuration, &secret)?);
         let decider = Decider::start(&configuration)?;
-        let decider_address = DeciderSettings::from_draft(&configuration.texts).http_listen;
+        let decider_address = settings.decider.http_listen;
         // Report readiness only after all components have started, because starting can fail.
         let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part(), decider.part()];
         let health = vec![agent.health(), collector.health(), decider.health()];

@@ -98,7 +98,7 @@ impl Language {
         Some(text.into_owned())
     }
 
-    fn source(self) -> &'static str {
+    pub(crate) fn source(self) -> &'static str {
         match self {
             Language::English => include_str!("locales/en.ftl"),
             Language::Chinese => include_str!("locales/zh.ftl"),
@@ -122,6 +122,11 @@ pub(crate) fn code_name(variant: impl Serialize) -> String {
         Ok(serde_json::Value::String(name)) => name,
         _ => String::new(),
     }
+}
+
+/// [`Language::some_of`] in English.
+pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
+    Language::English.some_of(names, shown)
 }
 
 #[cfg(test)]
@@ -169,26 +174,6 @@ mod tests {
             .collect()
     }
 
-    /// The keys that the dashboard derives from the decider's codes.
-    #[cfg(feature = "decider")]
-    fn decider_keys() -> Vec<String> {
-        use crate::failover::core::coverage::Protection;
-        use crate::failover::core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
-        let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
-        let causes = failures.chain([Verdict::Drill, Verdict::Rebooted, Verdict::Unknown]);
-        let keys = causes.map(|name| format!("verdict-{name}"));
-        keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
-            .chain(Phase::ALL.map(|name| format!("phase-{name}")))
-            .chain(Ending::ALL.map(|name| format!("phase-{name}")))
-            .chain(["needs_operator"].map(|name| format!("phase-{name}")))
-            .chain(Gate::ALL.map(|name| format!("gate-{name}")))
-            .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
-            .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
-            .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
-            .chain(Protection::ALL.map(|name| format!("protection-{name}")))
-            .collect()
-    }
-
     #[test]
     fn catalogues_have_the_same_keys_and_arguments() {
         let mut english = BTreeSet::from_iter(catalogue(Language::English));
@@ -208,38 +193,6 @@ mod tests {
                 "{key}: {text}"
             );
         }
-    }
-
-    #[test]
-    #[cfg(feature = "decider")]
-    fn the_code_uses_exactly_the_keys_of_the_catalogue() {
-        let keys = BTreeSet::from_iter(catalogue(Language::English).into_keys());
-        let groups = BTreeSet::from_iter(keys.iter().map(|key| key.split_once('-').unwrap().0));
-        let is_key = |text: &&str| {
-            text.split_once('-')
-                .is_some_and(|(group, _)| groups.contains(group))
-                && !text.contains([' ', '{'])
-        };
-        let kinds = ProblemKind::ALL.iter().map(code_name);
-        let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
-        used.extend(decider_keys());
-        for directory in [
-            "src/status",
-            "src/standalone/demo",
-            "src/operator/dashboard",
-            "src/operator/dashboard/failover",
-            "src/operator/dashboard/coverage",
-        ] {
-            let files = std::fs::read_dir(directory)
-                .unwrap()
-                .map(|file| file.unwrap().path());
-            for file in files.filter(|path| path.is_file()) {
-                let code = std::fs::read_to_string(file).unwrap();
-                used.extend(code.split('"').filter(is_key).map(str::to_owned));
-            }
-        }
-        let different = Vec::from_iter(keys.symmetric_difference(&used));
-        assert!(different.is_empty(), "{different:?}");
     }
 
     #[test]

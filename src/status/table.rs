@@ -42,7 +42,7 @@ const RTT_US_MAX: f64 = 99e6;
 const INSTANCES_LISTED_MAX: usize = 10;
 
 /// Maximum number of the decider's incidents that are described. The problems of further hosts are grouped as usual.
-const STORIES_MAX: usize = 5;
+const OPEN_INCIDENTS_MAX: usize = 5;
 
 /// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
 /// columns wide.
@@ -53,20 +53,20 @@ pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
 /// Like [`render_table`], with each host's maintenance and announced shutdown.
 pub(crate) fn render_status(
     status: &FleetStatus,
-    stories: &[OpenIncident],
+    open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
-    render_with_details(status, &status.host_details, stories, options)
+    render_with_details(status, &status.host_details, open, options)
 }
 
 fn render_with_details(
     view: &FleetView,
     details: &Details,
-    stories: &[OpenIncident],
+    open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details, stories);
+    print_problems(&mut printer, view, details, open);
     if !is_empty(view) {
         printer.line("");
         Table::new(&mut printer, view, details).print(view);
@@ -83,11 +83,11 @@ pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
 pub(crate) fn render_problems_with(
     view: &FleetView,
     details: &Details,
-    stories: &[OpenIncident],
+    open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details, stories);
+    print_problems(&mut printer, view, details, open);
     printer.text
 }
 
@@ -100,9 +100,9 @@ fn print_problems(
     printer: &mut Printer,
     view: &FleetView,
     details: &Details,
-    stories: &[OpenIncident],
+    open: &[OpenIncident],
 ) {
-    let shown = stories.get(..STORIES_MAX).unwrap_or(stories);
+    let shown = open.get(..OPEN_INCIDENTS_MAX).unwrap_or(open);
     for story in shown {
         let tone = if story.urgent {
             Tone::Bad
@@ -114,10 +114,10 @@ fn print_problems(
             printer.hanging("  - ", 4, &symptom.words, None);
         }
     }
-    if stories.len() > shown.len() {
+    if open.len() > shown.len() {
         let more = format!(
             "and {} more; see `compute-ha incidents`",
-            stories.len() - shown.len()
+            open.len() - shown.len()
         );
         printer.line(&more);
     }
@@ -130,7 +130,7 @@ fn print_problems(
         };
         printer.hanging("", 2, &incident.words, Some(tone));
     }
-    if !incidents.is_empty() || !stories.is_empty() {
+    if !incidents.is_empty() || !open.is_empty() {
         printer.line("");
     }
     if view.hosts.is_empty() {

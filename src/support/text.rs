@@ -9,8 +9,6 @@ use std::fmt;
 pub(crate) use textwrap::core::display_width as columns;
 use textwrap::{WordSeparator, WordSplitter};
 
-use crate::status::i18n::Language;
-
 /// Maximum displayed length of a text from the network, in characters. A host name has at most 253. Longer texts are
 /// truncated with an ellipsis.
 pub(super) const TEXT_CHARS_MAX: usize = 256;
@@ -76,11 +74,6 @@ pub(crate) fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(
 ) -> String {
     let plural = if count == N::from(1) { "" } else { "s" };
     format!("{count} {noun}{plural}")
-}
-
-/// [`Language::some_of`] in English.
-pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
-    Language::English.some_of(names, shown)
 }
 
 /// Formats an age compactly: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.

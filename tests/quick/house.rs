@@ -1,47 +1,17 @@
-//! Checks the project rules that the compiler cannot: import tiers, purity, where `unsafe` is
-//! allowed, and that the tests named for each invariant exist.
+//! Checks the project rules that the compiler cannot: import order and cycles, purity, where `unsafe` is allowed, and
+//! that the tests named for each invariant exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The tier of each module of the library, as ARCHITECTURE.md draws them.
-const TIERS: &[(&str, u8)] = &[
-    ("model", 0),
-    ("clock", 1),
-    ("log", 1),
-    ("metrics", 1),
-    ("config", 1),
-    ("wire", 1),
-    ("pipeline", 1),
-    ("query", 1),
-    ("status", 1),
-    ("decider", 1),
-    ("broker", 2),
-    ("fence", 2),
-    ("openstack", 2),
-    ("notify", 3),
-    ("pollsters", 3),
-    ("publisher", 3),
-    ("receiver", 3),
-    ("storage", 3),
-    ("web", 4),
-    ("program", 5),
-    ("agent", 6),
-    ("collector", 6),
-    ("decide", 6),
-    ("commands", 7),
-    ("dashboard", 7),
-    ("doctor", 7),
-    ("demo", 8),
-    ("standalone", 8),
-];
+/// The top-level modules that belong to one daemon. They never import each other.
+const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
 
 /// The line of a module header that declares the module pure.
 const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
 
-/// What a file that calls itself pure may not touch. `std::net` has addresses as well as sockets,
-/// so sockets are named one by one.
+/// What a pure file must not use. `std::net` has addresses as well as sockets, so sockets are listed individually.
 const IMPURE: &[&str] = &[
     "std::fs",
     "io::stdin",
@@ -71,7 +41,7 @@ fn files_below(folder: &Path, extension: &str) -> Vec<PathBuf> {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(files_below(&path, extension));
-        } else if path.extension().is_some_and(|is| is == extension) {
+        } else if path.extension().is_some_and(|it| it == extension) {
             found.push(path);
         }
     }
@@ -79,127 +49,183 @@ fn files_below(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// The file without its tests and without its comments, which may mention anything.
+/// Removes comments and `#[cfg(test)]` items from formatted source code.
+fn without_tests(text: &str) -> String {
+    let mut code = Vec::new();
+    let mut lines = (text.lines()).filter(|line| !line.trim_start().starts_with("//"));
+    while let Some(line) = lines.next() {
+        let Some(indent) = line.strip_suffix("#[cfg(test)]") else {
+            code.push(line);
+            continue;
+        };
+        // The item ends at the next line of the same indentation that opens nothing.
+        lines.find(|line| {
+            let rest = line.strip_prefix(indent).unwrap_or_default();
+            !rest.starts_with(' ') && rest.ends_with([';', '}', ','])
+        });
+    }
+    code.join("\n")
+}
+
 fn code_of(path: &Path) -> String {
-    let text = fs::read_to_string(path).unwrap();
-    let code = text.split("#[cfg(test)]").next().unwrap_or_default();
-    let lines = code
-        .lines()
-        .filter(|line| !line.trim_start().starts_with("//"));
-    lines.collect::<Vec<_>>().join("\n")
+    without_tests(&fs::read_to_string(path).unwrap())
 }
 
-/// The library's modules with their files.
-fn modules() -> Vec<(&'static str, u8, PathBuf)> {
+/// The library's source files with their module paths, except files that hold only tests.
+fn modules() -> Vec<(Vec<String>, PathBuf)> {
     let src = root().join("src");
-    let mut all = Vec::new();
-    for (module, tier) in TIERS {
-        let folder = src.join(module);
-        let files = if folder.is_dir() {
-            files_below(&folder, "rs")
-        } else {
-            vec![src.join(format!("{module}.rs"))]
-        };
-        all.extend(files.into_iter().map(|file| (*module, *tier, file)));
-    }
-    all
+    let module = |file: PathBuf| {
+        let name = file.strip_prefix(&src).unwrap().to_str().unwrap();
+        let name = name.trim_end_matches(".rs").trim_end_matches("/mod");
+        let is_module = name != "lib" && !name.starts_with("bin/") && !name.ends_with("tests");
+        let path = name.split('/').map(str::to_owned).collect();
+        is_module.then_some((path, file))
+    };
+    let files = files_below(&src, "rs").into_iter();
+    files.filter_map(module).collect()
 }
 
-#[test]
-fn every_module_has_a_tier() {
-    let lib = code_of(&root().join("src/lib.rs"));
-    let declared: BTreeSet<&str> = lib
-        .lines()
-        .filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'))
-        .collect();
-    let known: BTreeSet<&str> = TIERS.iter().map(|(module, _)| *module).collect();
-    assert_eq!(declared, known);
-}
-
-#[test]
-fn imports_go_only_down_the_tiers() {
-    for (module, tier, file) in modules() {
-        let code = code_of(&file);
-        for (other, its_tier) in TIERS {
-            // Modules of tier 1 are pure and may know each other; those of tier 3 meet above them.
-            let is_allowed = *other == module || its_tier < &tier || (tier == 1 && *its_tier == 1);
-            let is_used = code.contains(&format!("crate::{other}::"))
-                || code.contains(&format!("crate::{other};"));
-            assert!(
-                is_allowed || !is_used,
-                "{} (tier {tier}) uses {other} (tier {its_tier})",
-                file.display()
-            );
-        }
-    }
-}
-
-/// The files of the same folder that a file imports from.
-fn imports(file: &Path, files: &BTreeSet<String>) -> BTreeSet<String> {
-    let code = code_of(file);
-    let uses = code.split("use super::").skip(1);
-    let uses = uses.filter_map(|text| text.split(';').next());
-    let mut names = BTreeSet::new();
-    for used in uses {
-        // `a::{b, c}` is of a alone, `{a::{b, c}, d::e}` is of a and d.
-        let (mut depth, mut name) = (i32::from(!used.starts_with('{')), String::new());
-        for letter in used.chars().chain([',']) {
-            match letter {
-                '{' => depth += 1,
-                '}' => depth -= 1,
-                ',' if depth <= 1 => {
-                    let first = name.trim().split("::").next();
-                    names.extend(first.map(str::to_owned));
-                    name.clear();
+/// The paths that start with `crate` or `super` in a module's code, made absolute and with `use` groups expanded.
+fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
+    let starts = code
+        .match_indices("crate::")
+        .chain(code.match_indices("super::"));
+    let mut paths = Vec::new();
+    for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
+        let (mut path, mut groups, mut name) = (module.to_vec(), Vec::new(), String::new());
+        let mut previous = ' ';
+        for letter in code[start..].chars().chain([';']) {
+            if letter.is_alphanumeric() || letter == '_' {
+                name.push(letter);
+                previous = letter;
+                continue;
+            }
+            match std::mem::take(&mut name).as_str() {
+                "crate" => path.clear(),
+                "super" => drop(path.pop()),
+                "" | "self" => {}
+                name => path.push(name.to_owned()),
+            }
+            match (letter, groups.last()) {
+                (':', _) | (' ' | '\n', Some(_)) => {}
+                ('{', _) if previous == ':' => groups.push(path.len()),
+                (',' | '}', Some(&length)) => {
+                    paths.push(path.clone());
+                    path.truncate(length);
+                    groups.truncate(groups.len() - usize::from(letter == '}'));
                 }
-                letter => name.push(letter),
+                _ => break,
             }
+            previous = letter;
         }
+        paths.push(path);
     }
-    names.intersection(files).cloned().collect()
+    paths
 }
 
-#[test]
-fn files_of_a_folder_import_each_other_in_no_circle() {
-    let folders: BTreeSet<PathBuf> = modules()
-        .into_iter()
-        .filter_map(|(_, _, file)| Some(file.parent()?.to_owned()))
-        .collect();
-    let mut circles = Vec::new();
-    for folder in folders {
-        let files = fs::read_dir(&folder).unwrap();
-        let names = files.map(|file| file.unwrap().path().with_extension(""));
-        let names = names.map(|path| path.file_name().unwrap().to_str().unwrap().to_owned());
-        let names: BTreeSet<String> = names.filter(|name| name != "mod").collect();
-        let of = |name: &String| {
-            let file = folder.join(name).with_extension("rs");
-            let imports = if file.exists() {
-                imports(&file, &names)
-            } else {
-                BTreeSet::new()
+/// For each module, the siblings that it or its submodules import, each with a file that does so.
+fn sibling_imports() -> BTreeMap<String, BTreeMap<String, PathBuf>> {
+    let modules = modules();
+    let known = BTreeSet::from_iter(modules.iter().map(|(module, _)| module.join("::")));
+    let mut graph: BTreeMap<String, BTreeMap<String, PathBuf>> = BTreeMap::new();
+    for (module, file) in &modules {
+        for path in imports(module, &code_of(file)) {
+            let Some(depth) = module.iter().zip(&path).position(|(a, b)| a != b) else {
+                continue;
             };
-            (name.clone(), imports)
-        };
-        let mut left: BTreeMap<String, BTreeSet<String>> = names.iter().map(of).collect();
-        // Whoever imports none of those that are left, or is imported by none, is in no circle.
-        loop {
-            let imported: BTreeSet<String> = left.values().flatten().cloned().collect();
-            let there: BTreeSet<String> = left.keys().cloned().collect();
-            left.retain(|name, imports| imported.contains(name) && !imports.is_disjoint(&there));
-            if left.len() == there.len() {
-                break;
+            let (from, to) = (module[..=depth].join("::"), path[..=depth].join("::"));
+            // At the top level, any other name is a released path in `compat`.
+            if depth == 0 || known.contains(&to) {
+                graph.entry(from).or_default().insert(to, file.clone());
             }
         }
-        circles.extend(left.into_keys().map(|name| folder.join(name)));
     }
-    let allowed = ["notifier", "target"].map(|name| root().join("src/config/pipeline").join(name));
-    assert_eq!(circles, allowed);
+    graph
+}
+
+/// The top-level modules, in the order of `lib.rs`.
+fn top_level_modules() -> Vec<String> {
+    let lib = code_of(&root().join("src/lib.rs"));
+    let declared = lib.lines().filter_map(|line| {
+        let name = line.trim_start_matches("pub ").strip_prefix("mod ")?;
+        Some(name.strip_suffix(';')?.to_owned())
+    });
+    declared.collect()
 }
 
 #[test]
-fn pure_files_are_pure() {
+fn code_after_a_test_item_is_still_checked() {
+    let text =
+        "#[cfg(test)]\nuse a;\nuse b;\n#[cfg(test)]\nmod tests {\n    use c;\n}\n// d\nuse e;";
+    assert_eq!(without_tests(text), "use b;\nuse e;");
+}
+
+#[test]
+fn imports_are_found_in_groups_and_expressions() {
+    let module = ["a", "b"].map(str::to_owned);
+    let code = "use super::{c::{D, E}, f};\nlet x = crate::g::H { i };\nsuper::super::j::k()";
+    let found = BTreeSet::from_iter(imports(&module, code).iter().map(|path| path.join("::")));
+    for path in ["a::c::D", "a::c::E", "a::f", "g::H", "j::k"] {
+        assert!(found.contains(path), "{path} is not in {found:?}");
+    }
+}
+
+#[test]
+fn the_architecture_map_matches_the_tree() {
+    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
+    let mut mapped = Vec::new();
+    for (module, description) in rows.map(|row| row.split_once('`').unwrap()) {
+        mapped.push(module);
+        for part in description.split('`').skip(1).step_by(2) {
+            let path = root().join("src").join(module).join(part);
+            let exists = path.is_dir() || path.with_extension("rs").exists();
+            assert!(exists, "{module} has no submodule {part}");
+        }
+    }
+    assert_eq!(mapped, top_level_modules());
+}
+
+#[test]
+fn top_level_modules_import_only_earlier_ones() {
+    let (order, graph) = (top_level_modules(), sibling_imports());
+    assert!(
+        graph["standalone"].contains_key("agent"),
+        "no imports found"
+    );
+    for (position, module) in order.iter().enumerate() {
+        for (other, file) in graph.get(module).into_iter().flatten() {
+            let are_daemons = [module, other]
+                .iter()
+                .all(|it| DAEMONS.contains(&it.as_str()));
+            let is_allowed = order[..position].contains(other) && !are_daemons;
+            assert!(is_allowed, "{} imports {other}", file.display());
+        }
+    }
+}
+
+#[test]
+fn sibling_modules_have_no_import_cycle() {
+    let mut graph = sibling_imports();
+    // A module that imports none of the remaining ones, or that none of them imports, is in no cycle.
+    loop {
+        let remaining = BTreeSet::from_iter(graph.keys().cloned());
+        let imported = BTreeSet::from_iter(graph.values().flat_map(|it| it.keys().cloned()));
+        graph.retain(|module, imports| {
+            imports.retain(|other, _| remaining.contains(other));
+            imported.contains(module) && !imports.is_empty()
+        });
+        if graph.len() == remaining.len() {
+            break;
+        }
+    }
+    assert!(graph.is_empty(), "import cycles: {graph:#?}");
+}
+
+#[test]
+fn files_marked_pure_use_no_io_or_clock() {
     let mut pure = 0;
-    for (_, _, file) in modules() {
+    for (_, file) in modules() {
         let text = fs::read_to_string(&file).unwrap();
         assert!(
             !text.contains("//! Pure."),
@@ -214,30 +240,30 @@ fn pure_files_are_pure() {
         for word in IMPURE {
             assert!(
                 !code.contains(word),
-                "{} calls itself pure and has {word}",
+                "{} is marked pure but uses {word}",
                 file.display()
             );
         }
     }
     assert!(
         pure > 30,
-        "only {pure} files call themselves pure: has the marker changed?"
+        "only {pure} files are marked pure: has the marker changed?"
     );
 }
 
 #[test]
-fn only_calls_that_no_crate_makes_safe_are_unsafe() {
+fn unsafe_code_is_confined_to_the_listed_files() {
     let places = [
         "src/agent/pollsters/libvirt/sys",
         "src/agent/realtime/sys.rs",
         "src/collector/socket_activation.rs",
     ];
     for file in files_below(&root().join("src"), "rs") {
-        let may_be = places
+        let is_allowed = places
             .iter()
             .any(|place| file.starts_with(root().join(place)));
         assert!(
-            may_be || !code_of(&file).contains("unsafe"),
+            is_allowed || !code_of(&file).contains("unsafe"),
             "{} has unsafe code",
             file.display()
         );

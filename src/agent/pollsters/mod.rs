@@ -14,6 +14,7 @@ pub mod ping;
 pub mod plugins;
 pub mod schedule;
 pub mod storage;
+pub mod storage_memory;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -37,7 +38,7 @@ pub struct Context {
     /// The source's explicitly configured resource URLs, including those from `hosts_file`.
     pub resources: Vec<String>,
     /// Persistent state about gateways and libvirt.
-    pub memory: storage::SharedMemory,
+    pub memory: storage_memory::SharedMemory,
     /// Wake-up callback that makes the agent call [`Pollster::news`].
     pub bell: Bell,
     /// Time from isolation until this node resets itself; `None` without self-fencing.

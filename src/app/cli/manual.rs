@@ -10,8 +10,7 @@ use clap_mangen::Man;
 use roff::{Roff, bold, roman};
 
 use super::output;
-#[cfg(feature = "agent")]
-use crate::agent::pollsters::storage::io_probe;
+
 use crate::config::options::OPTIONS;
 use crate::config::spec::OptionSpec;
 
@@ -21,15 +20,9 @@ const GENERATE: &str = "--generate";
 /// The shells whose completions are written.
 const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
 
-/// Parses the program's arguments, and exits on a usage error or a request for help. If the process was started as the
-/// agent's I/O probe helper, runs the helper and never returns.
+/// Parses the program's arguments, and exits on a usage error or a request for help.
 pub fn arguments<Arguments: Parser>() -> Arguments {
     let words: Vec<_> = std::env::args_os().skip(1).collect();
-    #[cfg(feature = "agent")]
-    if words == [io_probe::HELPER_FLAG] {
-        io_probe::helper::run();
-        std::process::exit(0);
-    }
     if let [word, directory] = &words[..]
         && word == GENERATE
     {

@@ -8,7 +8,7 @@ use std::path::Path;
 use super::key_format::check_version;
 use crate::app::DaemonError;
 use crate::app::files::{decode_text, read_bounded};
-use crate::config::{Problem, Problems, Purpose, Settings, Severity};
+use crate::config::{Problem, Problems, Scope, Settings, Severity};
 use crate::model::is_host_name;
 use crate::transport::wire::keys::{
     HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError,
@@ -32,9 +32,9 @@ pub(crate) struct Keys {
 impl Keys {
     /// Loads the configured keys that this program uses. For an agent, also checks that the host name is valid and not
     /// generic.
-    pub(crate) fn load(settings: &Settings, purpose: Purpose) -> Result<Self, DaemonError> {
+    pub(crate) fn load(settings: &Settings, scope: Scope) -> Result<Self, DaemonError> {
         let mut keys = Keys::default();
-        let observes = matches!(purpose, Purpose::Agent | Purpose::Everything);
+        let observes = matches!(scope, Scope::Agent | Scope::Everything);
         if observes && !is_host_name(&settings.host) {
             let message = format!(
                 "{:?} is not a valid, unique host name, and collectors would reject its readings; \
@@ -51,7 +51,7 @@ impl Keys {
             keys.own = Some(load_host_key(path, &settings.host)?);
         }
         if let Some(path) = &settings.collector.trust.host_keys_file
-            && matches!(purpose, Purpose::Collector | Purpose::Everything)
+            && matches!(scope, Scope::Collector | Scope::Everything)
         {
             keys.ring = ring(path)?;
         }

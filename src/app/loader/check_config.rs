@@ -5,13 +5,13 @@ use crate::app::ConfigArgs;
 use crate::app::{DaemonError, output};
 use crate::config::DatabaseSettings;
 use crate::config::SetOption;
-use crate::config::{Loaded, Purpose};
+use crate::config::{Loaded, Scope};
 use crate::config::{LogSettings, Settings};
 
 /// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
 /// `None`.
-pub(crate) fn load(args: &ConfigArgs, purpose: Purpose) -> Result<Option<Loaded>, DaemonError> {
-    let loaded = files::load_settings(args, purpose)?;
+pub(crate) fn load(args: &ConfigArgs, scope: Scope) -> Result<Option<Loaded>, DaemonError> {
+    let loaded = files::load_settings(args, scope)?;
     if args.check_config {
         print_connection(&loaded.settings.database)?;
         print_options(&loaded.options)?;

@@ -1,74 +1,93 @@
-//! Loads the settings, pipeline and keys together, at startup and on each reload.
+//! Loads the settings, the keys and the components' own files together, at startup and on each reload.
+//!
+//! A program tells its [`Reader`] which files it has, so this module depends on none of the programs.
 
+use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
 use super::files::{self, Environment};
-#[cfg(feature = "agent")]
-use crate::agent::pipeline_file;
 use crate::app::keys::Keys;
 use crate::app::{ConfigArgs, DaemonError, secret};
 #[cfg(feature = "agent")]
-use crate::config::StorageProbeSettings;
-#[cfg(feature = "agent")]
 use crate::config::pipeline::{self, Pipeline};
-use crate::config::{Change, Draft, Loaded, Problem, Purpose, SetOption, Settings};
-#[cfg(feature = "decider")]
-use crate::failover::daemon::files::DeciderFiles;
+use crate::config::{AllSettings, Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
 use crate::model::Secret;
+
+/// Loads the pipeline and appends its warnings. The flag is `--strict`.
+#[cfg(feature = "agent")]
+type PipelineLoader = fn(&AllSettings, bool, &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
+
+/// Loads a component's files and appends their warnings.
+type FilesLoader =
+    fn(&AllSettings, &Draft, &mut Vec<Problem>) -> Result<Arc<dyn ComponentFiles>, DaemonError>;
+
+/// The contents of files that only one component understands. An error in them rejects the whole configuration.
+pub(crate) trait ComponentFiles: Any + Send + Sync {
+    /// Names what differs from the previous load.
+    fn changes_since(&self, previous: &Configuration) -> Vec<String>;
+}
 
 /// Loads one program's configuration, from the same files at startup and on each reload.
 #[derive(Clone)]
 pub(crate) struct Reader {
     args: ConfigArgs,
-    purpose: Purpose,
-    scope: fn(Draft) -> Draft,
+    scope: Scope,
     environment: Environment,
     adjust: fn(&mut Settings),
+    #[cfg(feature = "agent")]
+    load_pipeline: PipelineLoader,
+    load_files: Option<FilesLoader>,
 }
 
 /// The complete configuration in effect.
 #[derive(Clone)]
 pub(crate) struct Configuration {
-    pub(crate) settings: Arc<Settings>,
+    pub(crate) settings: Arc<AllSettings>,
     /// The pipeline. It has no sources if the process runs no agent.
     #[cfg(feature = "agent")]
     pub(crate) pipeline: Pipeline,
-    #[cfg(feature = "agent")]
-    pub(crate) storage_probes: StorageProbeSettings,
     /// The explicitly set options and their origins.
     pub(crate) options: Vec<SetOption>,
     /// The merged raw option values.
     pub(crate) texts: Draft,
     /// The host keys.
     pub(crate) keys: Keys,
-    /// The decider's files. Empty if the process runs no decider.
-    #[cfg(feature = "decider")]
-    pub(crate) decider: DeciderFiles,
+    files: Option<Arc<dyn ComponentFiles>>,
     /// The warnings and notes from loading.
     pub(in crate::app) warnings: Vec<Problem>,
     /// The digest of the pipeline file, taken just before it was read.
     pub(in crate::app) digest: PipelineDigest,
 }
 
+impl Configuration {
+    /// The files that [`Reader::with_files`] loaded, if they have this type.
+    pub(crate) fn files<F: ComponentFiles>(&self) -> Option<&F> {
+        let files: &dyn Any = self.files.as_deref()?;
+        files.downcast_ref()
+    }
+}
+
 /// The SHA-256 digest of the pipeline file. `None` if the file is unreadable or `refresh_pipeline_cfg` is off.
 pub(in crate::app) type PipelineDigest = Option<[u8; 32]>;
 
 impl Reader {
-    pub(crate) fn new(args: &ConfigArgs, purpose: Purpose) -> Self {
+    pub(crate) fn new(args: &ConfigArgs, scope: Scope) -> Self {
         Reader {
             args: args.clone(),
-            purpose,
-            scope: |draft| draft,
+            scope,
             environment: Environment::Read,
             adjust: |_| {},
+            #[cfg(feature = "agent")]
+            load_pipeline: |_, _, _| Ok(Pipeline::default()),
+            load_files: None,
         }
     }
 
     /// A reader of this file that ignores the environment.
-    pub(crate) fn for_file_only(file: PathBuf, purpose: Purpose) -> Self {
+    pub(crate) fn for_file_only(file: PathBuf, scope: Scope) -> Self {
         let args = ConfigArgs {
             config_file: vec![file],
             config_dir: Vec::new(),
@@ -77,27 +96,31 @@ impl Reader {
         };
         Reader {
             environment: Environment::Ignored,
-            ..Reader::new(&args, purpose)
+            ..Reader::new(&args, scope)
         }
     }
 
-    /// The reader of `compute-ha decide`.
-    #[cfg(feature = "decider")]
-    pub(crate) fn for_decider(args: &ConfigArgs) -> Self {
-        Reader::new(args, Purpose::Operator).deciding()
+    /// Also loads the agent's pipeline.
+    #[cfg(feature = "agent")]
+    pub(crate) fn with_pipeline(self, load_pipeline: PipelineLoader) -> Self {
+        Reader {
+            load_pipeline,
+            ..self
+        }
     }
 
-    /// Makes an operator's reader read `[decider]` too.
-    #[cfg(feature = "decider")]
-    pub(crate) fn deciding(self) -> Self {
-        let scope = Draft::for_decider;
-        Reader { scope, ..self }
+    /// Also loads a component's own files.
+    pub(crate) fn with_files(self, load: FilesLoader) -> Self {
+        Reader {
+            load_files: Some(load),
+            ..self
+        }
     }
 
     /// The telemetry secret; empty for the decider, which neither signs nor verifies.
     pub(in crate::app) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
-        match self.purpose {
-            Purpose::Operator => Ok(Secret::default()),
+        match self.scope {
+            Scope::Decider => Ok(Secret::default()),
             _ => secret::telemetry_secret(settings),
         }
     }
@@ -109,7 +132,7 @@ impl Reader {
 
     /// Loads the configuration at startup. Prints warnings to stderr, because logging has not started yet.
     pub(crate) fn read(&self) -> Result<Configuration, DaemonError> {
-        let loaded = files::load(&self.args, self.purpose, self.scope, self.environment)?;
+        let loaded = files::load(&self.args, self.scope, self.environment)?;
         files::print(&loaded.warnings);
         let printed = loaded.warnings.len();
         let configuration = self.complete(loaded)?;
@@ -123,7 +146,7 @@ impl Reader {
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
-        let loaded = files::load(&self.args, self.purpose, self.scope, self.environment)?;
+        let loaded = files::load(&self.args, self.scope, self.environment)?;
         let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
         let new = self.complete(loaded)?;
         #[cfg(feature = "agent")]
@@ -133,14 +156,13 @@ impl Reader {
         if running.keys != new.keys {
             change.live.push("host keys".to_owned());
         }
-        #[cfg(feature = "decider")]
-        change
-            .live
-            .extend(new.decider.changes_since(&running.decider));
+        if let Some(files) = &new.files {
+            change.live.extend(files.changes_since(running));
+        }
         Ok((new, change))
     }
 
-    /// Loads the files that the settings refer to: keys, pipeline and the decider's files.
+    /// Loads the files that the settings refer to: keys, pipeline and a component's own.
     fn complete(&self, loaded: Loaded) -> Result<Configuration, DaemonError> {
         let Loaded {
             mut settings,
@@ -149,31 +171,23 @@ impl Reader {
             texts,
         } = loaded;
         (self.adjust)(&mut settings);
-        let keys = Keys::load(&settings, self.purpose)?;
-        let has_agent = matches!(self.purpose, Purpose::Agent | Purpose::Everything);
+        let keys = Keys::load(&settings, self.scope)?;
+        let has_agent = matches!(self.scope, Scope::Agent | Scope::Everything);
         // Only an agent has a pipeline file to watch.
         settings.refresh_pipeline_cfg &= has_agent;
         // Take the digest before reading, so that the next check detects any later change.
         let digest = pipeline_digest(&settings);
+        let settings = Arc::new(AllSettings::new(settings, &texts));
         #[cfg(feature = "agent")]
-        let storage_probes = StorageProbeSettings::from_draft(&texts);
-        #[cfg(feature = "agent")]
-        let pipeline = match has_agent {
-            true => {
-                pipeline_file::load(&settings, &storage_probes, self.args.strict, &mut warnings)?
-            }
-            false => Pipeline::default(),
-        };
-        #[cfg(feature = "decider")]
-        let decider = DeciderFiles::load(&texts, &settings.host, &mut warnings)?;
+        let pipeline = (self.load_pipeline)(&settings, self.args.strict, &mut warnings)?;
+        let files = self
+            .load_files
+            .map(|load| load(&settings, &texts, &mut warnings));
         Ok(Configuration {
-            #[cfg(feature = "decider")]
-            decider,
-            settings: Arc::new(settings),
+            files: files.transpose()?,
+            settings,
             #[cfg(feature = "agent")]
             pipeline,
-            #[cfg(feature = "agent")]
-            storage_probes,
             options,
             texts,
             keys,

@@ -10,8 +10,8 @@ use super::defaults;
 use crate::app::cli::args::SYSTEM_CONFIG;
 use crate::app::{ConfigArgs, DaemonError, output};
 use crate::config::{
-    BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems, Purpose,
-    SECRET_BYTES_MAX, SecretText, Settings, Severity,
+    BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
+    SECRET_BYTES_MAX, Scope, SecretText, Settings, Severity,
 };
 
 /// The environment variable in which systemd passes the unit's credentials directory.
@@ -27,18 +27,17 @@ pub(super) enum Environment {
 }
 
 /// Loads the configuration from files, credentials and the environment, and prints its warnings to stderr.
-pub fn load_settings(args: &ConfigArgs, purpose: Purpose) -> Result<Loaded, DaemonError> {
-    let loaded = load(args, purpose, |draft| draft, Environment::Read)?;
+pub fn load_settings(args: &ConfigArgs, scope: impl Into<Scope>) -> Result<Loaded, DaemonError> {
+    let loaded = load(args, scope.into(), Environment::Read)?;
     print(&loaded.warnings);
     Ok(loaded)
 }
 
 /// Loads and validates the configuration without printing anything. In increasing precedence: files in the order given,
-/// files in directories, systemd credentials, and the environment. `scope` can change which sections the program uses.
+/// files in directories, systemd credentials, and the environment.
 pub(super) fn load(
     args: &ConfigArgs,
-    purpose: Purpose,
-    scope: fn(Draft) -> Draft,
+    scope: Scope,
     environment: Environment,
 ) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
@@ -60,7 +59,7 @@ pub(super) fn load(
         environment: &environment,
         strict: args.strict,
     };
-    let draft = scope(Draft::read(purpose, &inputs));
+    let draft = Draft::read(scope, &inputs);
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .iter()

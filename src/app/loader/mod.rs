@@ -1,4 +1,4 @@
-//! Loads the configuration and pipeline files from disk and prints the `--check-config` report.
+//! Loads the configuration files from disk and prints the `--check-config` report.
 
 pub(crate) mod check_config;
 pub(crate) mod configuration;

@@ -14,7 +14,7 @@ use tokio::task::JoinHandle;
 
 use self::api::{Gnocchi, SendError};
 use crate::app::Configuration;
-use crate::config::{CatalogSettings, Dispatcher};
+use crate::config::Dispatcher;
 use crate::db::Database;
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
@@ -59,7 +59,7 @@ pub(super) async fn spawn(
     let _ = database.claim_gnocchi(None).await;
     let sender = Sender {
         database,
-        gnocchi: Gnocchi::new(settings, CatalogSettings::from_draft(&configuration.texts)),
+        gnocchi: Gnocchi::new(settings, configuration.settings.catalog.clone()),
         settled: 0,
         size: BATCH_SAMPLES_MAX,
     };

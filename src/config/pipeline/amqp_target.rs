@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use super::target::{ParsedUrl, Publisher, PublisherError, UrlWarning};
+use super::url_problem::{PublisherError, UrlWarning};
 
 /// Maximum length of a topic. A queue name is limited to 255 bytes and includes the suffix `.sample`.
 const TOPIC_CHARS_MAX: usize = 200;
@@ -48,7 +48,10 @@ pub enum Policy {
 
 impl NotifierTarget {
     /// Parses the text after `notifier://`. `topic` is the default topic.
-    pub(super) fn parse(rest: &str, topic: &str) -> Result<ParsedUrl, PublisherError> {
+    pub(super) fn parse(
+        rest: &str,
+        topic: &str,
+    ) -> Result<(Self, Vec<UrlWarning>), PublisherError> {
         let rest = rest.split('#').next().unwrap_or_default();
         let (before, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (authority, url_path) = before.split_once('/').unwrap_or((before, ""));
@@ -73,10 +76,7 @@ impl NotifierTarget {
             }
         }
         let target = NotifierTarget::new(&options, topic, &mut warnings)?;
-        Ok(ParsedUrl {
-            publisher: Publisher::Notifier(target),
-            warnings,
-        })
+        Ok((target, warnings))
     }
 
     fn new(
@@ -161,6 +161,7 @@ fn shown(text: &str) -> String {
 mod tests {
     use proptest::prelude::*;
 
+    use super::super::target::{ParsedUrl, Publisher};
     use super::*;
 
     const TOPIC: &str = "metering_ha";

@@ -17,6 +17,7 @@ mod known;
 mod meters;
 mod reader;
 mod target;
+mod url_problem;
 mod yaml;
 
 pub use amqp_target::{NotifierTarget, Policy};

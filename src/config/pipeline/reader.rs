@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use serde_saphyr::Spanned;
 
-use super::target::{ParsedUrl, UrlWarning};
+use super::target::ParsedUrl;
+use super::url_problem::UrlWarning;
 use super::yaml::{Kind, Node, line_of};
 use super::{
     Against, KEYS, MeterFilter, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,

@@ -42,14 +42,6 @@ impl FromRow for StoredSample {
     }
 }
 
-/// Reads the lowest and highest sample ID; 0 if there are no samples.
-pub(crate) async fn sample_range(session: &mut DbSession) -> Result<(i64, i64), StoreError> {
-    let text = "SELECT coalesce(min(id), 0), coalesce(max(id), 0) FROM sample";
-    session
-        .fetch_one("failed to read the sample ID range", text, values![])
-        .await
-}
-
 /// Reads up to `limit` samples with `after < id <= until`, in ID order.
 pub(crate) async fn samples_between(
     session: &mut DbSession,

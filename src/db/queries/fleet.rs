@@ -432,7 +432,7 @@ mod tests {
         for (text, first) in [
             (path, "SEARCH path USING PRIMARY KEY (observer=?)"),
             (round, "SEARCH round USING PRIMARY KEY (observer=?)"),
-            (who, "SEARCH who USING PRIMARY KEY (observer=?)"),
+            (who, "SEARCH agent USING PRIMARY KEY (observer=?)"),
             (state, "SEARCH state USING PRIMARY KEY (observer=?)"),
             (of_meter.into_sql_str(), brief),
             (states(Extent::Brief), brief),
@@ -440,7 +440,7 @@ mod tests {
                 states(Extent::Whole),
                 "SEARCH state USING PRIMARY KEY (observer>?)",
             ),
-            (observers(), "SCAN who"),
+            (observers(), "SCAN agent"),
             (paths(), "SCAN path"),
             (ROUNDS.into_sql_str(), "SCAN round"),
         ] {

@@ -22,6 +22,7 @@ use self::search::{Resources, Samples};
 pub use self::timeline::CHANGES_MAX;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
+use super::write::export_lease;
 use crate::model::{
     ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime,
 };
@@ -121,7 +122,7 @@ impl Database {
 
     /// The lowest and highest sample ID; 0 if there are no samples.
     pub async fn sample_range(&self) -> Result<(i64, i64), StoreError> {
-        with_reader!(self, |session| export::sample_range(session))
+        with_reader!(self, |session| export_lease::sample_range(session))
     }
 
     /// Up to `limit` samples with `range.0 < id <= range.1`, in ID order.

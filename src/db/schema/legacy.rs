@@ -74,7 +74,7 @@ pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> 
 }
 
 /// The hosts known at the migration that have neither authenticated nor been forgotten since.
-pub(super) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+pub(in crate::db) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     if !Installed::read(session).await?.has_table("ha_legacy_host") {
         return Ok(Vec::new());
     }

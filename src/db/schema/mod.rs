@@ -7,12 +7,11 @@
 //! MySQL cannot roll back DDL. Every step is therefore repeatable and is recorded only after it
 //! has finished, and the next run completes an interrupted one.
 
-mod api;
 mod ceilometer;
 pub(crate) mod conditions;
 pub(crate) mod host_view;
 mod info;
-mod legacy;
+pub(super) mod legacy;
 mod migrations;
 mod versions;
 pub(crate) mod view;
@@ -81,7 +80,7 @@ pub(crate) async fn dbsync(target: &DbTarget) -> Result<Vec<String>, StoreError>
 }
 
 /// Runs [`dbsync`] if the schema exists and is outdated. An up-to-date database is only read.
-async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError> {
+pub(super) async fn upgrade(target: &DbTarget) -> Result<Vec<String>, StoreError> {
     let mut session = target.connect(Access::Read).await?;
     let installed = Installed::read(&mut session).await?;
     let pending = migrations::pending(&mut session, &installed).await?;

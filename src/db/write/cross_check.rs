@@ -23,7 +23,7 @@ const CONTRADICTION_MICROS: i64 = 1_000_000;
 
 /// The rows that need to change.
 #[derive(Debug, Default)]
-pub(super) struct Corrections {
+pub(in crate::db) struct Corrections {
     /// All aliases with their agents, if they differ from the stored ones.
     aliases: Option<BTreeSet<(String, String)>>,
     /// New values of `ha_liveness.ping_failed_at`.
@@ -31,13 +31,13 @@ pub(super) struct Corrections {
 }
 
 impl Corrections {
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::db) fn is_empty(&self) -> bool {
         self.aliases.is_none() && self.ping_failed.is_empty()
     }
 }
 
 /// Finds the rows that need to change.
-pub(super) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
+pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
     let operation = "failed to compare external probes with agent readings";
     let text =
         "SELECT observer, host, verdict, since FROM ha_present WHERE meter = 'host.connectivity'";
@@ -88,7 +88,10 @@ pub(super) async fn find(session: &mut DbSession) -> Result<Corrections, StoreEr
 
 impl Transaction {
     /// Applies what [`find`] returned.
-    pub(super) async fn correct(&mut self, corrections: Corrections) -> Result<(), StoreError> {
+    pub(in crate::db) async fn correct(
+        &mut self,
+        corrections: Corrections,
+    ) -> Result<(), StoreError> {
         if let Some(aliases) = corrections.aliases {
             let text = "DELETE FROM ha_host_alias";
             self.session.run(ALIASES.operation, text, vec![]).await?;

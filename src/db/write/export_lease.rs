@@ -4,7 +4,7 @@
 
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
-use crate::db::queries::export::sample_range;
+use crate::db::session::DbSession;
 use crate::db::session::values;
 
 /// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
@@ -40,4 +40,12 @@ impl Transaction {
         self.session.run(operation, text, values).await?;
         Ok(Some(sent))
     }
+}
+
+/// Reads the lowest and highest sample ID; 0 if there are no samples.
+pub(crate) async fn sample_range(session: &mut DbSession) -> Result<(i64, i64), StoreError> {
+    let text = "SELECT coalesce(min(id), 0), coalesce(max(id), 0) FROM sample";
+    session
+        .fetch_one("failed to read the sample ID range", text, values![])
+        .await
 }

@@ -45,7 +45,7 @@ pub struct ListeningCollector {
     /// The collector's name.
     collector: String,
     /// The machine that the collector runs on.
-    pub(super) host: String,
+    pub(in crate::db) host: String,
     /// When the newest heartbeat that this process wrote was sent, by the database's clock.
     written: Option<i64>,
     /// The period of the collector's own heartbeats, which the database cannot hold while a migration is pending.

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use sha2::{Digest, Sha256};
 
 use crate::app::DaemonError;
-use crate::app::loader::files::read_bounded;
+use crate::app::files::read_bounded;
+use crate::app::{ComponentFiles, Configuration};
+use crate::config::AllSettings;
 use crate::config::spec::OptionSpec;
-use crate::config::{
-    DeciderSettings, Draft, FILE_BYTES_MAX, NotifySettings, Problem, Problems, Severity,
-};
+use crate::config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
 use crate::failover::fence::DevicesFile;
 use crate::failover::notify::Channel;
 use crate::failover::nova::Nova;
@@ -33,14 +33,11 @@ pub(crate) struct DeciderFiles {
 impl DeciderFiles {
     /// Reads the files and reports all their problems together. It contacts no server.
     pub(crate) fn load(
+        all: &AllSettings,
         draft: &Draft,
-        host: &str,
         warnings: &mut Vec<Problem>,
-    ) -> Result<Self, DaemonError> {
-        if !draft.has_decider() {
-            return Ok(DeciderFiles::default());
-        }
-        let settings = DeciderSettings::from_draft(draft);
+    ) -> Result<Arc<dyn ComponentFiles>, DaemonError> {
+        let settings = &all.decider;
         let (clouds_option, devices_option) = (
             &DeciderSettings::clouds_file,
             &DeciderSettings::fence_devices_file,
@@ -71,8 +68,8 @@ impl DeciderFiles {
             file.map_err(|it| fail(devices_option, Chain(&it).to_string()))
                 .ok()
         });
-        let notifications = NotifySettings::from_draft(draft);
-        let channels = Channel::load_all(&notifications, host);
+        let notifications = all.notify.clone();
+        let channels = Channel::load_all(&notifications, &all.host);
         let channels = channels.map_err(|it| errors.extend(it)).unwrap_or_default();
         let (password, url) = (
             notifications.smtp_password_file,
@@ -102,16 +99,23 @@ impl DeciderFiles {
                 "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
             warn(devices_option, message.to_owned());
         }
-        Ok(DeciderFiles {
+        Ok(Arc::new(DeciderFiles {
             nova,
             devices: file,
             channels,
             digests: [clouds, devices, password, url].map(|path| digest(&path?)),
-        })
+        }))
     }
 
-    /// Returns the names of the files whose contents differ from `old`.
-    pub(crate) fn changes_since(&self, old: &DeciderFiles) -> Vec<String> {
+    /// The files of a configuration. They are empty unless its reader uses [`DeciderFiles::load`].
+    pub(super) fn of(configuration: &Configuration) -> Self {
+        configuration.files().cloned().unwrap_or_default()
+    }
+}
+
+impl ComponentFiles for DeciderFiles {
+    fn changes_since(&self, previous: &Configuration) -> Vec<String> {
+        let old = DeciderFiles::of(previous);
         let names = [
             "OpenStack credentials",
             "fence devices",

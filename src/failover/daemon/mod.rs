@@ -57,7 +57,7 @@ use crate::app::{
     ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
     process_metrics, reload, signals,
 };
-use crate::config::DeciderSettings;
+use crate::config::Scope;
 pub use crate::failover::evidence::{Evidence, Pass, Topology};
 use crate::model::{Secret, Shared};
 use crate::support::metrics::{self, Metrics};
@@ -72,11 +72,15 @@ pub const METRICS: &[Metrics] = &[
     outbox::METRICS,
 ];
 
+fn reader(args: &ConfigArgs) -> Reader {
+    Reader::new(args, Scope::Decider).with_files(DeciderFiles::load)
+}
+
 /// Runs the decider until SIGTERM or SIGINT.
 pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let hangups = Hangups::listen(&runtime)?;
-    let reader = Reader::for_decider(args);
+    let reader = reader(args);
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
@@ -85,7 +89,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         check_config::print_log(&settings.log)?;
         return check_config::print_options(&configuration.options);
     }
-    let address = DeciderSettings::from_draft(&configuration.texts).http_listen;
+    let address = settings.decider.http_listen;
     let end = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(&settings, None, &[])?);
     runtime.block_on(async {

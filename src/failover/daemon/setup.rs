@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::app::{Configuration, DaemonError, output};
-use crate::config::{DeciderSettings, NotifySettings};
+use crate::config::NotifySettings;
 use crate::failover::core::Policy;
 use crate::failover::daemon::DeciderFiles;
 use crate::failover::evidence::Topology;
@@ -22,13 +22,13 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn new(configuration: &Configuration) -> Self {
-        let settings = DeciderSettings::from_draft(&configuration.texts);
+        let settings = &configuration.settings.decider;
         Setup {
-            policy: settings.policy(),
-            topology: Topology::from(&settings),
-            files: configuration.decider.clone(),
-            notifications: NotifySettings::from_draft(&configuration.texts),
-            stop_file: settings.stop_file,
+            policy: Policy::from(settings),
+            topology: Topology::from(settings),
+            files: DeciderFiles::of(configuration),
+            notifications: configuration.settings.notify.clone(),
+            stop_file: settings.stop_file.clone(),
             journal_time_to_live: settings.journal_time_to_live,
         }
     }
@@ -46,17 +46,25 @@ impl Setup {
 
 /// Prints what the decider would do with this configuration.
 pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
-    let settings = DeciderSettings::from_draft(&configuration.texts);
-    let files = &configuration.decider;
+    let settings = &configuration.settings.decider;
+    let files = DeciderFiles::of(configuration);
     output::print_line!("decider in {} mode", settings.mode)?;
     for entry in &settings.cluster_modes {
         output::print_line!("  cluster {:?} in {} mode", entry.cluster, entry.mode)?;
     }
-    match settings.clouds_file.filter(|_| files.nova.is_some()) {
+    match settings
+        .clouds_file
+        .as_ref()
+        .filter(|_| files.nova.is_some())
+    {
         Some(path) => output::print_line!("  OpenStack credentials from {}", path.display())?,
         None => output::print_line!("  no OpenStack credentials")?,
     }
-    match files.devices.as_ref().zip(settings.fence_devices_file) {
+    match files
+        .devices
+        .as_ref()
+        .zip(settings.fence_devices_file.as_ref())
+    {
         Some((file, path)) => {
             let (path, hosts) = (path.display(), file.host_names().count());
             output::print_line!("  fence devices from {path}; hosts: {hosts}")?;

@@ -8,7 +8,7 @@ use super::upstart_job::{Job, Source};
 use crate::app::{ConfigArgs, DaemonError, files, output, signals};
 use crate::config::pipeline::{self, Against, DEFAULT_UDP_PORT, KnownMeters, Pipeline, Publisher};
 use crate::config::{
-    self, ConfigText, DatabaseSettings, Loaded, Problem, Purpose, SetOption, Settings,
+    self, ConfigText, DatabaseSettings, Loaded, Problem, Scope, SetOption, Settings,
 };
 use crate::db::{Database, StoreError};
 use crate::model::Secret;
@@ -87,26 +87,22 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     };
     let texts = read_sources(config, args, &mut job)?;
     // This pass only reads the options. Problems are reported below, once the daemon is identified.
-    let found = load(&texts, Purpose::Agent, false, "")?;
+    let found = load(&texts, Scope::Agent, false, "")?;
     let has_gateways = !found.settings.compute.storage_server_address.is_empty();
-    let purpose = match has_gateways {
-        true => Purpose::Agent,
-        false => job.purpose.unwrap_or(Purpose::Collector),
+    let scope = match has_gateways {
+        true => Scope::Agent,
+        false => job.scope.unwrap_or(Scope::Collector),
     };
-    let is_collector = purpose == Purpose::Collector
-        || job.purpose == Some(Purpose::Collector)
+    let is_collector = scope == Scope::Collector
+        || job.scope == Some(Scope::Collector)
         || option(&found, "connection").is_some_and(|option| !option.is_default);
-    let is_agent = purpose == Purpose::Agent && job.purpose != Some(Purpose::Collector);
-    let purpose = if is_agent {
-        purpose
-    } else {
-        Purpose::Collector
-    };
+    let is_agent = scope == Scope::Agent && job.scope != Some(Scope::Collector);
+    let scope = if is_agent { scope } else { Scope::Collector };
     let secret = option(&found, "telemetry_secret");
     let lacks_secret = secret.is_none() && option(&found, "telemetry_secret_file").is_none();
     let defaults = [(is_collector, PORT), (lacks_secret, SECRET)];
     let defaults: String = defaults.iter().filter(|it| it.0).map(|it| it.1).collect();
-    let mut old = load(&texts, purpose, config.strict, &defaults)?;
+    let mut old = load(&texts, scope, config.strict, &defaults)?;
     // The effective URL includes oslo.db's connection_parameters.
     for option in old
         .options
@@ -118,7 +114,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let kept = kept(&old.options);
     let (path, text) = (PathBuf::from(CONFIGURATION), configuration(&kept));
     let mut written = vec![(CONFIGURATION, text.clone())];
-    let new = config::load(purpose, &[ConfigText { path, text }], &[], "", false)
+    let new = config::load(scope, &[ConfigText { path, text }], &[], "", false)
         .map_err(DaemonError::Config)?;
     print_options(&kept, &old, &new)?;
 
@@ -282,7 +278,7 @@ fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
 /// Loads the original's files on top of `defaults`, the original's defaults that differ from this project's.
 fn load(
     texts: &[ConfigText],
-    purpose: Purpose,
+    scope: Scope,
     strict: bool,
     defaults: &str,
 ) -> Result<Loaded, DaemonError> {
@@ -291,7 +287,7 @@ fn load(
         let path = texts.first().map(|first| first.path.clone());
         let path = path.unwrap_or_default();
         let files = [&[ConfigText { path, text }], texts].concat();
-        config::load(purpose, &files, &[], "", strict)
+        config::load(scope, &files, &[], "", strict)
     };
     let meaning = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
     load_over(meaning.clone())

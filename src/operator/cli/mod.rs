@@ -25,7 +25,7 @@ use crate::app::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
 use crate::config::pipeline::Publisher;
-use crate::config::{Loaded, Purpose, Settings};
+use crate::config::{Loaded, Scope, Settings};
 use crate::db::{Database, StoreError};
 use crate::support::text::printable;
 use crate::transport::wire::Signing;
@@ -35,7 +35,7 @@ fn run(
     config: &ConfigArgs,
     command: impl AsyncFnOnce(&Settings) -> Result<(), DaemonError>,
 ) -> Result<(), DaemonError> {
-    match check_config::load(config, Purpose::Operator)? {
+    match check_config::load(config, Scope::Operator)? {
         Some(loaded) => signals::runtime()?.block_on(command(&loaded.settings)),
         None => Ok(()),
     }
@@ -66,7 +66,7 @@ fn send(
         &Stop,
     ) -> Result<(String, Sent), DaemonError>,
 ) -> Result<(), DaemonError> {
-    let Loaded { settings, .. } = files::load_settings(config, Purpose::Wire)?;
+    let Loaded { settings, .. } = files::load_settings(config, Scope::Wire)?;
     let local_url = || {
         // A wildcard address is not a valid destination, so fall back to localhost.
         let address = settings.collector.udp_address;

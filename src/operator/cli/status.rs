@@ -13,8 +13,8 @@ use crate::db::Database;
 use crate::failover::core::Incident;
 use crate::failover::journal::Journal;
 use crate::model::Secret;
+use crate::operator::incident_summary::{FleetWithIncidents, summarize};
 use crate::status::FleetStatus;
-use crate::status::open_incidents::{FleetWithIncidents, stories};
 use crate::status::table::{render_problems_with, render_status};
 use crate::support::log::Chain;
 
@@ -91,7 +91,7 @@ async fn open_incidents(connection: &Secret) -> Vec<Incident> {
 }
 
 fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<String, DaemonError> {
-    let incidents = &stories(open, &fleet.problems);
+    let incidents = &summarize(open, &fleet.problems);
     if !args.problems {
         let all = FleetWithIncidents { fleet, incidents };
         return format::text(args.format, &all, |options| {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::config::Purpose;
+use crate::config::Scope;
 use crate::config::lookup::find_by_any_name;
 use crate::config::spec::{DEFAULT, Form};
 
@@ -16,7 +16,7 @@ const VARIABLE_BYTES_MAX: usize = 4096;
 #[derive(Debug, Default)]
 pub(super) struct Job {
     /// The daemon, if the job names it.
-    pub(super) purpose: Option<Purpose>,
+    pub(super) scope: Option<Scope>,
     /// Configuration in the order in which oslo.config reads it.
     pub(super) sources: Vec<Source>,
     /// The other command-line options, in the syntax of a configuration file.
@@ -103,7 +103,7 @@ impl Job {
     }
 
     fn read_command(&mut self, words: &[String]) {
-        self.purpose = words.iter().rev().find_map(|word| daemon(word));
+        self.scope = words.iter().rev().find_map(|word| daemon(word));
         // Earlier options belong to a wrapper such as start-stop-daemon or su.
         let start = words.iter().position(|word| word == "--");
         let start = start.or_else(|| words.iter().position(|word| daemon(word).is_some()));
@@ -171,14 +171,14 @@ impl Job {
     }
 }
 
-fn daemon(word: &str) -> Option<Purpose> {
+fn daemon(word: &str) -> Option<Scope> {
     let name = word
         .rsplit(['/', '='])
         .next()?
         .strip_prefix("ceilometer-")?;
     match name.trim_end_matches("-ha") {
-        "collector" => Some(Purpose::Collector),
-        "polling" | "agent-compute" => Some(Purpose::Agent),
+        "collector" => Some(Scope::Collector),
+        "polling" | "agent-compute" => Some(Scope::Agent),
         _ => None,
     }
 }

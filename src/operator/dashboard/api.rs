@@ -15,16 +15,16 @@ use tokio::task::block_in_place;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
 use utoipa::{Modify, OpenApi, ToSchema};
 
+use super::api_response::{ApiError, Pagination, json};
 use super::events::EventQuery;
 use super::failover::open_incidents;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use crate::model::{UtcTime, parse_time_range};
+use crate::operator::incident_summary::{FleetWithIncidents, summarize};
 use crate::status::i18n::Language;
-use crate::status::open_incidents::{FleetWithIncidents, stories};
 use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView};
-use crate::support::text;
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
 #[derive(OpenApi)]
@@ -53,17 +53,6 @@ impl Modify for Token {
 static DESCRIPTION: LazyLock<String> =
     LazyLock::new(|| Api::openapi().to_json().unwrap_or_default());
 
-/// An error response (RFC 9457 problem details).
-#[derive(Debug, Serialize, ToSchema)]
-pub(super) struct ApiError {
-    /// HTTP reason phrase.
-    title: &'static str,
-    /// HTTP status code.
-    status: u16,
-    /// The cause of the error.
-    detail: String,
-}
-
 /// Get a snapshot of the fleet, as `compute-ha status --format json` prints it.
 #[utoipa::path(
     get,
@@ -82,39 +71,12 @@ pub(super) async fn fleet(
     let (snapshot, open) = (snapshot?, open_incidents(&failover));
     let response = async {
         let fleet = &cache.fleet(&snapshot).await?;
-        let incidents = &stories(open, &fleet.problems);
+        let incidents = &summarize(open, &fleet.problems);
         block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
     };
     let mut hasher = DefaultHasher::new();
     (snapshot.full_fingerprint, open).hash(&mut hasher);
     with_etag(hasher.finish(), &headers, response).await
-}
-
-/// Pagination parameters.
-#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
-#[into_params(parameter_in = Query)]
-#[serde(default)]
-pub(super) struct Pagination {
-    /// Maximum number of results. Default: no limit.
-    limit: Option<u32>,
-    /// Pagination marker: the last name or UUID of the previous page.
-    after: String,
-}
-
-impl Pagination {
-    /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
-    pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
-        let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
-        let rest = all.get(begin..).unwrap_or_default();
-        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok());
-        let last = limit.and_then(|limit| rest.get(limit.checked_sub(1)?));
-        let end = match (limit, last) {
-            (Some(0), _) => 0,
-            (_, Some(last)) => rest.partition_point(|one| name(one) <= name(last)),
-            _ => rest.len(),
-        };
-        rest.get(..end).unwrap_or_default()
-    }
 }
 
 /// A host with its details.
@@ -428,36 +390,4 @@ async fn with_etag(
         response,
     )
         .into_response())
-}
-
-pub(super) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
-    let text = text::json(value);
-    let text =
-        text.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
-    Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
-}
-
-impl ApiError {
-    pub(super) fn new(status: StatusCode, detail: &str) -> Self {
-        ApiError {
-            title: status.canonical_reason().unwrap_or_default(),
-            status: status.as_u16(),
-            detail: detail.to_owned(),
-        }
-    }
-}
-
-/// Converts a database read error into a 503 response.
-impl From<Arc<str>> for ApiError {
-    fn from(why: Arc<str>) -> Self {
-        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, &why)
-    }
-}
-
-impl IntoResponse for ApiError {
-    fn into_response(self) -> Response {
-        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-        let kind = [(CONTENT_TYPE, "application/problem+json")];
-        (status, kind, text::json(&self).unwrap_or_default()).into_response()
-    }
 }

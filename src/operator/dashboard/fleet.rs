@@ -12,9 +12,9 @@ use serde::Deserialize;
 
 use super::context::Context;
 use super::failover::{
-    FailoverResult, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
-    overview,
+    host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents, overview,
 };
+use super::failover_cache::FailoverResult;
 use super::layout::{
     self, NaturalKey, class_of, host_link, host_path, live_duration, maintenance_badge,
     natural_key, state_label, table, url_encode, with_code,

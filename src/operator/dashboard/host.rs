@@ -5,7 +5,8 @@
 use maud::{Markup, html};
 
 use super::context::Context;
-use super::failover::{FailoverResult, host_badges, incident_of, open_incidents, overview};
+use super::failover::{host_badges, incident_of, open_incidents, overview};
+use super::failover_cache::FailoverResult;
 use super::layout::{
     self, host_link, live_duration, maintenance_badge, natural_key, table, with_code,
 };

@@ -5,6 +5,11 @@
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::LazyLock;
 
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::http::header::VARY;
+use axum::response::{IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
 use super::context::Context;
@@ -216,6 +221,12 @@ pub(super) fn natural_key(name: &str) -> NaturalKey<'_> {
         rest = after;
     }
     parts
+}
+
+/// The page, or an error page if the database could not be read.
+pub(super) fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
+    let page = page.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, no_database(cx, &error)));
+    ([(VARY, "accept-language")], page).into_response()
 }
 
 #[cfg(test)]

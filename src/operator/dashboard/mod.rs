@@ -6,12 +6,15 @@
 
 mod access;
 mod api;
+mod api_response;
 mod axis;
 mod chart;
 mod context;
 mod coverage;
+mod coverage_cache;
 mod events;
 mod failover;
+mod failover_cache;
 mod fleet;
 mod host;
 mod layout;
@@ -28,13 +31,13 @@ mod tracker;
 use crate::app::signals::{Hangups, ShutdownSignals};
 use crate::app::systemd::Service;
 use crate::app::{ConfigArgs, DaemonError, check_config, process, signals};
-use crate::config::{Loaded, Purpose};
+use crate::config::{Loaded, Scope};
 
 pub(crate) use self::server::Dashboard;
 
 /// Serves the dashboard until a termination signal arrives.
 pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = check_config::load(config, Purpose::Operator)? else {
+    let Some(Loaded { settings, .. }) = check_config::load(config, Scope::Operator)? else {
         return Ok(());
     };
     let Some(address) = settings.dashboard.http_listen else {

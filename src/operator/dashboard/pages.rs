@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
-use axum::http::header::VARY;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use serde::Deserialize;
 
 use super::axis::{Span, TimeAxis};
 use super::context::Context;
 use super::events::EventQuery;
 use super::fleet::Filter;
+use super::layout::respond;
 use super::series::{HostData, shifted};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
-use super::{events, fleet, host, layout, pipeline};
+use super::{events, fleet, host, pipeline};
 use crate::model::{StateRow, UtcTime};
 use crate::status::HostView;
 use crate::status::identity::CLOCK_OFF_SECONDS;
@@ -96,17 +96,6 @@ pub(super) async fn pipeline(cx: Context, State(cache): State<Arc<SnapshotCache>
         Ok(pipeline::page(cx, &snapshot, &cache.key_users().await?))
     };
     respond(cx, page.await)
-}
-
-/// The page, or an error page if the database could not be read.
-pub(super) fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
-    let page = page.map_err(|error| {
-        (
-            StatusCode::SERVICE_UNAVAILABLE,
-            layout::no_database(cx, &error),
-        )
-    });
-    ([(VARY, "accept-language")], page).into_response()
 }
 
 async fn history(

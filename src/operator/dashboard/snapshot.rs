@@ -12,8 +12,8 @@ use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
 
-use super::coverage::CoverageCache;
-use super::failover::FailoverCache;
+use super::coverage_cache::CoverageCache;
+use super::failover_cache::FailoverCache;
 use super::tracker::{CHUNK_HOSTS, Overview, Tracker};
 use crate::db::{Database, StoreError, key_users};
 use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};

@@ -5,7 +5,8 @@
 use serde::Serialize;
 
 use super::Check;
-use crate::support::text::{self, sanitize};
+use crate::status::i18n;
+use crate::support::text::sanitize;
 
 /// Maximum number of hosts that a finding names; the rest are only counted. An operator starts with the first ones, and
 /// a fault on more hosts than this has a common cause.
@@ -137,7 +138,7 @@ impl Finding {
 
 /// Lists the first `shown` names and counts the rest.
 pub fn some_of(names: &[String], shown: usize) -> String {
-    text::some_of(names.iter().map(|name| (name.clone(), 1)), shown)
+    i18n::some_of(names.iter().map(|name| (name.clone(), 1)), shown)
 }
 
 #[cfg(test)]

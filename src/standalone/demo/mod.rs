@@ -32,8 +32,9 @@ use crate::app::workers::Workers;
 use crate::app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals};
 use crate::collector::Collector;
 use crate::config::pipeline::{Emitter, Publisher};
-use crate::config::{Purpose, Settings};
+use crate::config::{Scope, Settings};
 use crate::failover::daemon::Decider;
+use crate::failover::daemon::DeciderFiles;
 use crate::failover::journal::Journal;
 use crate::model::Secret;
 use crate::operator::dashboard::Dashboard;
@@ -70,9 +71,9 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
         .map_err(|error| DaemonError::failed("starting the simulated Nova", error))?;
     let directory = Directory::create(listen, &clouds_yaml)
         .map_err(|error| DaemonError::failed("creating the demo's files in TMPDIR", error))?;
-    let read = |purpose| Reader::for_file_only(directory.config_file(), purpose);
-    let for_collector = read(Purpose::Collector).read()?;
-    let for_decider = read(Purpose::Operator).deciding().read()?;
+    let read = |scope| Reader::for_file_only(directory.config_file(), scope);
+    let for_collector = read(Scope::Collector).read()?;
+    let for_decider = read(Scope::Decider).with_files(DeciderFiles::load).read()?;
     let settings = Arc::clone(&for_collector.settings);
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::bmc::Bmc;
-use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
 use ceilometer_ha::agent::pollsters::{Context, Pollster, listed};
 use ceilometer_ha::config::{self, ConfigText, Purpose, Settings};
 use ceilometer_ha::model::{FailReason, Sample, Volume, meters};

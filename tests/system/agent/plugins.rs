@@ -17,7 +17,7 @@ use ceilometer_ha::agent;
 use ceilometer_ha::agent::pollsters::exec::{
     self, CommandEnd, CommandLimits, CommandOrder, CommandReport,
 };
-use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
 use ceilometer_ha::agent::pollsters::{Context, Pollster, PollsterEntry, listed};
 use ceilometer_ha::config::{self, CommandLine, ConfigText, Purpose, Settings};
 use ceilometer_ha::model::{FailReason, Sample, Secret, Value, Volume, meters};

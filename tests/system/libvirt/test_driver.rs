@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use ceilometer_ha::agent::pollsters::libvirt::hypervisor::Hypervisor;
 use ceilometer_ha::agent::pollsters::libvirt::instances::Instances;
-use ceilometer_ha::agent::pollsters::storage::SharedMemory;
+use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
 use ceilometer_ha::agent::pollsters::{Context, Pollster};
 use ceilometer_ha::config::{self, ConfigText, Purpose};
 use ceilometer_ha::model::{Sample, Volume, meters};

@@ -17,7 +17,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use super::sys::{EventListener, LibvirtConnection, LibvirtFailure};
-use crate::agent::pollsters::storage::SharedMemory;
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::model::FailReason;
 use crate::support::clock;
 use crate::support::metrics::metrics;

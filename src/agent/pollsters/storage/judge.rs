@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use super::super::ping::path::{LocalPath, PathState};
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
-use super::memory::{BestRoute, Compared};
+use crate::agent::pollsters::storage_memory::{BestRoute, Compared};
 use crate::config::Quorum;
 use crate::model::{FailReason, GatewayStatus};
 

@@ -4,12 +4,12 @@
 //! inconclusive results.
 //!
 //! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates the
-//! results and [`memory`] holds the persistent state. `probes` adds the services, which speak a [`protocol`], and the
+//! results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` adds the services, which speak a [`protocol`], and the
 //! paths, which `io_probe` reads.
 
 pub(crate) mod io_probe;
 pub mod judge;
-pub mod memory;
+
 pub(crate) mod mtu;
 pub mod names;
 pub(crate) mod probes;
@@ -20,10 +20,9 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-pub use memory::{AgentMemory, SharedMemory};
+use crate::agent::pollsters::storage_memory::SharedMemory;
 
 use self::judge::GatewayVerdict;
-use self::memory::{BestRoute, gateway_key};
 use self::probes::Probes;
 use self::probes::verdict::{ProbeReport, Storage, combine};
 use self::round::{Network, Rounds};
@@ -33,6 +32,7 @@ use super::ping::round::{Plan, ProbeTarget};
 use super::ping::routes::{self, Routes};
 use super::ping::{attempt, reason_of, verdict};
 use super::{Context, Pollster, failed};
+use crate::agent::pollsters::storage_memory::{BestRoute, gateway_key};
 use crate::config::{self, ComputeSettings, StorageProbeSettings};
 use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
 use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
@@ -263,4 +263,4 @@ impl Network for LocalNetwork<'_> {
 }
 
 #[cfg(test)]
-mod tests;
+pub(super) mod tests;

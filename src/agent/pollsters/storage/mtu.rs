@@ -9,11 +9,11 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::check_route;
-use super::memory::Compared;
 use crate::agent::pollsters::ping::mtu::{self, AT_ONCE, PACKET_BYTES_MAX};
 use crate::agent::pollsters::ping::path::PathState;
 use crate::agent::pollsters::ping::round::{Plan, ProbeTarget};
 use crate::agent::pollsters::ping::routes::LOOPBACK;
+use crate::agent::pollsters::storage_memory::Compared;
 use crate::agent::pollsters::{Context, Pollster};
 use crate::model::{Sample, Volume, metadata, meters};
 use crate::support::clock;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use super::SharedMemory;
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::model::storage_probe;
 use crate::support::metrics::metrics;
 

@@ -13,7 +13,7 @@ use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::ProbeTarget;
 use super::super::ping::verdict::PingVerdict;
 use super::judge::{self, GatewayVerdict};
-use super::memory::{BestRoute, Compared, SharedMemory, gateway_key};
+use crate::agent::pollsters::storage_memory::{BestRoute, Compared, SharedMemory, gateway_key};
 use crate::config::ComputeSettings;
 use crate::model::FailReason;
 

@@ -10,9 +10,9 @@ use proptest::prelude::*;
 use super::super::ping::path::{Directness, LocalPath, PathState, Route, Subnet};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::{ProbeTally, ProbeTarget};
-use super::SharedMemory;
-use super::memory::MemorySnapshot;
 use super::round::{Network, Rounds};
+use crate::agent::pollsters::storage_memory::MemorySnapshot;
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::config::ComputeSettings;
 use crate::model::FailReason;
 
@@ -286,14 +286,6 @@ impl Agent {
     }
 }
 
-pub(super) fn settings(interface: Option<&str>) -> ComputeSettings {
-    ComputeSettings {
-        storage_server_address: GATEWAYS.map(|(address, _)| address.to_owned()).into(),
-        storage_interface: interface.map(str::to_owned),
-        ..ComputeSettings::default()
-    }
-}
-
 #[test]
 fn gateways_of_a_format_1_state_file_count_as_having_answered() {
     let off = Step::SetLink(STORAGE, Link::Off);
@@ -379,5 +371,13 @@ proptest! {
             }
             agent.learn(&node);
         }
+    }
+}
+
+pub(crate) fn settings(interface: Option<&str>) -> ComputeSettings {
+    ComputeSettings {
+        storage_server_address: GATEWAYS.map(|(address, _)| address.to_owned()).into(),
+        storage_interface: interface.map(str::to_owned),
+        ..ComputeSettings::default()
     }
 }

@@ -1,15 +1,15 @@
 //! Sends a test notification on each channel, without a decider or a database.
 
-use crate::app::reload::Reader;
 use crate::app::{ConfigArgs, DaemonError, output, signals};
 use crate::config::{Problem, Problems, Severity};
+use crate::failover::daemon::{DeciderFiles, reader};
 use crate::failover::notify::Notification;
 use crate::support::clock;
 
 /// Runs `compute-ha test-notification`. It fails if any channel does.
 pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
-    let configuration = Reader::for_decider(args).read()?;
-    let channels = &configuration.decider.channels;
+    let configuration = reader(args).read()?;
+    let channels = &DeciderFiles::of(&configuration).channels;
     if channels.is_empty() {
         let message = "no notifications are configured; set [decider] mail_to or webhook_url_file";
         let problem = Problem::new(Severity::Error, message);

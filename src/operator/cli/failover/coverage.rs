@@ -20,8 +20,9 @@ use crate::failover::core::{Access, Order, Response};
 use crate::failover::journal::Journal;
 use crate::model::UtcTime;
 use crate::operator::cli::maintenance::operator;
+use crate::status::i18n::some_of;
 use crate::support::clock;
-use crate::support::text::{columns, counted, pad_right, printable, sanitize, some_of};
+use crate::support::text::{columns, counted, pad_right, printable, sanitize};
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);

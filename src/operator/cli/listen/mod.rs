@@ -11,7 +11,8 @@ use clap::ValueEnum;
 
 use self::message::{InspectedMessage, Tally};
 use crate::app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
-use crate::config::{Loaded, Purpose, RotationSettings, Settings};
+use crate::config::AllSettings;
+use crate::config::{Loaded, Scope, Settings};
 use crate::model::Value;
 use crate::support::clock;
 use crate::transport::wire::{KeyOwners, Policy, Refusal, Verifier, Via};
@@ -69,10 +70,11 @@ struct Listener<'a> {
 pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     let Loaded {
         settings, texts, ..
-    } = files::load_settings(args, Purpose::Wire)?;
+    } = files::load_settings(args, Scope::Wire)?;
     if args.check_config {
         return output::print_line!("the configuration is valid");
     }
+    let settings = AllSettings::new(settings, &texts);
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;
     if let Some(seconds) = listen.seconds {
@@ -82,7 +84,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
             timer_stop.stop();
         });
     }
-    let secondary = RotationSettings::from_draft(&texts).secondary_secret;
+    let secondary = settings.secondary_secret.clone();
     let mut listener = Listener {
         args: listen,
         verifier: verifier(&settings)?.with_secondary(secondary, |_| {}),

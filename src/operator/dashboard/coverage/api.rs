@@ -10,7 +10,7 @@ use utoipa::ToSchema;
 
 use super::filter::{CoverageFilter, Match};
 use crate::failover::core::coverage::{Counts, Finding, InstanceRow, Summary, UNCHECKED};
-use crate::operator::dashboard::api::{ApiError, Pagination, json};
+use crate::operator::dashboard::api_response::{ApiError, Pagination, json};
 use crate::operator::dashboard::failover::api::Time;
 use crate::operator::dashboard::snapshot::SnapshotCache;
 

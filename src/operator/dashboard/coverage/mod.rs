@@ -1,7 +1,7 @@
 //! Shows the coverage report that the leading decider publishes.
 
 pub(super) mod api;
-mod cache;
+
 mod filter;
 mod render;
 
@@ -10,10 +10,9 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::response::Response;
 
-pub(super) use self::cache::CoverageCache;
 use self::filter::CoverageFilter;
 use super::context::Context;
-use super::pages::respond;
+use super::layout::respond;
 use super::snapshot::SnapshotCache;
 
 /// Handles a request for the coverage page.

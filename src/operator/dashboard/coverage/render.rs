@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 
-use super::cache::Report;
 use super::filter::{CoverageFilter, Match};
 use crate::failover::core::coverage::{
     Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED,
 };
 use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::failover::{Failover, decider_status};
+use crate::operator::dashboard::coverage_cache::Report;
+use crate::operator::dashboard::failover::decider_status;
+use crate::operator::dashboard::failover_cache::Failover;
 use crate::operator::dashboard::fleet::choice;
 use crate::operator::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
 use crate::status::i18n::tr;

@@ -11,14 +11,14 @@ use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::cache::Failover;
 use super::commands::{self, OperatorCommand};
 use super::details::{AffectedInstance, Details, IncidentQuery};
 use super::summary::grace_end;
 use crate::failover::core::{Assessment, GateReport, Incident, Need, Opener};
 use crate::failover::journal::{Entry, RunningDecider};
 use crate::model::UtcTime;
-use crate::operator::dashboard::api::{ApiError, json};
+use crate::operator::dashboard::api_response::{ApiError, json};
+use crate::operator::dashboard::failover_cache::Failover;
 use crate::operator::dashboard::snapshot::SnapshotCache;
 
 /// A time by the database clock (ISO 8601, UTC, no zone suffix).

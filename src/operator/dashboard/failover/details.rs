@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::cache::{Failover, or_empty};
 use crate::failover::core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
 use crate::failover::journal::{Entry, IncidentFilter};
 use crate::model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
+use crate::operator::dashboard::failover_cache::{Failover, or_empty};
 use crate::operator::dashboard::layout::natural_key;
 use crate::operator::dashboard::snapshot::SnapshotCache;
 use crate::status::identity::ambiguous_words;

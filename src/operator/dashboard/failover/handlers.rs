@@ -9,7 +9,7 @@ use axum::response::Response;
 use super::details::{Details, IncidentQuery};
 use super::{incident, list};
 use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::pages::respond;
+use crate::operator::dashboard::layout::respond;
 use crate::operator::dashboard::snapshot::SnapshotCache;
 
 pub(in crate::operator::dashboard) async fn incidents(

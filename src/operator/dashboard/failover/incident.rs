@@ -6,7 +6,6 @@
 
 use maud::{Markup, html};
 
-use super::cache::Failover;
 use super::commands;
 use super::details::{AffectedInstance, Details, EVACUABLE, EXCLUDED, REPORTED};
 use super::summary::{badge, decider_status, elapsed, label, situation, title, tone};
@@ -14,6 +13,7 @@ use crate::failover::core::{Assessment, EventKind, Incident, InstanceState, Phas
 use crate::failover::journal::Entry;
 use crate::model::UtcTime;
 use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::failover_cache::Failover;
 use crate::operator::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
 use crate::status::i18n::tr;
 use crate::support::text::{printable, sanitize};

@@ -4,11 +4,11 @@
 
 use maud::{Markup, html};
 
-use super::cache::Failover;
 use super::details::{IncidentQuery, Listing};
 use super::summary::{badge, cause, decider_status, elapsed, link, situation};
 use crate::failover::core::Incident;
 use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::failover_cache::Failover;
 use crate::operator::dashboard::layout::{self, host_link, table, timestamp};
 use crate::status::i18n::tr;
 use crate::support::text::{printable, sanitize};

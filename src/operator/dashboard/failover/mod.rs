@@ -2,7 +2,6 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `cache` | polls the deciders and the open incidents for all clients |
 //! | `details` | reads one incident with its gates, instances and timeline |
 //! | `commands` | the command for each pending decision |
 //! | `summary` | the decider's status and incident summaries, which several pages show |
@@ -10,7 +9,7 @@
 //! | `handlers`, `api` | their requests, and the JSON under `/v1` |
 
 pub(super) mod api;
-mod cache;
+
 mod commands;
 mod details;
 pub(super) mod handlers;
@@ -18,7 +17,6 @@ mod incident;
 mod list;
 mod summary;
 
-pub(super) use self::cache::{Failover, FailoverCache, FailoverResult, or_empty};
 pub(super) use self::summary::{
     decider_status, host_badges, hosts_with_cards, incident_of, is_blocked, open_incidents,
     overview,

@@ -4,15 +4,16 @@
 
 use maud::{Markup, html};
 
-use super::cache::{Failover, FailoverResult};
 use crate::failover::core::coverage::Reason;
 use crate::failover::core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
 use crate::failover::journal::DeciderStatus;
 use crate::model::UtcTime;
 use crate::operator::dashboard::context::Context;
+use crate::operator::dashboard::failover_cache::{Failover, FailoverResult};
 use crate::operator::dashboard::layout::{self, countdown, iso};
+use crate::operator::incident_summary;
 use crate::status::i18n::tr;
-use crate::status::{HostView, Problem, open_incidents};
+use crate::status::{HostView, Problem};
 use crate::support::text::{age, printable, sanitize};
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
@@ -83,7 +84,7 @@ pub(in crate::operator::dashboard) fn host_badges(
 ) -> Markup {
     let incident = incident_of(failover, &host.host);
     html! {
-        @if incident.is_some_and(open_incidents::is_powered_off) {
+        @if incident.is_some_and(incident_summary::is_powered_off) {
             span .badge.unknown { (cx.text("host-powered-off")) }
         } @else {
             (layout::badge(cx, host))
@@ -154,7 +155,7 @@ fn card(cx: Context, failover: &Failover, incident: &Incident, problems: &[Probl
         li .card.(tone(incident)) {
             a href=(link(cx, incident)) { (title(cx, incident)) } " " (badge(cx, incident))
             p { (situation(cx, failover, incident)) }
-            @if !symptoms.is_empty() && !open_incidents::is_powered_off(incident) {
+            @if !symptoms.is_empty() && !incident_summary::is_powered_off(incident) {
                 ul .symptoms aria-label=(cx.text("incident-symptoms")) { @for symptom in symptoms { li { (symptom.words) } } }
             }
         }
@@ -166,7 +167,7 @@ pub(super) fn link(cx: Context, incident: &Incident) -> String {
 }
 
 pub(super) fn title(cx: Context, incident: &Incident) -> String {
-    open_incidents::title(cx.language, incident)
+    incident_summary::title(cx.language, incident)
 }
 
 pub(super) fn cause(cx: Context, incident: &Incident) -> String {
@@ -222,7 +223,7 @@ pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
     match incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
         true => before_fence(cx, failover, incident),
-        false => html! { (open_incidents::situation(cx.language, incident)) },
+        false => html! { (incident_summary::situation(cx.language, incident)) },
     }
 }
 

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::{Controller, coverage, fence_checks};
-use crate::config::DeciderSettings;
 use crate::db::Database;
 use crate::failover::core::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
 use crate::failover::core::{Guest, HostRecord, Incident, Order};
@@ -38,7 +37,7 @@ struct Stored {
 }
 
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let settings = DeciderSettings::from_draft(&controller.texts);
+    let settings = &controller.settings.decider;
     let has_devices = settings
         .fence_devices_file
         .as_deref()

@@ -21,7 +21,7 @@ const NAMED: usize = 5;
 const SUBJECT: &str = "fence devices file";
 
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let settings = DeciderSettings::from_draft(&controller.texts);
+    let settings = &controller.settings.decider;
     let Some(path) = &settings.fence_devices_file else {
         return Vec::new();
     };

@@ -17,7 +17,8 @@ use super::ntp::check_ntp;
 use super::runner::{Group, examine};
 use super::{Check, Subject};
 use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
-use crate::config::{Draft, Purpose, SetOption, Settings};
+use crate::config::AllSettings;
+use crate::config::{Draft, Scope, SetOption};
 use crate::support::clock;
 
 /// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
@@ -33,7 +34,7 @@ const GROUPS: &[Group<Controller>] = &[
 
 /// The context shared by the controller checks.
 struct Controller {
-    settings: Settings,
+    settings: AllSettings,
     options: Vec<SetOption>,
     texts: Draft,
     runtime: Handle,
@@ -41,14 +42,14 @@ struct Controller {
 
 /// Runs all controller checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let Some(loaded) = check_config::load(args, Purpose::Collector)? else {
+    let Some(loaded) = check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
     let started = clock::now();
     let runtime = signals::runtime()?;
     let host = loaded.settings.host.clone();
     let controller = Controller {
-        settings: loaded.settings,
+        settings: AllSettings::new(loaded.settings, &loaded.texts),
         options: loaded.options,
         texts: loaded.texts,
         runtime: runtime.handle().clone(),

@@ -21,12 +21,11 @@ use tokio::runtime::Handle;
 use self::user::AgentUser;
 use super::runner::{Group, examine};
 use super::{About, Check, Finding, Subject};
-use crate::agent::pollsters::storage::SharedMemory;
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::agent::{once, plan, wanted};
-use crate::app::reload::Reader;
 use crate::app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
+use crate::config::Settings;
 use crate::config::pipeline::{Publisher, Source};
-use crate::config::{Purpose, Settings};
 
 /// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
 const GROUPS: &[Group<Node>] = &[
@@ -53,7 +52,7 @@ struct Node {
 
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let configuration = Reader::new(args, Purpose::Agent).read()?;
+    let configuration = crate::agent::reader(args).read()?;
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);

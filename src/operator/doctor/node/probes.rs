@@ -11,14 +11,14 @@ use crate::operator::doctor::{Check, Finding};
 
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
-    let once = || Probes::new(context, &node.configuration.storage_probes).once();
+    let once = || Probes::new(context, &node.configuration.settings.storage_probes).once();
     let as_agent = node.user.as_ref().ok().map(|user| user.run_as(once));
     as_agent.and_then(Result::ok).unwrap_or_else(once)
 }
 
 /// Returns the storage that backs the entries of `storage_paths`. Paths that the agent has never read are probed first.
 pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
-    let settings = &node.configuration.storage_probes;
+    let settings = &node.configuration.settings.storage_probes;
     let storage = |path: &String| {
         let name = format!("{}{path}", ProbeKind::Path.prefix());
         let read = || match io_probe::read(path.as_ref(), settings.storage_probe_timeout) {

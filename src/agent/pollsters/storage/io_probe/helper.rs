@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use super::messages::{ReadResult, Request, Response};
 use crate::agent::pollsters::libvirt::disks;
 use crate::agent::pollsters::mounts::Mount;
-use crate::agent::pollsters::storage::memory::PathLocation;
+use crate::agent::pollsters::storage_memory::PathLocation;
 use crate::support::clock;
 
 /// The name of the process.

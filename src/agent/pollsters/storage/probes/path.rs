@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::verdict::Outcome;
 use super::worker::Attempt;
-use crate::agent::pollsters::storage::SharedMemory;
 use crate::agent::pollsters::storage::io_probe::{self, ReadResult};
+use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::model::{FailReason, GatewayStatus};
 
 /// One file or block device.

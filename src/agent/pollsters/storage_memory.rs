@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::super::ping::path::{Directness, Route, Subnet};
+use super::super::pollsters::ping::path::{Directness, Route, Subnet};
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::LOCAL_DISK;
 
@@ -253,7 +253,7 @@ impl SharedMemory {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::settings;
+    use super::super::storage::tests::settings;
     use super::*;
     use Directness::{DefaultRoute, Neighbour, OwnRoute};
 

@@ -10,7 +10,7 @@ use crate::failover::core::coverage::{
     HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest, Summary, add_incidents,
 };
 use crate::failover::journal::Journal;
-use crate::operator::dashboard::failover::or_empty;
+use crate::operator::dashboard::failover_cache::or_empty;
 use crate::support::clock;
 
 /// Interval for checking the database for a newer report while there are clients.
@@ -29,7 +29,7 @@ pub(super) struct Report {
 
 /// The latest report, and when to check for a newer one.
 #[derive(Debug, Default)]
-pub(in crate::operator::dashboard) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
+pub(super) struct CoverageCache(Mutex<(Arc<Report>, Option<Instant>)>);
 
 impl CoverageCache {
     pub(super) async fn latest(&self, journal: &Journal) -> Result<Arc<Report>, Arc<str>> {

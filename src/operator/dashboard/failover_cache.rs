@@ -31,34 +31,34 @@ const OVERDUE_MAX: Duration = Duration::from_secs(10);
 
 /// The decider's state at one moment.
 #[derive(Debug)]
-pub(in crate::operator::dashboard) struct Failover {
-    pub(in crate::operator::dashboard) now: UtcTime,
+pub(super) struct Failover {
+    pub(super) now: UtcTime,
     /// Whether any decider has ever held the lease.
     pub(super) has_run: bool,
     /// The running deciders, with the leader first.
     pub(super) deciders: Vec<RunningDecider>,
     /// The open incidents: those that need an operator first, then newest first.
-    pub(in crate::operator::dashboard) open: Vec<Incident>,
+    pub(super) open: Vec<Incident>,
     /// Live previews, only from a leader that is still publishing.
     previews: Vec<LivePreview>,
     last_entry: u64,
 }
 
 /// The decider's state, or why it could not be read.
-pub(in crate::operator::dashboard) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
+pub(super) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
 
 /// The result of one read.
 #[derive(Debug, Clone)]
-pub(in crate::operator::dashboard) struct Poll {
+pub(super) struct Poll {
     result: FailoverResult,
     /// A hash of the state. It changes when open pages should be refreshed.
-    pub(in crate::operator::dashboard) fingerprint: u64,
+    pub(super) fingerprint: u64,
     /// When the next read begins, if there are clients.
     next_at: Instant,
 }
 
 /// The latest [`Failover`].
-pub(in crate::operator::dashboard) struct FailoverCache {
+pub(super) struct FailoverCache {
     /// The journal, or an error if the database URL is invalid.
     journal: Result<Journal, Arc<str>>,
     newest: watch::Sender<Option<Poll>>,
@@ -66,7 +66,7 @@ pub(in crate::operator::dashboard) struct FailoverCache {
 }
 
 impl FailoverCache {
-    pub(in crate::operator::dashboard) fn new(connection: &Secret) -> Self {
+    pub(super) fn new(connection: &Secret) -> Self {
         FailoverCache {
             journal: Journal::new(connection).map_err(|error| Chain(&error).to_string().into()),
             newest: watch::Sender::new(None),
@@ -75,7 +75,7 @@ impl FailoverCache {
     }
 
     /// Polls until the runtime ends.
-    pub(in crate::operator::dashboard) async fn read(&self) -> Infallible {
+    pub(super) async fn read(&self) -> Infallible {
         loop {
             if self.newest.receiver_count() == 0 {
                 self.wanted.notified().await;
@@ -97,7 +97,7 @@ impl FailoverCache {
     }
 
     /// Returns the latest state if it is recent, or else waits for the next poll.
-    pub(in crate::operator::dashboard) async fn latest(&self) -> FailoverResult {
+    pub(super) async fn latest(&self) -> FailoverResult {
         let mut newest = self.newest.subscribe();
         let known = newest.borrow_and_update().clone();
         if let Some(poll) = known.filter(|poll| clock::now() < poll.next_at) {
@@ -111,7 +111,7 @@ impl FailoverCache {
     }
 
     /// Like [`Self::latest`], but waits at most `WAIT_MAX`. For pages that are useful without the decider's state.
-    pub(in crate::operator::dashboard) async fn latest_or_fallback(&self) -> FailoverResult {
+    pub(super) async fn latest_or_fallback(&self) -> FailoverResult {
         if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
             return latest;
         }
@@ -124,12 +124,12 @@ impl FailoverCache {
     }
 
     /// Subscribes to all further polls. Polling continues as long as the receiver exists.
-    pub(in crate::operator::dashboard) fn follow(&self) -> watch::Receiver<Option<Poll>> {
+    pub(super) fn follow(&self) -> watch::Receiver<Option<Poll>> {
         self.wanted.notify_one();
         self.newest.subscribe()
     }
 
-    pub(in crate::operator::dashboard) fn journal(&self) -> Result<&Journal, Arc<str>> {
+    pub(super) fn journal(&self) -> Result<&Journal, Arc<str>> {
         self.journal.as_ref().map_err(Arc::clone)
     }
 
@@ -197,9 +197,7 @@ impl Failover {
 }
 
 /// Converts a journal result, treating a database without the decider's tables as one with empty tables.
-pub(in crate::operator::dashboard) fn or_empty<T: Default>(
-    result: Result<T, JournalError>,
-) -> Result<T, Arc<str>> {
+pub(super) fn or_empty<T: Default>(result: Result<T, JournalError>) -> Result<T, Arc<str>> {
     match result {
         Err(JournalError::NotMigrated) => Ok(T::default()),
         result => result.map_err(|error| describe(&error)),

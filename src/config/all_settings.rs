@@ -1,0 +1,56 @@
+//! Holds the value of every option in one type.
+//!
+//! Pure: no I/O and no clock.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use super::draft::Draft;
+use super::options::{
+    CatalogSettings, DeciderSettings, LearningSettings, LegacySettings, NotifySettings,
+    NovaExchangeSettings, RotationSettings, Settings, StorageProbeSettings,
+};
+use super::values::Values;
+use crate::model::Secret;
+
+/// The validated settings that the programs use. It dereferences to the released [`Settings`], which cannot gain a
+/// field, and holds every option that is not part of them.
+#[derive(Debug, Clone)]
+pub(crate) struct AllSettings {
+    /// Shared with the pollsters, whose released interface takes this type.
+    pub(crate) base: Arc<Settings>,
+    pub(crate) storage_probes: StorageProbeSettings,
+    pub(crate) learn_hosts: bool,
+    pub(crate) accept_legacy_agents: Option<bool>,
+    pub(crate) secondary_secret: Option<Secret>,
+    pub(crate) nova_control_exchange: String,
+    pub(crate) catalog: CatalogSettings,
+    pub(crate) decider: DeciderSettings,
+    pub(crate) notify: NotifySettings,
+}
+
+impl AllSettings {
+    /// Completes `base` from the validated configuration that it was read from.
+    pub(crate) fn new(base: Settings, draft: &Draft) -> Self {
+        let values = &Values::read(draft);
+        AllSettings {
+            base: Arc::new(base),
+            storage_probes: StorageProbeSettings::read(values),
+            learn_hosts: LearningSettings::read(values).learn_hosts,
+            accept_legacy_agents: LegacySettings::read(values).accept_legacy_agents,
+            secondary_secret: RotationSettings::read(values).secondary_secret,
+            nova_control_exchange: NovaExchangeSettings::read(values).nova_control_exchange,
+            catalog: CatalogSettings::read(values),
+            decider: DeciderSettings::read(values),
+            notify: NotifySettings::read(values),
+        }
+    }
+}
+
+impl Deref for AllSettings {
+    type Target = Settings;
+
+    fn deref(&self) -> &Settings {
+        &self.base
+    }
+}

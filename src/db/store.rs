@@ -1,0 +1,93 @@
+//! The [`Database`] methods that write readings, collector heartbeats and Nova notifications.
+
+use std::borrow::Borrow;
+use std::sync::Arc;
+
+use super::connection::ManagedConnection;
+use super::database::{Database, with_writer};
+use super::error::StoreError;
+use super::session::Access;
+#[cfg(feature = "collector")]
+use super::write::cross_check;
+use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
+use super::write::report::StoreReport;
+use crate::model::{NovaNotification, Received};
+use crate::transport::wire::RepeatedFrame;
+
+impl Database {
+    /// Stores a batch atomically, except for individual messages that are rejected.
+    ///
+    /// Storing a batch twice has no further effect. The data is visible to other connections when
+    /// this returns.
+    pub async fn store<M: Borrow<Received>>(&self, batch: &[M]) -> Result<StoreReport, StoreError> {
+        let messages: Vec<&Received> = batch.iter().map(M::borrow).collect();
+        self.writer()?.await.store(&messages).await
+    }
+
+    /// Like [`Database::store`], for frames that repeat earlier ones. Also returns the readings that had to be
+    /// decoded, to which the report's indexes refer.
+    pub(crate) async fn store_repeats(
+        &self,
+        frames: &Arc<[RepeatedFrame]>,
+    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        self.writer()?.await.store_repeats(frames).await
+    }
+
+    /// Updates current state from these readings ahead of their history; returns the number of
+    /// states updated.
+    ///
+    /// History and deduplication records are untouched, so each reading can still be stored once
+    /// with [`Database::store`]. Older readings of a state establish how long its value has held.
+    pub async fn store_states(&self, readings: &[Arc<Received>]) -> Result<u64, StoreError> {
+        with_writer!(self, false, |transaction| transaction
+            .store_states(readings))
+    }
+
+    /// Records a collector heartbeat, which shows that the collector was receiving until it was
+    /// sent.
+    ///
+    /// A new connection must see the previous heartbeat. If it does not, the database was replaced
+    /// and the open connections are closed.
+    pub async fn prove_listening(
+        &self,
+        listener: &mut ListeningCollector,
+        heartbeat: CollectorHeartbeat,
+    ) -> Result<Listened, StoreError> {
+        self.receptions.lock().start(&listener.host);
+        let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
+        let (mut session, _) = fresh.take().await?;
+        let reception = heartbeat::read_reception(&mut session, listener).await;
+        session.close().await;
+        let reception = reception?;
+        if !reception.is_of(listener) {
+            self.close().await;
+            listener.forget();
+            return Err(StoreError::Elsewhere);
+        }
+        with_writer!(self, false, |transaction| {
+            transaction.prove_listening(listener, reception, heartbeat)
+        })
+    }
+
+    /// Compares external probe results with what the agents report, and stores what changed.
+    #[cfg(feature = "collector")]
+    pub(crate) async fn cross_check(&self) -> Result<(), StoreError> {
+        let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;
+        if corrections.is_empty() {
+            return Ok(());
+        }
+        with_writer!(self, false, |transaction| transaction.correct(corrections))
+    }
+
+    /// Stores Nova notifications, ignoring duplicates.
+    pub async fn store_notifications(&self, all: &[NovaNotification]) -> Result<(), StoreError> {
+        with_writer!(self, false, |transaction| transaction
+            .store_notifications(all))
+    }
+
+    /// Acquires or renews the Gnocchi export lease and records `sent`, the last exported sample ID.
+    /// Returns the last exported ID, or `None` if another collector holds the lease.
+    pub async fn claim_gnocchi(&self, sent: Option<i64>) -> Result<Option<i64>, StoreError> {
+        with_writer!(self, false, |transaction| transaction.claim_gnocchi(sent))
+    }
+}

@@ -1,0 +1,69 @@
+//! Compares the message catalogue with the keys that the code uses.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use crate::failover::core::coverage::Protection;
+use crate::failover::core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
+use crate::status::ProblemKind;
+use crate::status::i18n::{Language, code_name};
+
+/// The files and directories whose code shows translated messages. Subdirectories are not included.
+const SOURCES: [&str; 6] = [
+    "src/status",
+    "src/standalone/demo",
+    "src/operator/incident_summary.rs",
+    "src/operator/dashboard",
+    "src/operator/dashboard/failover",
+    "src/operator/dashboard/coverage",
+];
+
+/// The keys that the dashboard derives from the decider's codes.
+fn decider_keys() -> Vec<String> {
+    let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
+    let causes = failures.chain([Verdict::Drill, Verdict::Rebooted, Verdict::Unknown]);
+    let keys = causes.map(|name| format!("verdict-{name}"));
+    keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
+        .chain(Phase::ALL.map(|name| format!("phase-{name}")))
+        .chain(Ending::ALL.map(|name| format!("phase-{name}")))
+        .chain(["needs_operator"].map(|name| format!("phase-{name}")))
+        .chain(Gate::ALL.map(|name| format!("gate-{name}")))
+        .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
+        .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
+        .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
+        .chain(Protection::ALL.map(|name| format!("protection-{name}")))
+        .collect()
+}
+
+fn code_in(path: &Path) -> String {
+    if path.is_file() {
+        return fs::read_to_string(path).unwrap();
+    }
+    let entries = fs::read_dir(path).unwrap().map(|it| it.unwrap().path());
+    let files = entries.filter(|path| path.is_file());
+    files.map(|file| code_in(&file)).collect()
+}
+
+#[test]
+fn the_code_uses_exactly_the_keys_of_the_catalogue() {
+    let lines = Language::English.source().lines();
+    let messages = lines.filter(|line| !line.starts_with([' ', '#']));
+    let keys = messages.filter_map(|line| Some(line.split_once(" =")?.0.to_owned()));
+    let keys = BTreeSet::from_iter(keys);
+    let groups = BTreeSet::from_iter(keys.iter().map(|key| key.split_once('-').unwrap().0));
+    let is_key = |text: &&str| {
+        text.split_once('-')
+            .is_some_and(|(group, _)| groups.contains(group))
+            && !text.contains([' ', '{'])
+    };
+    let kinds = ProblemKind::ALL.iter().map(code_name);
+    let mut used = BTreeSet::from_iter(kinds.map(|name| format!("problem-{name}")));
+    used.extend(decider_keys());
+    for source in SOURCES {
+        let code = code_in(Path::new(source));
+        used.extend(code.split('"').filter(is_key).map(str::to_owned));
+    }
+    let different = Vec::from_iter(keys.symmetric_difference(&used));
+    assert!(different.is_empty(), "{different:?}");
+}

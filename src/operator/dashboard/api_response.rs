@@ -1,0 +1,81 @@
+//! Builds the responses that all API routes share: JSON, errors and pages of a list.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::{IntoResponse, Response};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::support::text;
+
+/// An error response (RFC 9457 problem details).
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct ApiError {
+    /// HTTP reason phrase.
+    title: &'static str,
+    /// HTTP status code.
+    status: u16,
+    /// The cause of the error.
+    detail: String,
+}
+
+impl ApiError {
+    pub(super) fn new(status: StatusCode, detail: &str) -> Self {
+        ApiError {
+            title: status.canonical_reason().unwrap_or_default(),
+            status: status.as_u16(),
+            detail: detail.to_owned(),
+        }
+    }
+}
+
+/// Converts a database read error into a 503 response.
+impl From<Arc<str>> for ApiError {
+    fn from(why: Arc<str>) -> Self {
+        ApiError::new(StatusCode::SERVICE_UNAVAILABLE, &why)
+    }
+}
+
+impl IntoResponse for ApiError {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let kind = [(CONTENT_TYPE, "application/problem+json")];
+        (status, kind, text::json(&self).unwrap_or_default()).into_response()
+    }
+}
+
+/// Pagination parameters.
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
+#[into_params(parameter_in = Query)]
+#[serde(default)]
+pub(super) struct Pagination {
+    /// Maximum number of results. Default: no limit.
+    pub(super) limit: Option<u32>,
+    /// Pagination marker: the last name or UUID of the previous page.
+    pub(super) after: String,
+}
+
+impl Pagination {
+    /// Returns the requested page of a list sorted by name. Entries with the same name stay on one page.
+    pub(super) fn of<'l, T>(&self, all: &'l [T], name: impl Fn(&T) -> &str) -> &'l [T] {
+        let begin = all.partition_point(|one| !self.after.is_empty() && name(one) <= &*self.after);
+        let rest = all.get(begin..).unwrap_or_default();
+        let limit = self.limit.and_then(|limit| usize::try_from(limit).ok());
+        let last = limit.and_then(|limit| rest.get(limit.checked_sub(1)?));
+        let end = match (limit, last) {
+            (Some(0), _) => 0,
+            (_, Some(last)) => rest.partition_point(|one| name(one) <= name(last)),
+            _ => rest.len(),
+        };
+        rest.get(..end).unwrap_or_default()
+    }
+}
+
+pub(super) fn json(value: &impl Serialize) -> Result<Response, ApiError> {
+    let text = text::json(value);
+    let text =
+        text.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()))?;
+    Ok(([(CONTENT_TYPE, "application/json")], text).into_response())
+}
