@@ -18,7 +18,7 @@ mod support;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::config::pipeline::Policy;
+use ceilometer_ha::config::pipeline::DeliveryPolicy;
 use lapin::options::{
     BasicGetOptions, BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOptions,
 };
@@ -67,7 +67,7 @@ fn main() {
 
 /// Returns a message body produced by the real publisher.
 fn body(server: &Server) -> Vec<u8> {
-    let publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     publishing.queue.push(round(1));
     publishing.wait("a confirmed body", |stats| stats.confirmed > 0);
     publishing.end();
@@ -85,7 +85,7 @@ fn round(seq: u64) -> ceilometer_ha::transport::publisher::queue::Batch {
 }
 
 fn time_publisher(server: &Server) -> Duration {
-    let publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     publishing.queue.push(round(0));
     publishing.wait("a connection", |stats| stats.confirmed > 0);
     let rounds: Vec<_> = (0..BODIES)

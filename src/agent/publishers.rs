@@ -11,7 +11,7 @@ use super::storage_paths::Endpoints;
 use crate::app::workers::Workers;
 use crate::app::{DRAIN_LIMIT, DaemonError};
 use crate::config::Settings;
-use crate::config::pipeline::{NotifierTarget, Pipeline, Policy, Publisher};
+use crate::config::pipeline::{DeliveryPolicy, NotifierTarget, Pipeline, Publisher};
 use crate::support::clock;
 use crate::support::metrics::{self, metrics};
 use crate::transport::publisher::amqp::backlog::Backlog;
@@ -175,7 +175,7 @@ impl Publishers {
     ) -> Result<BacklogWithSpool, DaemonError> {
         let bytes_max = self.settings.publisher_notifier.spool_bytes();
         let rounds = match target.policy {
-            Policy::Queue(rounds) if bytes_max > 0 => rounds,
+            DeliveryPolicy::Queue(rounds) if bytes_max > 0 => rounds,
             policy => return Ok((amqp::in_memory(policy), None)),
         };
         let path = target.path.clone();

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::agent::pollsters::ping::path::Subnet;
+use crate::agent::pollsters::ping::path::SourceNetwork;
 use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
 use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::agent::pollsters::storage_memory::gateway_key;
@@ -83,7 +83,7 @@ fn probe_network(
     gateway: IpAddr,
     settings: &ComputeSettings,
     memory: &SharedMemory,
-) -> Option<(u32, Subnet)> {
+) -> Option<(u32, SourceNetwork)> {
     let pinned = settings.storage_interface.as_deref();
     let (interface, source) = routes.egress(gateway, settings.source_for(gateway), pinned)?;
     let best = memory.best_route(&gateway_key(gateway, settings));

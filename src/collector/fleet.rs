@@ -154,12 +154,12 @@ fn limit_clusters<const N: usize>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Fleet, StateRow, UnknownReason, UtcTime, Verdict, meters};
+    use crate::model::{Fleet, ReadingStatus, StateRow, UnknownReason, UtcTime, meters};
     use crate::support::clock;
 
     /// Builds a fleet from (host, cluster, storage verdict) tuples. Each verdict has held for 7 s.
-    fn fleet(hosts: impl Iterator<Item = (String, String, Verdict)>) -> FleetStatus {
-        let state = |(host, cluster, verdict): (String, String, Verdict)| StateRow {
+    fn fleet(hosts: impl Iterator<Item = (String, String, ReadingStatus)>) -> FleetStatus {
+        let state = |(host, cluster, verdict): (String, String, ReadingStatus)| StateRow {
             resource_id: host.clone(),
             observer: host,
             meter: meters::STORAGE_CONNECTIVITY.name.to_string(),
@@ -202,16 +202,16 @@ mod tests {
     #[test]
     fn per_host_series_vanish_on_recovery_or_stale_snapshot() {
         let start = clock::now();
-        let silent = Verdict::Unknown(UnknownReason::Silent);
+        let silent = ReadingStatus::Unknown(UnknownReason::Silent);
         let hosts = |a| {
-            let hosts = [("a", a), ("b", silent), ("c", Verdict::Up)];
+            let hosts = [("a", a), ("b", silent), ("c", ReadingStatus::Up)];
             fleet(
                 hosts
                     .into_iter()
                     .map(|(host, is)| (host.to_owned(), "x".to_owned(), is)),
             )
         };
-        show(&hosts(Verdict::Down), start);
+        show(&hosts(ReadingStatus::Down), start);
         let text = rendered(start + Duration::from_secs(3));
         for line in [
             "fleet_hosts{cluster=\"x\",state=\"lost\"} 1",
@@ -227,7 +227,7 @@ mod tests {
                 "no {line}: {text:#?}"
             );
         }
-        show(&hosts(Verdict::Up), start);
+        show(&hosts(ReadingStatus::Up), start);
         let text = rendered(start);
         assert!(
             !text.iter().any(|line| line.starts_with("host_lost")),
@@ -240,7 +240,8 @@ mod tests {
     #[test]
     fn ten_thousand_hosts_make_a_bounded_number_of_series() {
         let now = clock::now();
-        let hosts = (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), Verdict::Down));
+        let hosts =
+            (0..10_000).map(|n| (format!("n{n}"), format!("c{}", n % 90), ReadingStatus::Down));
         show(&fleet(hosts), now);
         let text = rendered(now);
         let states = states().count();

@@ -54,7 +54,7 @@ use crate::transport::receiver::intake::{self, Inlet};
 use crate::transport::receiver::udp::{self, UdpReceiver};
 use crate::transport::receiver::verdicts;
 use crate::transport::receiver::write_queue::Limits;
-use crate::transport::wire::{KeyOwners, LegacyHosts, Policy, Signing, Verifier};
+use crate::transport::wire::{KeyOwners, LegacyHosts, Signing, Verifier, VerifierRules};
 
 /// The metrics that the collector serves under `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -420,7 +420,7 @@ fn verifier(
         accept_paths,
         clock_tolerance,
     } = &configuration.settings.collector.trust;
-    let policy = Policy {
+    let policy = VerifierRules {
         keys: heartbeat.ring(configuration),
         require_proof: *require_proof,
         observers: observers.iter().cloned().collect(),

@@ -8,7 +8,8 @@ use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
 use crate::app::Stop;
 use crate::db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
-use crate::model::{Proof, Received, Shared, Standing};
+use crate::model::Authentication;
+use crate::model::{Received, Shared, Standing};
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
 use crate::support::metrics::metrics;
@@ -295,7 +296,7 @@ fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: I
 fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
     let legacy = messages
         .iter()
-        .find(|it| it.evidence.proof == Proof::LEGACY);
+        .find(|it| Authentication::from(it.evidence.proof) == Authentication::Legacy);
     if let Some(identity) = legacy.and_then(|message| message.identity.as_ref())
         && now_and_then("legacy_agent", "", now).is_some()
     {

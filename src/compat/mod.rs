@@ -34,7 +34,8 @@ pub mod dashboard {
 #[cfg(any(feature = "agent", feature = "decider"))]
 pub mod doctor {
     pub use crate::operator::doctor::{
-        About, Check, Finding, HOSTS_NAMED_MAX, Hosts, Report, Subject, Verdict, some_of,
+        About, Check, CheckResult as Verdict, Finding, HOSTS_NAMED_MAX, Hosts, Report, Subject,
+        some_of,
     };
     #[cfg(feature = "decider")]
     pub use crate::operator::doctor::{Beside, FleetContext, check_fleet};
@@ -64,9 +65,9 @@ pub mod metrics {
 #[cfg(feature = "publisher")]
 pub mod pipeline {
     pub use crate::config::pipeline::{
-        Against, DEFAULT_UDP_PORT, Emitter, KEYS, KnownMeters, MeterFilter, NotifierTarget,
-        Pipeline, Policy, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source, UdpTarget, differences,
-        matches, may_match_below, parse, quoted, tags,
+        Against, DEFAULT_UDP_PORT, DeliveryPolicy as Policy, Emitter, KEYS, KnownMeters,
+        MeterFilter, NotifierTarget, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
+        UdpTarget, differences, matches, may_match_below, parse, quoted, tags,
     };
 }
 

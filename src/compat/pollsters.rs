@@ -116,7 +116,7 @@ pub mod ping {
 
     pub mod path {
         pub use crate::agent::pollsters::ping::path::{
-            Directness, LocalPath, PathState, Route, Subnet,
+            Directness, LocalPath, PathState, Route, SourceNetwork as Subnet,
         };
     }
 

@@ -1,8 +1,8 @@
 //! The released paths of `transport::wire`.
 
 pub use crate::transport::wire::{
-    Datagram, KeyOwners, Message, Policy, Refusal, Signing, VERSION, Verifier, Via, accept, encode,
-    entry, pack, receive, receive_body, signed,
+    Datagram, KeyOwners, Message, Refusal, Signing, VERSION, Verifier, VerifierRules as Policy,
+    Via, accept, encode, entry, pack, receive, receive_body, signed,
 };
 
 pub mod envelope {

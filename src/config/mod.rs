@@ -84,7 +84,7 @@ pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
 pub(crate) use notification_brokers::notification_brokers;
 pub(crate) use options::StorageProbeSettings;
-pub(crate) use options::{CatalogSettings, NotifySettings, RotationSettings};
+pub(crate) use options::{CatalogSettings, NotifySettings};
 pub(crate) use problem::settle;
 
 /// Maximum size of a configuration file, in bytes; larger files are rejected. A fully commented `ceilometer.conf` is

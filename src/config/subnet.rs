@@ -6,43 +6,36 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
+use ipnet::IpNet;
+
 use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 
 /// An address with a prefix length, such as `10.0.0.0/24` or `10.0.0.7/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Subnet {
-    address: IpAddr,
-    prefix: u32,
-}
+pub struct Subnet(IpNet);
 
 impl Subnet {
     /// Parses `ADDRESS/PREFIX`.
     pub(crate) fn from_cidr(text: &str) -> Option<Subnet> {
         let (address, prefix) = text.split_once('/')?;
-        let (address, prefix): (IpAddr, u32) = (address.parse().ok()?, prefix.parse().ok()?);
-        let bits = if address.is_ipv4() { 32 } else { 128 };
-        (prefix <= bits).then_some(Subnet { address, prefix })
+        let network = IpNet::new(address.parse().ok()?, prefix.parse().ok()?);
+        network.ok().map(Subnet)
     }
 
     /// The address as written, including its host bits.
     pub fn address(&self) -> IpAddr {
-        self.address
+        self.0.addr()
     }
 
     /// Whether an address lies in the subnet.
     pub fn contains(&self, address: IpAddr) -> bool {
-        let common_bits = match (self.address, address) {
-            (IpAddr::V4(a), IpAddr::V4(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-            (IpAddr::V6(a), IpAddr::V6(b)) => (a.to_bits() ^ b.to_bits()).leading_zeros(),
-            _ => return false,
-        };
-        common_bits >= self.prefix
+        self.0.contains(&address)
     }
 }
 
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
+        self.0.fmt(f)
     }
 }
 

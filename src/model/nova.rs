@@ -6,7 +6,7 @@ use super::{UtcTime, closed_list};
 
 closed_list! {
     /// A Nova event, named after its versioned notification. Service events are named after the service's new state.
-    pub NovaEvent {
+    pub(crate) NovaChangeKind {
         /// An instance was created on a host.
         Created = "instance.create.end";
         /// An instance was live-migrated to another host.
@@ -35,13 +35,6 @@ closed_list! {
         Enabled = "service.enabled";
         /// A compute service was forced down.
         ForcedDown = "service.forced_down";
-    }
-}
-
-closed_list! {
-    /// Events that the released [`NovaEvent`] has no variant for. Each is stored as the nearest variant, with its
-    /// own name as the reason.
-    pub(crate) NovaDetail {
         /// A resize or cold migration was confirmed.
         ResizeConfirmed = "instance.resize_confirm.end";
         /// A resize or cold migration was reverted, and the instance is back on its source host.
@@ -56,53 +49,28 @@ closed_list! {
         Unshelved = "instance.unshelve.end";
         /// A compute service was deleted.
         ServiceDeleted = "service.delete";
-        /// A compute service that is forced down is also disabled, without a reason.
-        AlsoDisabled = "service.disabled";
-    }
-}
-
-impl NovaDetail {
-    /// The variant that is stored.
-    pub(crate) fn event(self) -> NovaEvent {
-        match self {
-            NovaDetail::ResizeConfirmed
-            | NovaDetail::ResizeReverted
-            | NovaDetail::Offloaded
-            | NovaDetail::Unshelved => NovaEvent::Migrated,
-            NovaDetail::ResizeFailed => NovaEvent::MigrateRefused,
-            NovaDetail::LiveMigrationAborted => NovaEvent::LiveMigrationFailed,
-            NovaDetail::ServiceDeleted => NovaEvent::Disabled,
-            NovaDetail::AlsoDisabled => NovaEvent::ForcedDown,
-        }
+        /// A compute service is forced down, and also disabled without a reason.
+        ForcedDownAndDisabled = "service.forced_down";
     }
 }
 
 /// A Nova notification. It is unsigned and has no observer, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NovaNotification {
+pub(crate) struct NovaChange {
     /// The notification's message ID.
-    pub message_id: String,
+    pub(crate) message_id: String,
     /// The time of sending, by Nova's clock.
-    pub sent_at: UtcTime,
+    pub(crate) sent_at: UtcTime,
     /// The type of event.
-    pub event: NovaEvent,
+    pub(crate) event: NovaChangeKind,
     /// The affected host, or the source host of a move.
-    pub host: Option<String>,
+    pub(crate) host: Option<String>,
     /// The destination host of a move.
-    pub destination: Option<String>,
+    pub(crate) destination: Option<String>,
     /// The instance's UUID.
-    pub instance_id: Option<String>,
+    pub(crate) instance_id: Option<String>,
     /// The instance's display name.
-    pub display_name: Option<String>,
-    /// Why a host was disabled, or Nova's event type if `event` is only the nearest match.
-    pub reason: Option<String>,
-}
-
-impl NovaNotification {
-    /// The exact event, if `event` is only the nearest match.
-    pub(crate) fn detail(&self) -> Option<NovaDetail> {
-        let reason = self.reason.as_deref()?;
-        let mut details = NovaDetail::ALL.into_iter();
-        details.find(|detail| detail.as_str() == reason && detail.event() == self.event)
-    }
+    pub(crate) display_name: Option<String>,
+    /// Why a host was disabled.
+    pub(crate) reason: Option<String>,
 }

@@ -105,10 +105,15 @@ pub enum Proof {
     HostKey(u32),
 }
 
-impl Proof {
-    /// Marks a reading from a release 0.1 agent, which is unfit for fencing. Match it before `HostKey`: the released
-    /// enum cannot gain a variant, so it uses key number 0, which is never issued.
-    pub(crate) const LEGACY: Proof = Proof::HostKey(0);
+/// How a message was authenticated. The code matches on this type; [`Proof`] is its released representation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Authentication {
+    /// By the weaker MAC of a release 0.1 agent. Such a reading is unfit for fencing.
+    Legacy,
+    /// By the secret that all hosts share.
+    SharedSecret,
+    /// By the observer's own key with this number.
+    HostKey(u32),
 }
 
 /// Whether a message is current. Other messages are stored only as history and never update current state.

@@ -32,7 +32,7 @@ pub struct StateRow {
     /// Seconds since the reading was last seen.
     pub age_seconds: f64,
     /// The current interpretation of the reading.
-    pub verdict: Verdict,
+    pub verdict: ReadingStatus,
     /// Whether the host's latest poll includes the instance. Only set for `instance.state`.
     pub place: Option<Place>,
     /// The reading's `cluster` tag.
@@ -51,7 +51,7 @@ pub struct StateRow {
 
 /// The current interpretation of a reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ReadingStatus {
     /// The value is 1, or the reading is a fresh heartbeat.
     Up,
     /// The value is 0.
@@ -62,14 +62,14 @@ pub enum Verdict {
     Unknown(UnknownReason),
 }
 
-impl Verdict {
+impl ReadingStatus {
     /// Parses the verdict and reason names used in the database. Returns `None` for an invalid combination.
     pub fn read(verdict: &str, reason: Option<&str>) -> Option<Self> {
         Some(match (verdict, reason) {
-            ("up", None) => Verdict::Up,
-            ("down", None) => Verdict::Down,
-            ("known", None) => Verdict::Known,
-            ("unknown", Some(reason)) => Verdict::Unknown(named(reason)?),
+            ("up", None) => ReadingStatus::Up,
+            ("down", None) => ReadingStatus::Down,
+            ("known", None) => ReadingStatus::Known,
+            ("unknown", Some(reason)) => ReadingStatus::Unknown(named(reason)?),
             _ => return None,
         })
     }
@@ -77,7 +77,7 @@ impl Verdict {
     /// Returns the reason if the verdict is unknown.
     pub fn reason(self) -> Option<UnknownReason> {
         match self {
-            Verdict::Unknown(reason) => Some(reason),
+            ReadingStatus::Unknown(reason) => Some(reason),
             _ => None,
         }
     }

@@ -10,7 +10,7 @@ use super::instances::{is_shut_off, trouble_of};
 use super::rows::{HostRows, has_answered, is_valid, text_of, texts};
 use super::view::Trouble;
 use crate::model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
-use crate::model::{Place, UtcTime, Verdict, meters};
+use crate::model::{Place, ReadingStatus, UtcTime, meters};
 use crate::support::text::printable;
 
 /// An instance that depends on failed storage.
@@ -133,7 +133,7 @@ impl DependentInstance {
 
 fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
     let verdict = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
-    let verdict = verdict.filter(|row| row.verdict == Verdict::Down);
+    let verdict = verdict.filter(|row| row.verdict == ReadingStatus::Down);
     let mut lost = texts(verdict, LOST_STORAGE);
     if verdict.is_some() && lost.is_empty() {
         lost.push(ANY_STORAGE.to_owned());

@@ -7,7 +7,7 @@ use super::details::HostDetails;
 use super::external::ExternalProbes;
 use super::instances::placed_instances;
 use super::rows::HostRows;
-use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, Verdict};
+use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, StorageState};
 
 /// One agent's part of the fleet status. External probes of its host, its liveness and its aliases are added later.
 #[derive(Debug, Clone)]
@@ -61,7 +61,7 @@ impl AgentStatus {
     pub(super) fn is_unsettled(&self) -> bool {
         let is_host_unsettled = |host: &HostView| {
             let instances = host.instances.as_ref();
-            host.storage.verdict != Verdict::Reachable && host.state().is_some()
+            host.storage.verdict != StorageState::Reachable && host.state().is_some()
                 || !host.failures.is_empty()
                 || host.gateways.iter().any(|it| it.stale || !it.answers)
                 || host.hypervisor.as_ref().is_some_and(|it| it.stale)

@@ -152,7 +152,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use super::*;
-    use crate::model::{Metadata, UtcTime, Verdict};
+    use crate::model::{Metadata, ReadingStatus, UtcTime};
 
     fn reading(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
         let at = UtcTime::from_unix_micros(0);
@@ -166,7 +166,7 @@ mod tests {
             since: at,
             rounds: 1,
             age_seconds,
-            verdict: reason.map_or(Verdict::Up, Verdict::Unknown),
+            verdict: reason.map_or(ReadingStatus::Up, ReadingStatus::Unknown),
             place: None,
             cluster: None,
             quality: String::new(),

@@ -11,10 +11,12 @@ use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
 use super::i18n::{Language, tr};
+use super::legacy_liveness::derived_liveness;
 use super::rows::{HostRows, is_valid, text_of, texts};
-use super::view::{FleetView, OutsideView};
+use super::view::FleetView;
 use crate::model::{
-    Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown, StateRow, UtcTime, Verdict, meters,
+    Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, StateRow, UtcTime,
+    meters,
 };
 use crate::support::text::printable;
 
@@ -109,7 +111,7 @@ impl HostDetails {
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
         let text = |row: Option<&StateRow>, key| row?.metadata.get(key).and_then(text_of);
         let storage = rows.get(&meters::STORAGE_CONNECTIVITY, rows.host);
-        let lost = storage.filter(|row| row.verdict == Verdict::Down);
+        let lost = storage.filter(|row| row.verdict == ReadingStatus::Down);
         let mut storage_network_paths = texts(lost, "storage_network_paths");
         storage_network_paths.retain(|path| {
             let held = lost.map_or(0.0, |row| rows.held_seconds(row));
@@ -228,31 +230,6 @@ pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Optio
     for (host, details) in details {
         details.set_liveness(rows.remove(host).unwrap_or_default());
     }
-}
-
-fn derived_liveness(fleet: &FleetView) -> LivenessRows {
-    let row = |name: &String, outside: &[OutsideView]| {
-        let has = |answers| outside.iter().any(|view| view.answers == Some(answers));
-        let state = match has(false) && !has(true) {
-            true => Liveness::Dead,
-            false => Liveness::Silent,
-        };
-        let row = LivenessRow {
-            state,
-            ..LivenessRow::default()
-        };
-        (name.clone(), row)
-    };
-    let is_collector_blamed = fleet.collectors.iter().any(|it| it.trouble.is_some());
-    let observers = fleet.observers.iter().filter(|it| match &it.heartbeat {
-        Some(heartbeat) => heartbeat.silent,
-        None => it.stale && !is_collector_blamed,
-    });
-    let observers = observers.filter(|it| !it.is_host);
-    let hosts = fleet.hosts.iter().filter(|host| host.is_silent());
-    (hosts.map(|it| row(&it.host, &it.outside)))
-        .chain(observers.map(|it| row(&it.observer, &it.outside)))
-        .collect()
 }
 
 /// Appends the affected instances of these hosts to a sentence about them.

@@ -14,6 +14,7 @@ use super::printer::{Printer, TableOptions};
 use super::problem::{Problem, ProblemKind};
 use super::rows::{code_of, tally};
 use super::view::FleetView;
+use crate::model::NovaChange;
 use crate::model::storage_probe::is_ping;
 use crate::model::{
     ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
@@ -95,7 +96,7 @@ fn with_agent_names(
     view: &FleetView,
     host: Option<&str>,
     notifications: &[NovaNotification],
-) -> Vec<NovaNotification> {
+) -> Vec<NovaChange> {
     let hosts = view.hosts.iter().map(|host| host.host.as_str());
     let hosts: BTreeSet<&str> = hosts.chain(host).collect();
     let named = notifications.iter();
@@ -111,7 +112,9 @@ fn with_agent_names(
         destination: spell(&it.destination),
         ..it.clone()
     });
-    respelled.collect()
+    respelled
+        .filter_map(NovaNotification::into_change)
+        .collect()
 }
 
 /// The currently known hosts, by name.

@@ -17,12 +17,12 @@ use super::rows::{
 };
 use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
-    PathView, StorageView, Verdict,
+    PathView, StorageState, StorageView,
 };
 use crate::model::storage_probe::is_ping;
 use crate::model::{
-    FailReason, INTERVAL, Meter, StateRow, UnknownReason, Verdict as RowVerdict, declared_interval,
-    meters,
+    FailReason, INTERVAL, Meter, ReadingStatus as RowVerdict, StateRow, UnknownReason,
+    declared_interval, meters,
 };
 use crate::support::text::{age, printable};
 
@@ -111,11 +111,11 @@ impl<'a> HostRows<'a> {
     fn storage(&self) -> StorageView {
         let row = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let (verdict, reason) = match row.map(|row| row.verdict) {
-            Some(RowVerdict::Up) => (Verdict::Reachable, None),
-            Some(RowVerdict::Down) => (Verdict::Lost, None),
-            Some(RowVerdict::Known) => (Verdict::Unknown, Some(UnknownReason::StrangeValue)),
-            Some(RowVerdict::Unknown(reason)) => (Verdict::Unknown, Some(reason)),
-            None => (Verdict::Unknown, Some(self.why_no_reading())),
+            Some(RowVerdict::Up) => (StorageState::Reachable, None),
+            Some(RowVerdict::Down) => (StorageState::Lost, None),
+            Some(RowVerdict::Known) => (StorageState::Unknown, Some(UnknownReason::StrangeValue)),
+            Some(RowVerdict::Unknown(reason)) => (StorageState::Unknown, Some(reason)),
+            None => (StorageState::Unknown, Some(self.why_no_reading())),
         };
         StorageView {
             verdict,

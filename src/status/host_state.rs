@@ -5,7 +5,7 @@
 use super::host::GATEWAY_POLLSTER;
 use super::i18n::{Language, tr};
 use super::probes;
-use super::view::{FailureView, GatewayView, HostView, HypervisorView, Verdict};
+use super::view::{FailureView, GatewayView, HostView, HypervisorView, StorageState};
 use crate::model::storage_probe::is_ping;
 use crate::model::{FailReason, UnknownReason, closed_list, meters};
 
@@ -28,8 +28,8 @@ impl HostView {
     /// observer.
     pub fn state(&self) -> Option<HostState> {
         Some(match (self.storage.verdict, self.storage.reason) {
-            (Verdict::Lost, _) => HostState::Lost,
-            (Verdict::Reachable, _) => HostState::Reachable,
+            (StorageState::Lost, _) => HostState::Lost,
+            (StorageState::Reachable, _) => HostState::Reachable,
             (_, Some(UnknownReason::NoReading | UnknownReason::NeverReported)) => return None,
             _ if self.is_silent() => HostState::Silent,
             _ => HostState::Unknown,

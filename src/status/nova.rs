@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
-use crate::model::{NovaDetail, NovaEvent, NovaNotification};
+use crate::model::{NovaChange, NovaChangeKind as Kind};
 use crate::support::text::printable;
 
 /// A rollback within this many seconds of an abort is part of the abort.
@@ -17,20 +17,20 @@ const ABORT_SECONDS: f64 = 60.0;
 /// Converts notifications into events, optionally only for one host.
 pub(super) fn events(
     language: Language,
-    notifications: &[NovaNotification],
+    notifications: &[NovaChange],
     host: Option<&str>,
 ) -> Vec<Event> {
-    let about = |one: &&NovaNotification| {
+    let about = |one: &&NovaChange| {
         let hosts = [&one.host, &one.destination];
         host.is_none() || hosts.iter().any(|name| name.as_deref() == host)
     };
-    let mut by_instance: HashMap<&str, Vec<&NovaNotification>> = HashMap::new();
+    let mut by_instance: HashMap<&str, Vec<&NovaChange>> = HashMap::new();
     for one in notifications {
         if let Some(id) = &one.instance_id {
             by_instance.entry(id).or_default().push(one);
         }
     }
-    let is_current = |one: &&NovaNotification| {
+    let is_current = |one: &&NovaChange| {
         let others = one
             .instance_id
             .as_deref()
@@ -52,23 +52,25 @@ pub(super) fn events(
 
 /// Whether a failure is explained by another notification about the instance: Nova rescheduled the build, or an
 /// operator aborted the migration.
-fn is_superseded(one: &NovaNotification, others: &[&NovaNotification]) -> bool {
-    match (one.event, one.detail()) {
-        (NovaEvent::CreateFailed, _) => {
-            others.iter().any(|other| other.event == NovaEvent::Created)
-        }
-        (NovaEvent::LiveMigrationFailed, None) => others.iter().any(|other| {
-            other.detail() == Some(NovaDetail::LiveMigrationAborted)
+fn is_superseded(one: &NovaChange, others: &[&NovaChange]) -> bool {
+    match one.event {
+        Kind::CreateFailed => others.iter().any(|other| other.event == Kind::Created),
+        Kind::LiveMigrationFailed => others.iter().any(|other| {
+            other.event == Kind::LiveMigrationAborted
                 && other.sent_at.seconds_since(one.sent_at).abs() < ABORT_SECONDS
         }),
         _ => false,
     }
 }
 
-fn is_service(one: &NovaNotification) -> bool {
+fn is_service(one: &NovaChange) -> bool {
     matches!(
         one.event,
-        NovaEvent::Disabled | NovaEvent::Enabled | NovaEvent::ForcedDown
+        Kind::Disabled
+            | Kind::Enabled
+            | Kind::ForcedDown
+            | Kind::ForcedDownAndDisabled
+            | Kind::ServiceDeleted
     )
 }
 
@@ -81,14 +83,12 @@ struct Service<'a> {
 }
 
 impl<'a> Service<'a> {
-    fn of(update: &'a NovaNotification) -> Self {
+    fn of(update: &'a NovaChange) -> Self {
         Service {
-            is_forced_down: update.event == NovaEvent::ForcedDown,
-            is_disabled: update.event == NovaEvent::Disabled || update.reason.is_some(),
-            reason: update
-                .reason
-                .as_deref()
-                .filter(|_| update.detail().is_none()),
+            is_forced_down: matches!(update.event, Kind::ForcedDown | Kind::ForcedDownAndDisabled),
+            is_disabled: matches!(update.event, Kind::Disabled | Kind::ForcedDownAndDisabled)
+                || update.reason.is_some(),
+            reason: update.reason.as_deref(),
         }
     }
 
@@ -111,12 +111,12 @@ impl<'a> Service<'a> {
 }
 
 /// One event for each update that changed a service. `updates` are in chronological order.
-fn service_events(language: Language, updates: &[&NovaNotification]) -> Vec<Event> {
+fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
     let mut states = HashMap::new();
     let mut events = Vec::new();
     for update in updates {
         let state = Service::of(update);
-        let keys = if update.detail() == Some(NovaDetail::ServiceDeleted) {
+        let keys = if update.event == Kind::ServiceDeleted {
             states.remove(&update.host);
             vec!["nova-service-deleted"]
         } else {
@@ -143,12 +143,12 @@ fn host_name(language: Language, host: Option<&str>) -> String {
 }
 
 /// Returns the key by which notifications are merged into one event.
-fn merge_key(one: &NovaNotification) -> (NovaEvent, [Option<&str>; 3]) {
+fn merge_key(one: &NovaChange) -> (Kind, [Option<&str>; 3]) {
     let texts = [&one.host, &one.destination, &one.reason];
     (one.event, texts.map(Option::as_deref))
 }
 
-fn event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
+fn event(language: Language, group: &[&NovaChange]) -> Option<Event> {
     let first = group.first()?;
     // An instance without a name is shown by its ID.
     let names = group.iter().filter_map(|one| {
@@ -161,24 +161,28 @@ fn event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
     let names: BTreeMap<&str, (String, usize)> = names.collect();
     let count = names.len().max(1);
     let names = language.some_of(names.into_values(), NAMED_MAX);
-    let key = match (first.event, first.detail()) {
-        (_, Some(NovaDetail::ResizeConfirmed)) => "nova-resize-confirmed",
-        (_, Some(NovaDetail::ResizeReverted)) => "nova-resize-reverted",
-        (_, Some(NovaDetail::ResizeFailed)) => "nova-resize-failed",
-        (_, Some(NovaDetail::LiveMigrationAborted)) => "nova-migrate-aborted",
-        (_, Some(NovaDetail::Offloaded)) => "nova-offloaded",
-        (_, Some(NovaDetail::Unshelved)) => "nova-unshelved",
-        (NovaEvent::Created, _) => "nova-created",
-        (NovaEvent::LiveMigrated, _) => "nova-live-migrated",
-        (NovaEvent::Migrated, _) => "nova-migrated",
-        (NovaEvent::Evacuated, _) => "nova-evacuated",
-        (NovaEvent::Deleted, _) if first.host.is_none() => "nova-deleted-without-host",
-        (NovaEvent::Deleted, _) => "nova-deleted",
-        (NovaEvent::CreateFailed, _) if first.host.is_some() => "nova-build-failed",
-        (NovaEvent::CreateFailed | NovaEvent::CreateRefused, _) => "nova-create-failed",
-        (NovaEvent::LiveMigrationFailed | NovaEvent::MigrateRefused, _) => "nova-migrate-failed",
-        (NovaEvent::RebuildFailed | NovaEvent::RebuildRefused, _) => "nova-rebuild-failed",
-        (NovaEvent::Disabled | NovaEvent::Enabled | NovaEvent::ForcedDown, _) => return None,
+    let key = match first.event {
+        Kind::ResizeConfirmed => "nova-resize-confirmed",
+        Kind::ResizeReverted => "nova-resize-reverted",
+        Kind::ResizeFailed => "nova-resize-failed",
+        Kind::LiveMigrationAborted => "nova-migrate-aborted",
+        Kind::Offloaded => "nova-offloaded",
+        Kind::Unshelved => "nova-unshelved",
+        Kind::Created => "nova-created",
+        Kind::LiveMigrated => "nova-live-migrated",
+        Kind::Migrated => "nova-migrated",
+        Kind::Evacuated => "nova-evacuated",
+        Kind::Deleted if first.host.is_none() => "nova-deleted-without-host",
+        Kind::Deleted => "nova-deleted",
+        Kind::CreateFailed if first.host.is_some() => "nova-build-failed",
+        Kind::CreateFailed | Kind::CreateRefused => "nova-create-failed",
+        Kind::LiveMigrationFailed | Kind::MigrateRefused => "nova-migrate-failed",
+        Kind::RebuildFailed | Kind::RebuildRefused => "nova-rebuild-failed",
+        Kind::Disabled
+        | Kind::Enabled
+        | Kind::ForcedDown
+        | Kind::ForcedDownAndDisabled
+        | Kind::ServiceDeleted => return None,
     };
     let words = tr!(
         language,
@@ -191,12 +195,8 @@ fn event(language: Language, group: &[&NovaNotification]) -> Option<Event> {
     Some(with_words(first, words))
 }
 
-fn with_words(first: &NovaNotification, words: String) -> Event {
+fn with_words(first: &NovaChange, words: String) -> Event {
     let hosts = [&first.host, &first.destination];
-    let detail = first
-        .detail()
-        .filter(|detail| *detail != NovaDetail::AlsoDisabled);
-    let subject = detail.map_or(first.event.as_str(), NovaDetail::as_str);
     Event {
         at: first.sent_at,
         until: None,
@@ -206,7 +206,7 @@ fn with_words(first: &NovaNotification, words: String) -> Event {
             .flatten()
             .map(|host| printable(host))
             .collect(),
-        subject: Some(subject.to_owned()),
+        subject: Some(first.event.as_str().to_owned()),
         words,
     }
 }
@@ -218,10 +218,10 @@ mod tests {
 
     #[test]
     fn simultaneous_operations_are_merged_and_names_sanitised() {
-        let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaNotification {
+        let evacuated = |seconds: i64, instance: &str, name: &str, to: &str| NovaChange {
             message_id: String::new(),
             sent_at: UtcTime::from_unix_micros(seconds * 1_000_000),
-            event: NovaEvent::Evacuated,
+            event: Kind::Evacuated,
             host: Some("a".to_owned()),
             destination: Some(to.to_owned()),
             instance_id: Some(instance.to_owned()),
@@ -250,8 +250,8 @@ mod tests {
         );
         assert_eq!(words(Some("c")).len(), 1);
         assert_eq!(words(Some("d")), [""; 0]);
-        for event in NovaEvent::ALL {
-            let notification = [NovaNotification {
+        for event in Kind::ALL {
+            let notification = [NovaChange {
                 event,
                 ..received[1].clone()
             }];

@@ -4,9 +4,9 @@
 
 use super::event::NAMED_MAX;
 use super::i18n::{Language, code_name, tr};
-use super::incidents::Incident;
 use super::problem::{Problem, ProblemKind};
-use super::view::{CodeView, FleetView, GatewayView, HostView, Verdict};
+use super::problem_groups::ProblemGroup;
+use super::view::{CodeView, FleetView, GatewayView, HostView, StorageState};
 use crate::model::GatewayStatus;
 use crate::model::storage_probe::{self, ProbeKind};
 
@@ -45,7 +45,7 @@ impl HostView {
     /// Finds a responding service or path that contradicts a lost ping: one on the same server or, if no ping is
     /// answered, any.
     pub(super) fn contradiction(&self, lost: &GatewayView) -> Option<&GatewayView> {
-        if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != Verdict::Reachable {
+        if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
             return None;
         }
         let responding = || self.gateways.iter().filter(|one| one.answers);
@@ -86,7 +86,7 @@ impl FleetView {
     }
 
     /// Returns the advice for an incident, based on one of its problems.
-    pub(crate) fn incident_advice(&self, language: Language, incident: &Incident) -> String {
+    pub(crate) fn incident_advice(&self, language: Language, incident: &ProblemGroup) -> String {
         let same_kind = self.problems.iter().filter(|one| one.kind == incident.kind);
         let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == incident.hosts.first());
         let is_subject =

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::collectors::is_long_overdue;
 use super::details::{FleetStatus, HostDetails, append_affected};
 use super::i18n::{Language, code_name, tr};
-use super::incidents::sentence;
 use super::problem::{Problem, ProblemKind};
+use super::problem_groups::sentence;
 use super::rows::tally;
 use super::view::{
     CollectorView, FailureView, GatewayView, HostView, ObserverView, OutsideView, PathView,
-    Trouble, Verdict,
+    StorageState, Trouble,
 };
 use crate::model::{Liveness, UnknownReason, UtcTime, meters};
 
@@ -49,7 +49,7 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
         cluster: None,
         details: &none,
         is_whole_fleet_unknown: (fleet.hosts.iter())
-            .all(|host| host.storage.verdict == Verdict::Unknown),
+            .all(|host| host.storage.verdict == StorageState::Unknown),
         duplicate_seconds: duplicate_seconds(&fleet.hosts),
         is_collector_blamed: fleet.collectors.iter().any(|one| one.trouble.is_some()),
         all: Vec::new(),
@@ -218,7 +218,7 @@ impl Problems<'_> {
         if host.is_silent() || self.details.is_missing() || self.details.unusable.is_some() {
             return;
         }
-        if host.storage.verdict != Verdict::Lost {
+        if host.storage.verdict != StorageState::Lost {
             let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
             for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
                 let since = Some(self.now.before(gateway.held_seconds));
@@ -263,7 +263,7 @@ impl Problems<'_> {
         match storage.reason {
             _ if host.conflict.is_some() => self.add(ProblemKind::IdentityConflict, "", held, ""),
             _ if self.details.is_missing() => self.silent(&host.outside, since),
-            None if storage.verdict == Verdict::Lost => {
+            None if storage.verdict == StorageState::Lost => {
                 let gateways = lost_gateways(self.language, &host.gateways);
                 let paths = &self.details.storage_network_paths;
                 let caveat = (!paths.is_empty()).then(|| {

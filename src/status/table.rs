@@ -9,12 +9,12 @@ use super::affected::{DependentInstance, Impact};
 use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
-use super::incidents::incidents_in;
 use super::open_incidents::{OpenIncident, unexplained};
 use super::printer::{Printer, TableOptions, Tone, unbreakable};
+use super::problem_groups::problem_groups_in;
 use super::view::{
     FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
-    OutsideNetworkView, OutsideView, PathView, Trouble, Verdict,
+    OutsideNetworkView, OutsideView, PathView, StorageState, Trouble,
 };
 use crate::model::UnknownReason;
 use crate::support::text::{age, columns, counted, pad_right, wrap};
@@ -122,7 +122,7 @@ fn print_problems(
         printer.line(&more);
     }
     let problems = unexplained(&view.problems, shown.iter().map(|it| &*it.host));
-    let incidents = incidents_in(English, view, &problems, details);
+    let incidents = problem_groups_in(English, view, &problems, details);
     for incident in &incidents {
         let tone = match incident.is_urgent(&problems) {
             true => Tone::Bad,
@@ -250,9 +250,9 @@ impl<'p> Table<'p> {
 
     fn host_cells(&self, host: &HostView) -> String {
         let (word, tone) = match host.storage.verdict {
-            Verdict::Lost => ("LOST", Tone::Bad),
-            Verdict::Unknown => ("unknown", Tone::Doubtful),
-            Verdict::Reachable => ("reachable", Tone::Good),
+            StorageState::Lost => ("LOST", Tone::Bad),
+            StorageState::Unknown => ("unknown", Tone::Doubtful),
+            StorageState::Reachable => ("reachable", Tone::Good),
         };
         let storage = self.printer.paint(&format!("{word:<9}"), Some(tone));
         // Negative ages occur only if the database's clock went backwards; show them as zero.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Fleet, PathRow, StateRow, UtcTime, Value, Verdict as RowVerdict, meters};
+use crate::model::{Fleet, PathRow, ReadingStatus as RowVerdict, StateRow, UtcTime, Value, meters};
 use crate::support::text::columns;
 
 fn any_volume() -> impl Strategy<Value = f64> {

@@ -92,9 +92,9 @@ pub struct HostView {
 
 /// A host's storage connectivity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema), schema(as = Verdict))]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum StorageState {
     /// Storage is unreachable.
     Lost,
     /// There is no valid reading. This does not imply a failure.
@@ -108,7 +108,7 @@ pub enum Verdict {
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct StorageView {
     /// The verdict.
-    pub verdict: Verdict,
+    pub verdict: StorageState,
     /// Why the verdict is `unknown`; null for the other two.
     pub reason: Option<UnknownReason>,
     /// Human-readable form of `reason`.

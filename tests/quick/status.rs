@@ -8,7 +8,7 @@ use ceilometer_ha::model::{
     meters,
 };
 use ceilometer_ha::status::{
-    FleetView, HostView, TableOptions, Trouble, Verdict, render_problems, render_table,
+    FleetView, HostView, StorageState, TableOptions, Trouble, render_problems, render_table,
 };
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, raw_sql};
@@ -799,15 +799,15 @@ fn storage_verdict_requires_a_valid_current_reading() {
     };
     let probe_failed = "the probe failed: not all probes could be sent (3 of 4)";
     let earlier = EPOCH - 1;
-    type Expected<'a> = Result<Verdict, (UnknownReason, &'a str)>;
+    type Expected<'a> = Result<StorageState, (UnknownReason, &'a str)>;
     let cases: Vec<(&str, Vec<StateRow>, Expected<'_>)> = vec![
         (
             "reachable",
             vec![beat(), storage("node-1", 20, 1.0, 0.4)],
-            Ok(Verdict::Reachable),
+            Ok(StorageState::Reachable),
         ),
-        ("lost", reported(0.4), Ok(Verdict::Lost)),
-        ("at the age limit", reported(3.0), Ok(Verdict::Lost)),
+        ("lost", reported(0.4), Ok(StorageState::Lost)),
+        ("at the age limit", reported(3.0), Ok(StorageState::Lost)),
         (
             "too old",
             reported(3.2),
@@ -832,7 +832,7 @@ fn storage_verdict_requires_a_valid_current_reading() {
                 heartbeat("node-1", 50, 12.0),
                 storage("node-1", 99, 0.0, 0.4),
             ],
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "a reading with an interval of a day is valid for three minutes",
@@ -844,11 +844,11 @@ fn storage_verdict_requires_a_valid_current_reading() {
             failing(21, 0.2),
             Err((ProbeFailed, probe_failed)),
         ),
-        ("an older failure", failing(19, 0.6), Ok(Verdict::Lost)),
+        ("an older failure", failing(19, 0.6), Ok(StorageState::Lost)),
         (
             "a newer failure, but stale",
             failing(21, 3.5),
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "a failure of an earlier epoch",
@@ -857,7 +857,7 @@ fn storage_verdict_requires_a_valid_current_reading() {
                 storage("node-1", 1, 0.0, 0.4),
                 failed("node-1", "storage_connectivity", 99, 8.0, 0.6).of_epoch(earlier),
             ],
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "a failure of another pollster",
@@ -866,7 +866,7 @@ fn storage_verdict_requires_a_valid_current_reading() {
                 storage("node-1", 20, 0.0, 0.4),
                 failed("node-1", "other", 21, 8.0, 0.4),
             ],
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "a reading of an earlier epoch",
@@ -882,12 +882,12 @@ fn storage_verdict_requires_a_valid_current_reading() {
                 heartbeat("node-1", 99, 40.0).of_epoch(earlier),
                 storage("node-1", 1, 0.0, 0.1),
             ],
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "a pipeline without heartbeat",
             vec![storage("node-1", 1, 0.0, 89.0).with("interval", "")],
-            Ok(Verdict::Lost),
+            Ok(StorageState::Lost),
         ),
         (
             "the same, too old",
@@ -922,7 +922,7 @@ fn storage_verdict_requires_a_valid_current_reading() {
     for (case, states, expected) in cases {
         let storage = only_host(&states).storage;
         let verdict = match (&storage.reason, &storage.words) {
-            (Some(reason), Some(words)) if storage.verdict == Verdict::Unknown => {
+            (Some(reason), Some(words)) if storage.verdict == StorageState::Unknown => {
                 Err((*reason, words.as_str()))
             }
             _ => Ok(storage.verdict),
@@ -1335,9 +1335,9 @@ fn status_json_format_is_stable() {
 #[test]
 fn reading_expires_by_its_own_declared_interval() {
     for (interval, age_seconds, expected) in [
-        ("30", 89.0, Verdict::Lost),
-        ("30", 91.0, Verdict::Unknown),
-        ("1", 4.0, Verdict::Unknown),
+        ("30", 89.0, StorageState::Lost),
+        ("30", 91.0, StorageState::Unknown),
+        ("1", 4.0, StorageState::Unknown),
     ] {
         let reading = storage("n", 1, 0.0, age_seconds).with("interval", interval);
         let states = [reading, heartbeat("n", 2, 0.5)];
@@ -1838,14 +1838,17 @@ fn readings_of_a_duplicate_host_name_are_unknown() {
     for rival_seconds in [None, Some(60.1)] {
         let fleet = fleet(rival_seconds);
         let one = host(&fleet, "node-1");
-        assert_eq!((one.storage.verdict, one.conflict), (Verdict::Lost, None));
+        assert_eq!(
+            (one.storage.verdict, one.conflict),
+            (StorageState::Lost, None)
+        );
         assert_eq!(fleet.instances[0].place, Place::There);
         assert_eq!(host(&fleet, "node-2").outside[0].answers, Some(false));
     }
 
     let fleet = fleet(Some(3.0));
     let one = host(&fleet, "node-1");
-    assert_eq!(one.storage.verdict, Verdict::Unknown);
+    assert_eq!(one.storage.verdict, StorageState::Unknown);
     assert_eq!(one.storage.reason, Some(UnknownReason::IdentityConflict));
     let conflict = one.conflict.clone().unwrap();
     assert_eq!((conflict.epoch, conflict.rival_epoch), (EPOCH, EPOCH - 1));
@@ -1860,7 +1863,7 @@ fn readings_of_a_duplicate_host_name_are_unknown() {
     let two = host(&fleet, "node-2");
     assert_eq!(
         two.storage.verdict,
-        Verdict::Lost,
+        StorageState::Lost,
         "it has a name of its own"
     );
     assert_eq!((two.outside[0].answers, two.outside[0].stale), (None, true));

@@ -8,7 +8,9 @@ use ceilometer_ha::model::{
     metadata, meters,
 };
 use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::transport::wire::{self, KeyOwners, Policy, Refusal, Signing, Verifier, Via};
+use ceilometer_ha::transport::wire::{
+    self, KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via,
+};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -169,10 +171,10 @@ fn modified_or_truncated_frames_are_rejected() {
 #[test]
 fn frames_are_checked_for_key_host_and_path() {
     let key = |number, byte| HostKey::new("node-1", number, [byte; 32]);
-    let mut policy = Policy {
+    let mut policy = VerifierRules {
         require_proof: true,
         keys: KeyRing::default(),
-        ..Policy::default()
+        ..VerifierRules::default()
     };
     policy.keys.add(&key(1, 1));
     let strict = Verifier::with(Secret::new(SECRET), policy, &KeyOwners::default());

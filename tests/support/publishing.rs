@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use ceilometer_ha::app::{ConfigArgs, load_settings};
-use ceilometer_ha::config::pipeline::{NotifierTarget, Policy};
+use ceilometer_ha::config::pipeline::{DeliveryPolicy, NotifierTarget};
 use ceilometer_ha::config::{BrokerSettings, Purpose};
 use ceilometer_ha::model::{Secret, Shared};
 use ceilometer_ha::support::clock;
@@ -64,7 +64,7 @@ pub struct Publishing {
 }
 
 impl Publishing {
-    pub fn start(url: &str, options: &str, policy: Policy) -> Self {
+    pub fn start(url: &str, options: &str, policy: DeliveryPolicy) -> Self {
         let target = NotifierTarget {
             topic: TOPIC.to_owned(),
             policy,

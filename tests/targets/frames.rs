@@ -3,7 +3,7 @@
 
 use ceilometer_ha::model::{Secret, is_host_name};
 use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::transport::wire::{self, KeyOwners, Policy, Verifier, Via};
+use ceilometer_ha::transport::wire::{self, KeyOwners, Verifier, VerifierRules, Via};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
@@ -16,9 +16,9 @@ const HEADER: &[u8] = b"\xc1\x01\x01\x33node-1";
 pub(super) fn frame(bytes: &[u8]) {
     let mut keys = KeyRing::default();
     keys.add(&HostKey::new("node-1", 1, KEY));
-    let policy = Policy {
+    let policy = VerifierRules {
         keys,
-        ..Policy::default()
+        ..VerifierRules::default()
     };
     let verifier = Verifier::with(Secret::new("a secret"), policy, &KeyOwners::default());
     let receive = |datagram: &[u8]| wire::receive(datagram, &verifier, Via::Anywhere);

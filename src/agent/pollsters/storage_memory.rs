@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::super::pollsters::ping::path::{Directness, Route, Subnet};
+use super::super::pollsters::ping::path::{Directness, Route, SourceNetwork};
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::LOCAL_DISK;
 
@@ -89,7 +89,7 @@ pub struct BestRoute {
     /// The route type.
     pub directness: Directness,
     /// The local subnet that the route starts from.
-    pub subnet: Subnet,
+    pub subnet: SourceNetwork,
 }
 
 /// How a route compares with the best known route.
@@ -276,7 +276,7 @@ mod tests {
         ] {
             let best = BestRoute {
                 directness: best,
-                subnet: Subnet::of(ip("10.77.1.2"), 24),
+                subnet: SourceNetwork::of(ip("10.77.1.2"), 24),
             };
             let route = Route {
                 directness: now,
@@ -319,7 +319,7 @@ mod tests {
         assert_eq!(gateway, "2001:db8::7 by st0 from 2001:db8::1");
         let route = BestRoute {
             directness: Neighbour,
-            subnet: Subnet::of(source, 64),
+            subnet: SourceNetwork::of(source, 64),
         };
         memory.answered(gateway.clone(), route);
         memory.resolved("gw", &[ip("192.0.2.1")]);

@@ -28,7 +28,7 @@ pub struct NotifierTarget {
     /// The topic; its queue and routing key are `TOPIC.sample`.
     pub topic: String,
     /// The handling of undeliverable messages.
-    pub policy: Policy,
+    pub policy: DeliveryPolicy,
     /// Whether each message is also sent to a topic named after its meter.
     pub per_meter: bool,
     /// The delivery path recorded in readings: `notifier://?topic=TOPIC`.
@@ -37,7 +37,7 @@ pub struct NotifierTarget {
 
 /// The handling of polls that cannot be delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Policy {
+pub enum DeliveryPolicy {
     /// Drop undeliverable polls.
     Drop,
     /// Attempt delivery this many times, then drop the poll.
@@ -95,11 +95,11 @@ impl NotifierTarget {
         let rounds = number(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
         let per_meter = number(options, "per_meter_topic", 0..=1, "0 or 1")?;
         // `max_retry` counts attempts, so even 0 makes one attempt.
-        let retry = Policy::Retry(tries.unwrap_or(RETRIES).max(1));
+        let retry = DeliveryPolicy::Retry(tries.unwrap_or(RETRIES).max(1));
         let policy = match options.get("policy").map(String::as_str) {
             None | Some("default") => retry,
-            Some("queue") => Policy::Queue(rounds.unwrap_or(QUEUE_LENGTH)),
-            Some("drop") => Policy::Drop,
+            Some("queue") => DeliveryPolicy::Queue(rounds.unwrap_or(QUEUE_LENGTH)),
+            Some("drop") => DeliveryPolicy::Drop,
             Some(other) => {
                 warnings.push(UrlWarning::Policy(shown(other)));
                 retry
@@ -122,11 +122,11 @@ impl NotifierTarget {
             topic: _,
         } = self;
         let policy = match policy {
-            Policy::Drop => "&policy=drop".to_owned(),
-            Policy::Retry(RETRIES) => String::new(),
-            Policy::Retry(tries) => format!("&max_retry={tries}"),
-            Policy::Queue(QUEUE_LENGTH) => "&policy=queue".to_owned(),
-            Policy::Queue(rounds) => format!("&policy=queue&max_queue_length={rounds}"),
+            DeliveryPolicy::Drop => "&policy=drop".to_owned(),
+            DeliveryPolicy::Retry(RETRIES) => String::new(),
+            DeliveryPolicy::Retry(tries) => format!("&max_retry={tries}"),
+            DeliveryPolicy::Queue(QUEUE_LENGTH) => "&policy=queue".to_owned(),
+            DeliveryPolicy::Queue(rounds) => format!("&policy=queue&max_queue_length={rounds}"),
         };
         let per_meter = if *per_meter { "&per_meter_topic=1" } else { "" };
         format!("{path}{policy}{per_meter}")
@@ -180,53 +180,68 @@ mod tests {
     #[test]
     fn options_are_parsed_like_current_ceilometer() {
         for (url, topic, policy, per_meter) in [
-            ("notifier://", TOPIC, Policy::Retry(100), false),
-            ("notifier", TOPIC, Policy::Retry(100), false),
-            ("notifier:///", TOPIC, Policy::Retry(100), false),
-            ("notifier://?", TOPIC, Policy::Retry(100), false),
-            ("notifier://?topic=", TOPIC, Policy::Retry(100), false),
-            ("notifier://?topic=a", "a", Policy::Retry(100), false),
+            ("notifier://", TOPIC, DeliveryPolicy::Retry(100), false),
+            ("notifier", TOPIC, DeliveryPolicy::Retry(100), false),
+            ("notifier:///", TOPIC, DeliveryPolicy::Retry(100), false),
+            ("notifier://?", TOPIC, DeliveryPolicy::Retry(100), false),
+            (
+                "notifier://?topic=",
+                TOPIC,
+                DeliveryPolicy::Retry(100),
+                false,
+            ),
+            (
+                "notifier://?topic=a",
+                "a",
+                DeliveryPolicy::Retry(100),
+                false,
+            ),
             (
                 "notifier://?topic=a%2Eb#x",
                 "a.b",
-                Policy::Retry(100),
+                DeliveryPolicy::Retry(100),
                 false,
             ),
             (
                 "notifier://?policy=drop&max_retry=5",
                 TOPIC,
-                Policy::Drop,
+                DeliveryPolicy::Drop,
                 false,
             ),
             (
                 "notifier://?policy=queue",
                 TOPIC,
-                Policy::Queue(1024),
+                DeliveryPolicy::Queue(1024),
                 false,
             ),
             (
                 "notifier://?policy=drop&policy=queue&max_queue_length=9&max_queue_length=7",
                 TOPIC,
-                Policy::Queue(7),
+                DeliveryPolicy::Queue(7),
                 false,
             ),
-            ("notifier://?max_retry=0", TOPIC, Policy::Retry(1), false),
+            (
+                "notifier://?max_retry=0",
+                TOPIC,
+                DeliveryPolicy::Retry(1),
+                false,
+            ),
             (
                 "notifier://?max_retry=3&policy=default",
                 TOPIC,
-                Policy::Retry(3),
+                DeliveryPolicy::Retry(3),
                 false,
             ),
             (
                 "notifier://?per_meter_topic=1",
                 TOPIC,
-                Policy::Retry(100),
+                DeliveryPolicy::Retry(100),
                 true,
             ),
             (
                 "notifier://?per_meter_topic=1&per_meter_topic=0",
                 TOPIC,
-                Policy::Retry(100),
+                DeliveryPolicy::Retry(100),
                 false,
             ),
         ] {
@@ -261,7 +276,7 @@ mod tests {
         ] {
             let (target, found) = parse(url).unwrap();
             assert_eq!(found, warnings, "{url}");
-            assert_eq!(target.policy, Policy::Retry(100), "{url}");
+            assert_eq!(target.policy, DeliveryPolicy::Retry(100), "{url}");
         }
     }
 
@@ -316,9 +331,9 @@ mod tests {
         fn canonical_url_round_trips(
             topic in "[a-z._-]{1,9}",
             policy in prop_oneof![
-                Just(Policy::Drop),
-                (1u32..200).prop_map(Policy::Retry),
-                (1usize..2000).prop_map(Policy::Queue),
+                Just(DeliveryPolicy::Drop),
+                (1u32..200).prop_map(DeliveryPolicy::Retry),
+                (1usize..2000).prop_map(DeliveryPolicy::Queue),
             ],
             per_meter: bool,
         ) {

@@ -20,7 +20,7 @@ mod target;
 mod url_problem;
 mod yaml;
 
-pub use amqp_target::{NotifierTarget, Policy};
+pub use amqp_target::{DeliveryPolicy, NotifierTarget};
 pub use difference::differences;
 pub use emit::{Emitter, tags};
 pub use known::KnownMeters;

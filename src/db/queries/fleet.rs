@@ -11,7 +11,8 @@ use crate::db::plan::rounds::HEARTBEAT_ROUND;
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
 use crate::db::session::{DbSession, FromRow, SqlRow, intact, values};
 use crate::model::{
-    CollectorRow, Fleet, ObserverRow, PathRow, Place, Rival, RoundRow, StateRow, UtcTime, Verdict,
+    CollectorRow, Fleet, ObserverRow, PathRow, Place, ReadingStatus, Rival, RoundRow, StateRow,
+    UtcTime,
 };
 
 /// How much of the current state is read.
@@ -253,7 +254,7 @@ impl FromRow for StateRow {
             age_seconds: row.read()?,
             verdict: {
                 let (verdict, reason): (String, Option<String>) = (row.read()?, row.read()?);
-                let verdict = Verdict::read(&verdict, reason.as_deref());
+                let verdict = ReadingStatus::read(&verdict, reason.as_deref());
                 intact(table, &subject, verdict.ok_or(()))?
             },
             place: {

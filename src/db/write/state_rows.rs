@@ -10,6 +10,7 @@ use crate::db::plan::rounds::SharedRound;
 use crate::db::plan::rows::{self, AgentReading};
 use crate::db::plan::value_run::ValueRun;
 use crate::db::session::SqlColumn;
+use crate::model::Authentication;
 use crate::model::{Proof, Received};
 
 pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
@@ -27,10 +28,10 @@ pub(super) fn state_row(
         tags,
     }: &KnownState,
 ) -> Vec<SqlColumn> {
-    let quality = match received.evidence.proof {
-        Proof::LEGACY => "legacy",
-        Proof::SharedSecret => "shared_secret",
-        Proof::HostKey(_) => "host_key",
+    let quality = match received.evidence.proof.into() {
+        Authentication::Legacy => "legacy",
+        Authentication::SharedSecret => "shared_secret",
+        Authentication::HostKey(_) => "host_key",
     };
     let metadata = received.metadata.as_map().unwrap_or_default();
     vec![
@@ -89,11 +90,11 @@ pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> 
 
 /// The number that `ha_host_key` records for a reading with this proof.
 pub(super) fn key_number(proof: Proof) -> Option<u32> {
-    match proof {
+    match proof.into() {
         // A row in `ha_host_key` would mark the host as upgraded.
-        Proof::LEGACY => None,
-        Proof::SharedSecret => Some(0),
-        Proof::HostKey(number) => Some(number),
+        Authentication::Legacy => None,
+        Authentication::SharedSecret => Some(0),
+        Authentication::HostKey(number) => Some(number),
     }
 }
 

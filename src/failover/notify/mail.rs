@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use lettre::Address;
-use lettre::address::Envelope;
 use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
 use lettre::transport::smtp::client::AsyncSmtpConnection;
@@ -94,11 +93,10 @@ impl Relay {
         recipient: &Address,
         notification: &Notification,
     ) -> Result<(), SendError> {
-        let envelope = Envelope::new(Some(self.from.clone()), vec![recipient.clone()]);
-        let envelope = envelope.map_err(|error| SendError::new(&error.to_string(), true))?;
         let mail = mime::encode(notification, &self.from, recipient, clock::utc());
+        let mail = mail.map_err(|error| SendError::new(&error.to_string(), true))?;
         let mut connection = self.connect().await?;
-        let sent = connection.send(&envelope, mail.as_bytes()).await;
+        let sent = connection.send(mail.envelope(), &mail.formatted()).await;
         sent.map_err(|error| {
             let message = format!("the SMTP server did not accept the mail: {}", Chain(&error));
             SendError::new(&message, error.is_permanent())

@@ -23,7 +23,8 @@ use super::snapshot::FleetSnapshot;
 use crate::status::i18n::{code_name, tr};
 use crate::status::open_incidents::unexplained;
 use crate::status::{
-    FleetView, HostState, HostView, Incident, InstanceIndex, Problem, ProblemKind, incidents_in,
+    FleetView, HostState, HostView, InstanceIndex, Problem, ProblemGroup, ProblemKind,
+    problem_groups_in,
 };
 
 /// Maximum number of hosts in the table. Filters give access to the rest.
@@ -63,7 +64,7 @@ pub(super) fn page(
         0 => (Cow::from(all), Cow::from(snapshot.incidents(cx.language))),
         _ => {
             let others = unexplained(all, hosts_with_cards(failover));
-            let grouped = incidents_in(cx.language, view, &others, &view.host_details);
+            let grouped = problem_groups_in(cx.language, view, &others, &view.host_details);
             (others.into(), grouped.into())
         }
     };
@@ -122,7 +123,7 @@ fn heading(
 fn incidents(
     cx: Context,
     view: &FleetView,
-    incidents: &[Incident],
+    incidents: &[ProblemGroup],
     problems: &[Problem],
 ) -> Markup {
     html! {
@@ -140,7 +141,7 @@ fn incidents(
 }
 
 /// Renders an incident's description as a link to the affected host or hosts.
-fn incident_link(cx: Context, incident: &Incident) -> Markup {
+fn incident_link(cx: Context, incident: &ProblemGroup) -> Markup {
     let path = match &incident.hosts[..] {
         [] => return html! { span { (incident.words) } },
         [host] => host_path(host),

@@ -252,7 +252,7 @@ fn median_spacing(points: &[Point]) -> f64 {
 mod tests {
     use super::super::axis::Span;
     use super::*;
-    use crate::model::{Meter, Verdict, metadata};
+    use crate::model::{Meter, ReadingStatus, metadata};
 
     fn at(seconds: f64) -> UtcTime {
         shifted(UtcTime::from_unix_micros(0), seconds)
@@ -296,7 +296,7 @@ mod tests {
             since: at(290.0),
             rounds: 9,
             age_seconds: 2.0,
-            verdict: Verdict::Known,
+            verdict: ReadingStatus::Known,
             place: None,
             cluster: None,
             quality: String::new(),

@@ -19,8 +19,8 @@ use crate::db::{Database, StoreError, key_users};
 use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
 use crate::status::i18n::Language;
 use crate::status::{
-    self, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails, HostView, Incident,
-    InstanceIndex, Problem, Selection,
+    self, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails, HostView, InstanceIndex,
+    Problem, ProblemGroup, Selection,
 };
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -53,9 +53,9 @@ pub(super) struct FleetSnapshot {
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
     /// The problems grouped into incidents, described in English.
-    incidents: Arc<[Incident]>,
+    incidents: Arc<[ProblemGroup]>,
     /// Problems and incidents in Chinese, formatted on first use.
-    chinese: Arc<OnceLock<(Vec<Problem>, Vec<Incident>)>>,
+    chinese: Arc<OnceLock<(Vec<Problem>, Vec<ProblemGroup>)>>,
     /// A hash of the problems and of the host, gateway and collector states.
     pub(super) fingerprint: u64,
     /// A hash that also covers the instances' states and placement.
@@ -364,7 +364,7 @@ impl FleetSnapshot {
         index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,
-            incidents: status::incidents_in(
+            incidents: status::problem_groups_in(
                 Language::English,
                 &view,
                 &view.problems,
@@ -393,11 +393,11 @@ impl FleetSnapshot {
         self.localized(language).0
     }
 
-    pub(super) fn incidents(&self, language: Language) -> &[Incident] {
+    pub(super) fn incidents(&self, language: Language) -> &[ProblemGroup] {
         self.localized(language).1
     }
 
-    fn localized(&self, language: Language) -> (&[Problem], &[Incident]) {
+    fn localized(&self, language: Language) -> (&[Problem], &[ProblemGroup]) {
         let cached = match language {
             Language::English => return (&self.view.problems, &self.incidents),
             Language::Chinese => &self.chinese,
@@ -405,7 +405,7 @@ impl FleetSnapshot {
         let (problems, incidents) = cached.get_or_init(|| {
             let problems = status::problems_in(language, &self.view);
             let incidents =
-                status::incidents_in(language, &self.view, &problems, &self.view.host_details);
+                status::problem_groups_in(language, &self.view, &problems, &self.view.host_details);
             (problems, incidents)
         });
         (problems, incidents)

@@ -11,7 +11,7 @@ use super::layout::{natural_key, timestamp};
 use super::series::{HostData, Period};
 use crate::model::meters;
 use crate::status::i18n::tr;
-use crate::status::{DetailedEvent, Event, EventKind, HostView, Verdict};
+use crate::status::{DetailedEvent, Event, EventKind, HostView, StorageState};
 
 /// Maximum number of gateways charted on a host page; those with outages take priority. The table lists all.
 const CHARTED_MAX: usize = 16;
@@ -95,7 +95,8 @@ impl History {
             }
         };
         let storage = &host.storage;
-        let unknown = (storage.verdict == Verdict::Unknown).then(|| last(storage.verdict_seconds));
+        let unknown =
+            (storage.verdict == StorageState::Unknown).then(|| last(storage.verdict_seconds));
         html! {
             div .bars {
                 (bar("column-storage", "failed", &[EventKind::StorageLost], unknown))

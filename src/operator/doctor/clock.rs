@@ -44,7 +44,7 @@ impl About<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Check, Verdict};
+    use super::super::{Check, CheckResult};
     use super::*;
 
     #[test]
@@ -54,19 +54,19 @@ mod tests {
             (
                 0.004,
                 tolerance,
-                Verdict::Pass,
+                CheckResult::Pass,
                 "4 ms behind c, measured by x",
             ),
-            (-0.9, tolerance, Verdict::Pass, "900 ms ahead of c"),
-            (1.2, tolerance, Verdict::Warn, "1.2 s behind c"),
-            (-290.0, tolerance, Verdict::Warn, "5 min ahead of c"),
+            (-0.9, tolerance, CheckResult::Pass, "900 ms ahead of c"),
+            (1.2, tolerance, CheckResult::Warn, "1.2 s behind c"),
+            (-290.0, tolerance, CheckResult::Warn, "5 min ahead of c"),
             (
                 301.0,
                 tolerance,
-                Verdict::Fail,
+                CheckResult::Fail,
                 "more than 300 s of clock skew",
             ),
-            (9000.0, None, Verdict::Warn, "2 h behind c"),
+            (9000.0, None, CheckResult::Warn, "2 h behind c"),
         ] {
             let finding = Check::Clock.itself().clock(behind, "c", "x", tolerance);
             assert_eq!(finding.verdict, verdict, "{behind}");

@@ -15,7 +15,7 @@ pub const HOSTS_NAMED_MAX: usize = 100;
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Verdict {
+pub enum CheckResult {
     /// The check passed.
     Pass,
     /// The subject works but may fail when it matters, or it could not be checked.
@@ -32,7 +32,7 @@ pub struct Finding {
     /// The item that was checked, such as an address, path or name. May be empty.
     pub subject: String,
     /// Whether the check passed, warned or failed.
-    pub verdict: Verdict,
+    pub verdict: CheckResult,
     /// The observation, with measured values.
     pub found: String,
     /// The suggested remedy; null if the check passed.
@@ -76,17 +76,17 @@ impl Check {
 impl About<'_> {
     /// Returns a passing finding.
     pub fn pass(self, found: impl AsRef<str>) -> Finding {
-        self.found(Verdict::Pass, found.as_ref(), None)
+        self.found(CheckResult::Pass, found.as_ref(), None)
     }
 
     /// Returns a warning: the subject works but may fail when it matters.
     pub fn warn(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
-        self.found(Verdict::Warn, found.as_ref(), Some(advice.as_ref()))
+        self.found(CheckResult::Warn, found.as_ref(), Some(advice.as_ref()))
     }
 
     /// Returns a failure: the subject does not work.
     pub fn fail(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
-        self.found(Verdict::Fail, found.as_ref(), Some(advice.as_ref()))
+        self.found(CheckResult::Fail, found.as_ref(), Some(advice.as_ref()))
     }
 
     /// Returns a warning if `is_doubtful`, and a passing finding otherwise.
@@ -109,7 +109,7 @@ impl About<'_> {
     }
 
     /// Builds the finding, replacing control characters so that its texts are safe to print.
-    fn found(self, verdict: Verdict, found: &str, advice: Option<&str>) -> Finding {
+    fn found(self, verdict: CheckResult, found: &str, advice: Option<&str>) -> Finding {
         Finding {
             check: self.check,
             subject: sanitize(self.subject),
@@ -153,7 +153,7 @@ mod tests {
             assert_eq!(finding.advice.as_deref(), Some("wait"));
         }
         let unseen = about.unseen("no permission", "grant it");
-        assert_eq!(unseen.verdict, Verdict::Warn);
+        assert_eq!(unseen.verdict, CheckResult::Warn);
         assert_eq!(unseen.found, "could not be checked: no permission");
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::{Check, Finding, some_of};
 use crate::status::i18n::Language;
 use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::status::{FleetView, HostView, Incident, ProblemKind, incidents};
+use crate::status::{FleetView, HostView, ProblemGroup, ProblemKind, problem_groups};
 use crate::support::text::{age, counted};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
@@ -44,7 +44,7 @@ pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
         .clone()
         .filter(|host| host.paths.iter().any(|path| path.fresh));
     let reporting: Vec<&HostView> = reporting.collect();
-    let incidents = incidents(view);
+    let incidents = problem_groups(view);
     let mut findings: Vec<Finding> = incidents
         .iter()
         .filter_map(|it| problem(it, view))
@@ -105,7 +105,7 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
 
 /// Converts an incident of `compute-ha status` into a finding with advice. Quiet publishers are reported fleet-wide by
 /// [`publishers`].
-fn problem(incident: &Incident, view: &FleetView) -> Option<Finding> {
+fn problem(incident: &ProblemGroup, view: &FleetView) -> Option<Finding> {
     let check = match incident.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
@@ -298,11 +298,11 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Fin
 
 #[cfg(test)]
 mod tests {
-    use super::super::Verdict;
+    use super::super::CheckResult;
     use super::*;
     use crate::model::{
-        Fleet, ObserverRow, PathRow, Rival, StateRow, UnknownReason, UtcTime,
-        Verdict as RowVerdict, meters,
+        Fleet, ObserverRow, PathRow, ReadingStatus as RowVerdict, Rival, StateRow, UnknownReason,
+        UtcTime, meters,
     };
     use crate::status;
 
@@ -376,7 +376,7 @@ mod tests {
         fleet
     }
 
-    fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(Verdict, String)> {
+    fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(CheckResult, String)> {
         let findings = check_fleet(&status::view(rows), context).into_iter();
         let matching = findings.filter(|finding| finding.check == check);
         matching
@@ -385,8 +385,8 @@ mod tests {
     }
 
     #[track_caller]
-    fn expect(found: &[(Verdict, String)], verdict: Verdict, words: &str) {
-        let is_match = |(is, text): &(Verdict, String)| *is == verdict && text.contains(words);
+    fn expect(found: &[(CheckResult, String)], verdict: CheckResult, words: &str) {
+        let is_match = |(is, text): &(CheckResult, String)| *is == verdict && text.contains(words);
         assert!(
             found.iter().any(is_match),
             "no {verdict:?} {words:?}: {found:#?}"
@@ -397,20 +397,20 @@ mod tests {
     fn lost_and_silent_hosts_fail_and_healthy_ones_are_counted() {
         let context = FleetContext::default();
         for (hosts, verdict, words) in [
-            (&[][..], Verdict::Warn, "no host has reported yet"),
+            (&[][..], CheckResult::Warn, "no host has reported yet"),
             (
                 &[("a", 1, 1, 0), ("b", 1, 900, 0)],
-                Verdict::Pass,
+                CheckResult::Pass,
                 "2 hosts reporting",
             ),
             (
                 &[("a", 1, 1, 0), ("b", 900, 900, 0)],
-                Verdict::Fail,
+                CheckResult::Fail,
                 "b has not reported for 15 min",
             ),
             (
                 &[("a", 1, 1, 0), ("lost", 1, 1, 0)],
-                Verdict::Fail,
+                CheckResult::Fail,
                 "lost has had no storage connectivity",
             ),
         ] {
@@ -426,15 +426,19 @@ mod tests {
     fn dead_path_is_reported_while_another_path_delivers() {
         let none = fleet_of(&[("a", 1, 900, 0), ("b", 1, 900, 0), ("c", 900, 900, 0)]);
         let paths = found(&none, &FleetContext::default(), Check::Ways);
-        expect(&paths, Verdict::Pass, "delivers readings from 2 hosts");
+        expect(&paths, CheckResult::Pass, "delivers readings from 2 hosts");
         expect(
             &paths,
-            Verdict::Warn,
+            CheckResult::Warn,
             "delivers no readings from any of its 2 hosts, although another path does: a, b",
         );
         let some = fleet_of(&[("a", 1, 900, 0), ("b", 1, 1, 0)]);
         let paths = found(&some, &FleetContext::default(), Check::Ways);
-        expect(&paths, Verdict::Warn, "no readings from 1 of its 2 hosts");
+        expect(
+            &paths,
+            CheckResult::Warn,
+            "no readings from 1 of its 2 hosts",
+        );
     }
 
     #[test]
@@ -461,7 +465,7 @@ mod tests {
             if is_reported {
                 expect(
                     &findings,
-                    Verdict::Warn,
+                    CheckResult::Warn,
                     "10 of 100 hosts see partial packet loss",
                 );
             }
@@ -485,12 +489,12 @@ mod tests {
         let clocks = found(&fleet_of(&hosts), &context, Check::Clock);
         expect(
             &clocks,
-            Verdict::Fail,
+            CheckResult::Fail,
             "above clock_tolerance, so readings do not update current state: gone 60 min behind",
         );
         expect(
             &clocks,
-            Verdict::Warn,
+            CheckResult::Warn,
             "clock skew above one second: c 20 s ahead, b 2.0 s behind",
         );
         let clocks = found(
@@ -498,7 +502,7 @@ mod tests {
             &FleetContext::default(),
             Check::Clock,
         );
-        expect(&clocks, Verdict::Pass, "no clock is off");
+        expect(&clocks, CheckResult::Pass, "no clock is off");
     }
 
     #[test]
@@ -510,12 +514,12 @@ mod tests {
         };
         expect(
             &found(&twins, &context, Check::Identity),
-            Verdict::Fail,
+            CheckResult::Fail,
             "the host name twin",
         );
         expect(
             &found(&twins, &context, Check::Key),
-            Verdict::Warn,
+            CheckResult::Warn,
             "1 of 2 hosts use no host key",
         );
         assert_eq!(
@@ -534,7 +538,7 @@ mod tests {
         let findings = found(&fleet, &FleetContext::default(), Check::Key);
         let expected =
             "1 host with an outdated agent are weakly authenticated and unfit for fencing: old";
-        expect(&findings, Verdict::Warn, expected);
+        expect(&findings, CheckResult::Warn, expected);
     }
 
     #[test]

@@ -21,7 +21,7 @@ mod secrets;
 mod table;
 
 pub use check::{Check, Subject};
-pub use finding::{About, Finding, HOSTS_NAMED_MAX, Hosts, Verdict, some_of};
+pub use finding::{About, CheckResult, Finding, HOSTS_NAMED_MAX, Hosts, some_of};
 #[cfg(feature = "decider")]
 pub use fleet::{FleetContext, check_fleet};
 pub use report::Report;

@@ -4,7 +4,7 @@
 
 use serde::Serialize;
 
-use super::{Finding, Subject, Verdict};
+use super::{CheckResult, Finding, Subject};
 
 /// The report, as printed by `--format json`. The field names are a stable interface. It includes every finding; their
 /// number depends on the gateways, publishers and brokers, but not on the fleet's size.
@@ -19,7 +19,7 @@ pub struct Report {
     /// The duration of the checks.
     pub seconds: f64,
     /// The worst verdict of all findings.
-    pub verdict: Verdict,
+    pub verdict: CheckResult,
     /// All findings, in the order of the checks.
     pub findings: Vec<Finding>,
 }
@@ -35,13 +35,13 @@ impl Report {
             subject,
             version: env!("CARGO_PKG_VERSION"),
             seconds,
-            verdict: worst.unwrap_or(Verdict::Pass),
+            verdict: worst.unwrap_or(CheckResult::Pass),
             findings,
         }
     }
 
     /// The names of the checks with this verdict, each once.
-    pub fn names(&self, verdict: Verdict) -> Vec<String> {
+    pub fn names(&self, verdict: CheckResult) -> Vec<String> {
         let names = self.with(verdict).map(|finding| finding.check.to_string());
         let mut names = Vec::from_iter(names);
         names.dedup();
@@ -49,7 +49,7 @@ impl Report {
     }
 
     /// Returns the findings with this verdict.
-    pub(super) fn with(&self, verdict: Verdict) -> impl Iterator<Item = &Finding> {
+    pub(super) fn with(&self, verdict: CheckResult) -> impl Iterator<Item = &Finding> {
         let findings = self.findings.iter();
         findings.filter(move |finding| finding.verdict == verdict)
     }
@@ -87,13 +87,13 @@ mod tests {
             ],
         });
         assert_eq!(json, expected);
-        assert_eq!(report.names(Verdict::Warn), ["state"]);
-        assert_eq!(report.with(Verdict::Fail).count(), 0);
+        assert_eq!(report.names(CheckResult::Warn), ["state"]);
+        assert_eq!(report.with(CheckResult::Fail).count(), 0);
     }
 
     #[test]
     fn report_without_findings_passes() {
         let report = Report::new("c", Subject::Controller, 0.0, Vec::new());
-        assert_eq!(report.verdict, Verdict::Pass);
+        assert_eq!(report.verdict, CheckResult::Pass);
     }
 }

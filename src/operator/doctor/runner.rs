@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::{Check, Finding, Report, Subject, Verdict};
+use super::{Check, CheckResult, Finding, Report, Subject};
 use crate::app::format::{Format, print_result};
 use crate::app::workers::{begin, within};
 use crate::app::{DaemonError, output};
@@ -52,7 +52,7 @@ pub(super) fn examine<C: Send + Sync + 'static>(
     let seconds = (clock::now() - started).as_secs_f64();
     let report = Report::new(host, subject, seconds, findings);
     print_result(format, &report, |options| report.table(options))?;
-    let failed = report.names(Verdict::Fail).join(", ");
+    let failed = report.names(CheckResult::Fail).join(", ");
     match failed.is_empty() {
         true => Ok(()),
         false => Err(DaemonError::failed(format!("the check of {host}"), failed)),

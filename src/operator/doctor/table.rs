@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::{Finding, Report, Verdict};
+use super::{CheckResult, Finding, Report};
 use crate::status::printer::{Printer, TableOptions, Tone};
 
 /// Maximum number of findings shown per check and verdict, so that a node with 1,000 gateways does not print 1,000
@@ -21,9 +21,9 @@ impl Report {
         for group in findings.chunk_by(|a, b| kind(a) == kind(b)) {
             let [first, ..] = group else { continue };
             let (word, tone) = match first.verdict {
-                Verdict::Pass => ("pass", Tone::Good),
-                Verdict::Warn => ("warn", Tone::Doubtful),
-                Verdict::Fail => ("fail", Tone::Bad),
+                CheckResult::Pass => ("pass", Tone::Good),
+                CheckResult::Warn => ("warn", Tone::Doubtful),
+                CheckResult::Fail => ("fail", Tone::Bad),
             };
             let word = printer.paint(word, Some(tone));
             let prefix = format!("{word}  {:<name_columns$}  ", first.check);
@@ -49,16 +49,16 @@ impl Report {
     fn summary(&self) -> String {
         let part = |verdict, words: &str| match self.with(verdict).count() {
             0 => None,
-            count if verdict == Verdict::Pass => Some(format!("{count} {words}")),
+            count if verdict == CheckResult::Pass => Some(format!("{count} {words}")),
             count => Some(format!(
                 "{count} {words} ({})",
                 self.names(verdict).join(", ")
             )),
         };
         let parts = [
-            part(Verdict::Fail, "failed"),
-            part(Verdict::Warn, "warned"),
-            part(Verdict::Pass, "passed"),
+            part(CheckResult::Fail, "failed"),
+            part(CheckResult::Warn, "warned"),
+            part(CheckResult::Pass, "passed"),
         ];
         let parts = Vec::from_iter(parts.into_iter().flatten()).join(", ");
         format!("{}: {parts}, in {:.1} s", self.host, self.seconds)

@@ -6,6 +6,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
 use super::fair_queue::Sender;
+use crate::model::Authentication;
 use crate::model::{Proof, Received};
 
 /// Hashes sender identities with a random key, so that an attacker can't predict collisions.
@@ -26,9 +27,11 @@ impl Senders {
         proof: Proof,
         from: Option<IpAddr>,
     ) -> Sender {
-        match (proof, from) {
-            (Proof::SharedSecret | Proof::LEGACY, Some(from)) => self.of_address(from),
-            (Proof::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
+        match (proof.into(), from) {
+            (Authentication::SharedSecret | Authentication::Legacy, Some(from)) => {
+                self.of_address(from)
+            }
+            (Authentication::HostKey(_), _) | (_, None) => self.0.hash_one(observer),
         }
     }
 

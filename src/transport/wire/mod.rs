@@ -30,7 +30,7 @@ pub(crate) use self::frame::with_measurements;
 pub(crate) use self::frame::{Frame, Measurement, RepeatedFrame, is_frame};
 pub(crate) use self::legacy::LegacyHosts;
 pub use self::origin::Via;
-pub use self::verifier::{KeyOwners, Policy, Verifier};
+pub use self::verifier::{KeyOwners, Verifier, VerifierRules};
 pub use message::{
     Datagram, Message, Signing, VERSION, accept, encode, pack, receive, receive_body, signed,
 };

@@ -5,7 +5,7 @@
 //! Pure: no I/O and no clock.
 
 use super::{Refusal, entry, envelope, json};
-use crate::model::{NovaDetail, NovaEvent, NovaNotification, UtcTime, Value};
+use crate::model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
 
 /// Maximum number of characters kept of a string, which is the column width. Nova sends no longer strings.
 const TEXT_CHARS_MAX: usize = 255;
@@ -18,43 +18,35 @@ pub fn read(body: &[u8]) -> Result<Option<NovaNotification>, Refusal> {
     let payload = payload.unwrap_or_default();
     let versioned = entry(payload, "nova_object.data").and_then(Value::as_map);
     let head = |name: &str| text_of(entry(&entries, name));
-    Ok(relevant_event(head, versioned.unwrap_or(payload)))
+    Ok(relevant_event(head, versioned.unwrap_or(payload)).map(NovaNotification::from))
 }
 
 fn relevant_event(
     head: impl Fn(&str) -> Option<String>,
     payload: &[(String, Value)],
-) -> Option<NovaNotification> {
+) -> Option<NovaChange> {
     let text = |name| text_of(entry(payload, name));
     let is = |name| entry(payload, name) == Some(&Value::Bool(true));
-    let detailed = |detail: NovaDetail| (detail.event(), Some(detail));
     let name = head("event_type")?;
     if name.starts_with("service.") && text("binary")? != "nova-compute" {
         return None;
     }
-    let (event, detail) = match name.as_str() {
+    let event = match name.as_str() {
         "service.update" | "service.create" => match (is("forced_down"), is("disabled")) {
-            (true, true) if text("disabled_reason").is_none() => detailed(NovaDetail::AlsoDisabled),
-            (true, _) => (NovaEvent::ForcedDown, None),
-            (false, true) => (NovaEvent::Disabled, None),
-            (false, false) => (NovaEvent::Enabled, None),
+            (true, true) if text("disabled_reason").is_none() => Kind::ForcedDownAndDisabled,
+            (true, _) => Kind::ForcedDown,
+            (false, true) => Kind::Disabled,
+            (false, false) => Kind::Enabled,
         },
         name => {
             let name = normalized(name);
-            let event = NovaEvent::ALL
+            match Kind::ALL
                 .into_iter()
-                .find(|it| normalized(it.as_str()) == name);
-            match event {
+                .find(|it| normalized(it.as_str()) == name)?
+            {
                 // A `create.end` notification with priority ERROR means that the build failed.
-                Some(NovaEvent::Created) if head("priority").as_deref() == Some("ERROR") => {
-                    (NovaEvent::CreateFailed, None)
-                }
-                Some(event) => (event, None),
-                None => detailed(
-                    NovaDetail::ALL
-                        .into_iter()
-                        .find(|it| normalized(it.as_str()) == name)?,
-                ),
+                Kind::Created if head("priority").as_deref() == Some("ERROR") => Kind::CreateFailed,
+                kind => kind,
             }
         }
     };
@@ -63,14 +55,12 @@ fn relevant_event(
     let publisher = publisher.split_once([':', '.']);
     let publisher = publisher.map(|(_, host)| host.to_owned());
     // A move involves two hosts: the publisher is one, and the payload names the other.
-    let (host, destination) = match (event, detail) {
+    let (host, destination) = match event {
         // The payload of an offloaded instance has no host.
-        (_, Some(NovaDetail::Offloaded)) => (publisher, None),
-        (_, Some(NovaDetail::ResizeReverted | NovaDetail::Unshelved)) => {
-            (None, text("host").or(publisher))
-        }
-        (NovaEvent::LiveMigrated | NovaEvent::Evacuated, _) => (text("host"), publisher),
-        (NovaEvent::Migrated, _) => (publisher, text("host")),
+        Kind::Offloaded => (publisher, None),
+        Kind::ResizeReverted | Kind::Unshelved => (None, text("host").or(publisher)),
+        Kind::LiveMigrated | Kind::Evacuated => (text("host"), publisher),
+        Kind::Migrated | Kind::ResizeConfirmed => (publisher, text("host")),
         _ => (text("host"), None),
     };
     if destination.is_some() && destination == host {
@@ -82,7 +72,7 @@ fn relevant_event(
         Some(_) => &[],
         None => &["instance_id", "instance_uuid", "uuid"],
     };
-    Some(NovaNotification {
+    Some(NovaChange {
         message_id: head("message_id")?,
         sent_at: UtcTime::parse(&head("timestamp")?).ok()?,
         event,
@@ -90,9 +80,7 @@ fn relevant_event(
         destination,
         instance_id: ids.iter().copied().find_map(text),
         display_name: text("display_name"),
-        reason: detail
-            .map(|detail| detail.as_str().to_owned())
-            .or_else(|| text("disabled_reason").filter(|_| is("disabled"))),
+        reason: text("disabled_reason").filter(|_| is("disabled")),
     })
 }
 

@@ -13,6 +13,7 @@ use super::legacy::LegacyHosts;
 use super::origin::{self, Via};
 use super::proof::{self, Claimed};
 use super::{Refusal, entry, signature};
+use crate::model::Authentication;
 use crate::model::{Proof, Received, Secret, Standing, UtcTime, Value};
 
 /// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after it has verified a MAC, so a
@@ -25,7 +26,7 @@ const OWNERS_MAX: usize = 65_536;
 
 /// The checks that a message must pass besides the signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Policy {
+pub struct VerifierRules {
     /// The issued host keys. Without any, every host may report on every other host.
     pub keys: KeyRing,
     /// Whether every observer must authenticate with its own host key.
@@ -38,12 +39,12 @@ pub struct Policy {
     pub clock_tolerance: Option<Duration>,
 }
 
-/// Verifies messages against the shared secrets and a [`Policy`].
+/// Verifies messages against the shared secrets and a [`VerifierRules`].
 #[derive(Debug, Clone)]
 pub struct Verifier {
     primary: SharedSecret,
     secondary: Option<(SharedSecret, OnUse)>,
-    policy: Arc<Policy>,
+    policy: Arc<VerifierRules>,
     owners: KeyOwners,
     accept_legacy: Option<bool>,
     legacy_hosts: LegacyHosts,
@@ -62,11 +63,11 @@ struct SharedSecret {
 impl Verifier {
     /// Creates a verifier that accepts signatures and MACs based on the fleet's shared secret.
     pub fn new(secret: Secret) -> Self {
-        Verifier::with(secret, Policy::default(), &KeyOwners::default())
+        Verifier::with(secret, VerifierRules::default(), &KeyOwners::default())
     }
 
     /// Creates a verifier that also enforces `policy`. `owners` is shared so that it survives a configuration reload.
-    pub fn with(secret: Secret, policy: Policy, owners: &KeyOwners) -> Self {
+    pub fn with(secret: Secret, policy: VerifierRules, owners: &KeyOwners) -> Self {
         Verifier {
             primary: SharedSecret::new(secret),
             secondary: None,
@@ -185,7 +186,9 @@ impl Verifier {
     fn admit_legacy(&self, observer: &str) -> Result<Proof, Refusal> {
         let is_listed = || self.legacy_hosts.contains(observer);
         let is_accepted = self.accept_legacy.unwrap_or_else(is_listed);
-        is_accepted.then_some(Proof::LEGACY).ok_or(Refusal::NoProof)
+        is_accepted
+            .then_some(Authentication::Legacy.into())
+            .ok_or(Refusal::NoProof)
     }
 
     fn check_claim(
@@ -361,9 +364,9 @@ mod tests {
     use super::*;
 
     fn verifier(keys: &str) -> Verifier {
-        let policy = Policy {
+        let policy = VerifierRules {
             keys: KeyRing::parse(keys).unwrap(),
-            ..Policy::default()
+            ..VerifierRules::default()
         };
         Verifier::with(Secret::new("s"), policy, &KeyOwners::default())
     }
@@ -411,7 +414,10 @@ mod tests {
     fn accept_legacy_option_overrides_the_list_of_legacy_hosts() {
         let hosts = LegacyHosts::default();
         hosts.load(&["listed".to_owned()]);
-        let (accepted, refused) = (Ok(Proof::LEGACY), Err(Refusal::NoProof));
+        let (accepted, refused) = (
+            Ok(Proof::from(Authentication::Legacy)),
+            Err(Refusal::NoProof),
+        );
         for (option, expected) in [
             (None, [accepted, refused]),
             (Some(true), [accepted, accepted]),
@@ -432,7 +438,10 @@ mod tests {
         let check = |key| verifier.check(&legacy("a", key));
         assert_eq!(check(None), Err(Refusal::NoProof));
         assert_eq!(check(Some([2; 32])), Err(Refusal::BadProof));
-        assert_eq!(check(Some([1; 32])), Ok(Proof::LEGACY));
+        assert_eq!(
+            check(Some([1; 32])),
+            Ok(Proof::from(Authentication::Legacy))
+        );
 
         assert!(verifier.check(&authenticated("a", 1, [1; 32])).is_ok());
         // The database has not recorded the authentication yet.

@@ -1,6 +1,6 @@
 //! A three-node RabbitMQ cluster with quorum queues, as on typical OpenStack controllers.
 
-use ceilometer_ha::config::pipeline::Policy;
+use ceilometer_ha::config::pipeline::DeliveryPolicy;
 
 use crate::support::publishing::{Publishing, TOPIC};
 use crate::support::rabbitmq::{Server, url_of_cluster};
@@ -23,7 +23,7 @@ fn killing_a_cluster_node_loses_no_readings() {
         let connected = site.metric(Daemon::Collector, &name);
         (connected == 1).then_some(()).ok_or(connected.to_string())
     });
-    let mut publishing = Publishing::start(&url, QUORUM, Policy::Queue(1024));
+    let mut publishing = Publishing::start(&url, QUORUM, DeliveryPolicy::Queue(1024));
     publishing.push(50);
     let events = publishing.wait("all to be confirmed", |events| events.confirmed == 50);
 

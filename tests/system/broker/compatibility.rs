@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ceilometer_ha::config::pipeline::Policy;
+use ceilometer_ha::config::pipeline::DeliveryPolicy;
 use ceilometer_ha::transport::receiver::amqp::nova_events::NotificationListener;
 use lapin::options::QueueDeclareOptions;
 use tokio::runtime::Runtime;
@@ -56,7 +56,7 @@ fn has_state(site: &Site, host: &str) -> bool {
 }
 
 fn publish_one(url: &str, options: &str) -> Publishing {
-    let mut publishing = Publishing::start(url, options, Policy::Queue(16));
+    let mut publishing = Publishing::start(url, options, DeliveryPolicy::Queue(16));
     publishing.wait("a connection", |events| !events.members.is_empty());
     publishing.push(1);
     publishing.wait("a confirmation", |events| events.confirmed == 1);

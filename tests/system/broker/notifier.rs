@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ceilometer_ha::config::pipeline::Policy;
+use ceilometer_ha::config::pipeline::DeliveryPolicy;
 use ceilometer_ha::support::clock;
 use ceilometer_ha::transport::publisher::amqp::DRAIN_LIMIT;
 use ceilometer_ha::transport::publisher::amqp::delivery::Undeliverable;
@@ -189,7 +189,7 @@ fn keys(map: &Json) -> BTreeSet<String> {
 fn declarations_properties_and_envelope_match_ceilometer() {
     let server = Server::start();
     let tap = Tap::on(&server);
-    let mut publishing = Publishing::start(&tap.url, "", Policy::Drop);
+    let mut publishing = Publishing::start(&tap.url, "", DeliveryPolicy::Drop);
     publishing.push(1);
     publishing.wait("a confirmed reading", |events| events.confirmed == 1);
     publishing.end();
@@ -255,7 +255,7 @@ fn declarations_properties_and_envelope_match_ceilometer() {
 fn fresh_readings_precede_the_ordered_backlog_after_a_late_connect() {
     let mut server = Server::start();
     server.stop();
-    let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     let old = publishing.push(5);
     publishing.wait("stale rounds to reach the backlog", |events| {
         events.backlog == 5
@@ -294,7 +294,7 @@ fn fresh_readings_precede_the_ordered_backlog_after_a_late_connect() {
 #[test]
 fn killing_the_broker_loses_no_readings() {
     let mut server = Server::start();
-    let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), DURABLE, DeliveryPolicy::Queue(1024));
     publishing.push(20);
     publishing.wait("a connection", |events| events.confirmed >= 20);
     // Kill the broker in the middle of a burst, so that some messages are in flight.
@@ -327,7 +327,7 @@ fn killing_the_broker_loses_no_readings() {
 #[test]
 fn hung_broker_times_out_and_receives_all_readings_on_recovery() {
     let server = Server::start();
-    let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     publishing.push(1);
     publishing.wait("a connection", |events| events.confirmed == 1);
     let threads = threads();
@@ -368,7 +368,7 @@ fn threads_left(before: usize) -> usize {
 #[test]
 fn blocked_publisher_pauses_and_delivers_all_once_unblocked() {
     let server = Server::start();
-    let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     publishing.push(1);
     publishing.wait("a connection", |events| events.confirmed == 1);
     server.memory_alarm(true);
@@ -399,7 +399,7 @@ fn blocked_publisher_pauses_and_delivers_all_once_unblocked() {
 #[test]
 fn deleted_queue_is_redeclared_without_losing_later_readings() {
     let server = Server::start();
-    let mut publishing = Publishing::start(&server.url(), "", Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
     publishing.push(3);
     publishing.wait("a connection", |events| events.confirmed == 3);
     assert!(server.delete_queue(QUEUE));
@@ -449,8 +449,8 @@ fn rejections_by_a_full_existing_queue_follow_the_policy() {
             .await
             .unwrap();
     });
-    let mut keeping = Publishing::start(&server.url(), "", Policy::Queue(1024));
-    let mut dropping = Publishing::start(&server.url(), "", Policy::Drop);
+    let mut keeping = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
+    let mut dropping = Publishing::start(&server.url(), "", DeliveryPolicy::Drop);
     keeping.push(2);
     keeping.wait("a full queue", |events| events.confirmed == 2);
     dropping.push(4);
@@ -479,9 +479,9 @@ fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
     server.stop();
     let url = server.url();
     let start = |policy| Publishing::start(&url, "", policy);
-    let mut dropping = start(Policy::Drop);
-    let mut retrying = start(Policy::Retry(3));
-    let mut queueing = start(Policy::Queue(3));
+    let mut dropping = start(DeliveryPolicy::Drop);
+    let mut retrying = start(DeliveryPolicy::Retry(3));
+    let mut queueing = start(DeliveryPolicy::Queue(3));
     for publishing in [&mut dropping, &mut retrying, &mut queueing] {
         publishing.push(5);
     }
@@ -518,7 +518,7 @@ fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
 #[test]
 fn shutdown_drains_the_queue_within_the_drain_limit() {
     let mut server = Server::start();
-    let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), DURABLE, DeliveryPolicy::Queue(1024));
     publishing.push(1);
     publishing.wait("a connection", |events| events.confirmed == 1);
     let last = publishing.push(499);
@@ -526,7 +526,7 @@ fn shutdown_drains_the_queue_within_the_drain_limit() {
     assert_eq!((events.confirmed, events.lost), (500, 0), "{events:?}");
     assert_eq!(assert_complete(&consume(&server.url()), last), 0);
     // Shut down while the broker hangs.
-    let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), DURABLE, DeliveryPolicy::Queue(1024));
     publishing.push(1);
     publishing.wait("a connection", |events| events.confirmed == 1);
     server.signal(Signal::SIGSTOP);
@@ -537,7 +537,7 @@ fn shutdown_drains_the_queue_within_the_drain_limit() {
     assert!(took < DRAIN_LIMIT + Duration::from_secs(1), "{took:?}");
     // Shut down while the broker is down.
     server.stop();
-    let mut publishing = Publishing::start(&server.url(), DURABLE, Policy::Queue(1024));
+    let mut publishing = Publishing::start(&server.url(), DURABLE, DeliveryPolicy::Queue(1024));
     publishing.wait("the disconnection to be reported", |events| {
         !events.disconnected.is_empty()
     });

@@ -14,7 +14,7 @@ use ceilometer_ha::model::{
 use ceilometer_ha::support::clock;
 use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
 use ceilometer_ha::transport::wire::{
-    self, KeyOwners, Policy, Refusal, Signing, Verifier, Via, msgpack, signature,
+    self, KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via, msgpack, signature,
 };
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -33,15 +33,15 @@ fn hex(byte: u8) -> String {
 }
 
 /// A policy with master keys 1 to 3, of which 3 is retired. Host c may probe other hosts.
-fn policy() -> Policy {
+fn policy() -> VerifierRules {
     let masters: String = (1..=3)
         .map(|n| format!("master {n} {}\n", hex(n)))
         .collect();
-    Policy {
+    VerifierRules {
         keys: KeyRing::parse(&format!("{masters}retired 3\n")).unwrap(),
         observers: BTreeSet::from(["c".to_owned()]),
         clock_tolerance: Some(Duration::from_secs(300)),
-        ..Policy::default()
+        ..VerifierRules::default()
     }
 }
 
@@ -539,7 +539,7 @@ fn the_shared_secret_is_accepted_unless_host_keys_are_required() {
     let shared = wire::encode(&storage(1, 0), PATH, &signing(None));
     let accepted = receive(&verifier(), &shared).unwrap();
     assert_eq!(accepted.evidence.proof, Proof::SharedSecret);
-    let policy = Policy {
+    let policy = VerifierRules {
         require_proof: true,
         ..policy()
     };
@@ -598,7 +598,7 @@ fn a_replaced_key_is_refused_after_a_reload() {
         ),
         (format!("key m 1 {}", hex(1)), Refusal::UnknownKey),
     ] {
-        let policy = Policy {
+        let policy = VerifierRules {
             keys: KeyRing::parse(&keys).unwrap(),
             ..policy()
         };
@@ -648,7 +648,7 @@ fn ceilometer_samples_are_accepted_when_host_keys_are_required() {
             .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
             .collect();
         let secret = Secret::new(field(line, "secret"));
-        let policy = Policy {
+        let policy = VerifierRules {
             require_proof: true,
             ..policy()
         };

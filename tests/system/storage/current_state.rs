@@ -720,7 +720,7 @@ mod news {
     use std::collections::BTreeSet;
 
     use ceilometer_ha::model::Fleet;
-    use ceilometer_ha::status::{FleetView, Verdict, renewed, view};
+    use ceilometer_ha::status::{FleetView, StorageState, renewed, view};
 
     on_each_engine! {
         async fn changed_hosts_are_read_incrementally_and_update_a_view(scratch: Scratch) {
@@ -743,7 +743,7 @@ mod news {
             let view = renewed(&renewed(&before, &first.fleet), &second.fleet);
             let shown = view.hosts.iter();
             let shown = shown.map(|host| (host.host.as_str(), host.storage.verdict));
-            let expected = [("m", Verdict::Lost), ("n", Verdict::Lost), ("k", Verdict::Reachable)];
+            let expected = [("m", StorageState::Lost), ("n", StorageState::Lost), ("k", StorageState::Reachable)];
             assert_eq!(Vec::from_iter(shown), expected);
             assert_eq!(view.problems.len(), 2);
             let last_seen = |view: &FleetView| view.hosts.iter().find(|host| host.host == "k").unwrap().heard_seconds.unwrap();

@@ -3,7 +3,9 @@
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 use super::list::{HostAddress, usable};
 use crate::model::is_host_name;
@@ -14,7 +16,7 @@ pub(super) const LEARNED_ADDRESSES_MAX: usize = 5_000;
 /// The longest learned host name that leaves room for the observer and the network in a resource ID.
 const HOST_BYTES_MAX: usize = 128;
 /// A subnet with fewer host bits is a host route or a point-to-point link, not a shared network.
-const HOST_BITS_MIN: u32 = 3;
+const HOST_BITS_MIN: u8 = 3;
 
 /// An address to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,34 +45,8 @@ pub(super) struct Observer {
     pub(super) capacity: usize,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Subnet {
-    prefix: u32,
-    first: IpAddr,
-}
-
-impl Subnet {
-    fn of(address: IpAddr, prefix: u32) -> Self {
-        let first = match address {
-            IpAddr::V4(address) => {
-                let host_part = u32::MAX.checked_shr(prefix).unwrap_or(0);
-                Ipv4Addr::from_bits(address.to_bits() & !host_part).into()
-            }
-            IpAddr::V6(address) => {
-                let host_part = u128::MAX.checked_shr(prefix).unwrap_or(0);
-                Ipv6Addr::from_bits(address.to_bits() & !host_part).into()
-            }
-        };
-        Subnet { prefix, first }
-    }
-
-    fn contains(self, address: IpAddr) -> bool {
-        Subnet::of(address, self.prefix) == self
-    }
-}
-
 /// A reported address, with its subnet if other hosts can share that.
-type Reported = (IpAddr, Option<Subnet>);
+type Reported = (IpAddr, Option<IpNet>);
 
 /// Selects the targets. `witnesses` are used where they lie in a learned subnet, and `is_local` recognises the
 /// observer's own addresses.
@@ -105,8 +81,11 @@ pub(super) fn select(
         };
         skipped.push((host.to_owned(), why));
     }
-    let subnets: BTreeSet<Subnet> = learned.iter().filter_map(|(_, one)| one.1).collect();
-    let containing = |address| subnets.iter().copied().rfind(|one| one.contains(address));
+    let subnets: BTreeSet<IpNet> = learned.iter().filter_map(|(_, one)| one.1).collect();
+    let containing = |address: IpAddr| {
+        let all = subnets.iter().copied().filter(|one| one.contains(&address));
+        all.max_by_key(IpNet::prefix_len)
+    };
     let known = learned.iter().map(|(_, one)| one.0);
     let known: BTreeSet<IpAddr> = known.chain(targets.iter().map(|one| one.address)).collect();
     let witnesses = witnesses.difference(&known);
@@ -160,15 +139,14 @@ fn candidates<'a>(
 
 fn parse(text: &str) -> Option<Reported> {
     let (address, prefix) = text.split_once('/')?;
-    let (address, prefix) = (usable(address).ok()?, prefix.parse().ok()?);
-    let bits: u32 = if address.is_ipv4() { 32 } else { 128 };
-    let is_shared = bits.checked_sub(prefix)? >= HOST_BITS_MIN;
-    Some((address, is_shared.then(|| Subnet::of(address, prefix))))
+    let subnet = IpNet::new(usable(address).ok()?, prefix.parse().ok()?).ok()?;
+    let is_shared = subnet.max_prefix_len() - subnet.prefix_len() >= HOST_BITS_MIN;
+    Some((subnet.addr(), is_shared.then(|| subnet.trunc())))
 }
 
 /// The network's name, and whether it is that of a configured address in the same subnet.
 fn network_name(
-    subnet: Option<Subnet>,
+    subnet: Option<IpNet>,
     address: IpAddr,
     configured: &[HostAddress],
 ) -> (String, bool) {
@@ -176,9 +154,12 @@ fn network_name(
         let family = if address.is_ipv4() { 4 } else { 6 };
         return (format!("routed-ipv{family}"), false);
     };
-    match configured.iter().find(|one| subnet.contains(one.address)) {
+    match configured.iter().find(|one| subnet.contains(&one.address)) {
         Some(entry) => (entry.network.clone(), true),
-        None => (format!("{}_{}", subnet.first, subnet.prefix), false),
+        None => (
+            format!("{}_{}", subnet.network(), subnet.prefix_len()),
+            false,
+        ),
     }
 }
 

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 /// The state of the local end of the path to a target.
@@ -89,12 +90,12 @@ impl LocalPath {
 
 /// The subnet of a local address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Subnet {
+pub struct SourceNetwork {
     address: IpAddr,
     bits: u32,
 }
 
-impl Subnet {
+impl SourceNetwork {
     /// Creates the subnet of `address` with prefix length `bits`. An IPv6 /128 address, as assigned by DHCP, is treated
     /// as a /64, because it can change within its network.
     pub fn of(address: IpAddr, bits: u32) -> Self {
@@ -103,23 +104,19 @@ impl Subnet {
             IpAddr::V6(_) => bits,
             IpAddr::V4(_) => bits.min(32),
         };
-        Subnet { address, bits }
+        SourceNetwork { address, bits }
     }
 
     /// Whether the subnet contains an address.
     pub fn contains(&self, other: IpAddr) -> bool {
-        let bits = |address: IpAddr| match address {
-            IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
-            IpAddr::V6(address) => address.to_bits(),
-        };
-        let common_bits = (bits(self.address) ^ bits(other)).leading_zeros();
-        self.address.is_ipv4() == other.is_ipv4() && common_bits >= self.bits
+        let bits = u8::try_from(self.bits).unwrap_or(u8::MAX);
+        IpNet::new(self.address, bits).is_ok_and(|network| network.contains(&other))
     }
 }
 
-impl std::fmt::Display for Subnet {
+impl std::fmt::Display for SourceNetwork {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Subnet { address, bits } = self;
+        let SourceNetwork { address, bits } = self;
         write!(f, "{address}/{bits}")
     }
 }
@@ -142,7 +139,7 @@ mod tests {
             ("fd77:1::2", 127, "fd77:1::4", false),
             ("fd77:1::2", 0, "10.77.1.2", false),
         ] {
-            let subnet = Subnet::of(ip(local), bits);
+            let subnet = SourceNetwork::of(ip(local), bits);
             assert_eq!(subnet.contains(ip(other)), expected, "{subnet} {other}");
         }
     }

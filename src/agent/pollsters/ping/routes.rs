@@ -10,7 +10,7 @@ use nix::net::if_::{if_indextoname, if_nametoindex};
 use socket2::{Domain, Socket, Type};
 
 use super::netlink::{self, Dump, Hop, KernelAddress, KernelLink, KernelRoute, RouteLookup};
-use super::path::{Directness, LocalPath, PathState, Route, Subnet};
+use super::path::{Directness, LocalPath, PathState, Route, SourceNetwork};
 use super::socket::ip_of;
 
 /// The index of the loopback interface, through which Linux routes a host's own addresses.
@@ -202,7 +202,7 @@ pub fn interface_name(path: LocalPath) -> Option<String> {
 }
 
 /// Returns the subnet of a local address, or a host-length subnet if the kernel reports no netmask.
-pub fn subnet_of(local: IpAddr) -> Subnet {
+pub fn subnet_of(local: IpAddr) -> SourceNetwork {
     let bits = getifaddrs().ok().and_then(|addresses| {
         let mut all = addresses.filter(|one| one.address.as_ref().and_then(ip_of) == Some(local));
         Some(match ip_of(all.next()?.netmask.as_ref()?)? {
@@ -210,7 +210,7 @@ pub fn subnet_of(local: IpAddr) -> Subnet {
             IpAddr::V6(mask) => mask.to_bits().count_ones(),
         })
     });
-    Subnet::of(local, bits.unwrap_or(u32::MAX))
+    SourceNetwork::of(local, bits.unwrap_or(u32::MAX))
 }
 
 /// Whether the address is local and usable as a source. Any error other than `EADDRNOTAVAIL` counts as usable, because

@@ -119,7 +119,7 @@ pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::ping::path::{Directness, Route, Subnet};
+    use super::super::super::ping::path::{Directness, Route, SourceNetwork};
     use super::*;
     use Directness::{DefaultRoute, Neighbour, OwnRoute};
     use FailReason::{
@@ -176,7 +176,7 @@ mod tests {
         };
         let best = BestRoute {
             directness: Neighbour,
-            subnet: Subnet::of(STORAGE, 24),
+            subnet: SourceNetwork::of(STORAGE, 24),
         };
         let judge = |best| route(&path, tally.as_ref(), best, (4, 0.5));
         [Some(&best), None].map(|best| judge(best).map(|result| result.status))

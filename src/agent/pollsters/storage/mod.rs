@@ -26,7 +26,7 @@ use self::judge::GatewayVerdict;
 use self::probes::Probes;
 use self::probes::verdict::{ProbeReport, Storage, combine};
 use self::round::{Network, Rounds};
-use super::ping::path::{LocalPath, Subnet};
+use super::ping::path::{LocalPath, SourceNetwork};
 use super::ping::prober::{self, ProbeResults};
 use super::ping::round::{Plan, ProbeTarget};
 use super::ping::routes::{self, Routes};
@@ -257,7 +257,7 @@ impl Network for LocalNetwork<'_> {
         prober::probe(self.plan, targets, &self.settings.storage_source_address)
     }
 
-    fn subnet_of(&mut self, local: IpAddr) -> Subnet {
+    fn subnet_of(&mut self, local: IpAddr) -> SourceNetwork {
         routes::subnet_of(local)
     }
 }

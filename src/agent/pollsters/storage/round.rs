@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
-use super::super::ping::path::{Directness, LocalPath, PathState, Subnet};
+use super::super::ping::path::{Directness, LocalPath, PathState, SourceNetwork};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::ProbeTarget;
 use super::super::ping::verdict::PingVerdict;
@@ -25,7 +25,7 @@ pub trait Network {
     /// Probes all targets concurrently.
     fn probe(&mut self, targets: Vec<ProbeTarget>) -> ProbeResults;
     /// Returns the subnet of a local address.
-    fn subnet_of(&mut self, local: IpAddr) -> Subnet;
+    fn subnet_of(&mut self, local: IpAddr) -> SourceNetwork;
 }
 
 /// State carried from one round to the next.
@@ -140,7 +140,7 @@ impl Rounds {
             return None;
         }
         let path = network.path(address, Some(&interface)).ok()?;
-        let no_subnet = Subnet::of(Ipv4Addr::UNSPECIFIED.into(), 32);
+        let no_subnet = SourceNetwork::of(Ipv4Addr::UNSPECIFIED.into(), 32);
         let (directness, subnet) = match (path.route, path.state) {
             (Some(route), _) => (route.directness, network.subnet_of(route.from)),
             // The pinned interface may have been renamed, and its subnet is not known.

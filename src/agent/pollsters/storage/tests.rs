@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use proptest::prelude::*;
 
-use super::super::ping::path::{Directness, LocalPath, PathState, Route, Subnet};
+use super::super::ping::path::{Directness, LocalPath, PathState, Route, SourceNetwork};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::{ProbeTally, ProbeTarget};
 use super::round::{Network, Rounds};
@@ -193,8 +193,8 @@ impl Network for Node {
         }
     }
 
-    fn subnet_of(&mut self, local: IpAddr) -> Subnet {
-        Subnet::of(local, 24)
+    fn subnet_of(&mut self, local: IpAddr) -> SourceNetwork {
+        SourceNetwork::of(local, 24)
     }
 }
 

@@ -15,7 +15,7 @@ use crate::config::AllSettings;
 use crate::config::{Loaded, Scope, Settings};
 use crate::model::Value;
 use crate::support::clock;
-use crate::transport::wire::{KeyOwners, Policy, Refusal, Verifier, Via};
+use crate::transport::wire::{KeyOwners, Refusal, Verifier, VerifierRules, Via};
 
 /// Interval at which an idle listener checks whether it should stop.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -103,7 +103,7 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
 /// Builds a verifier that accepts what a collector with these settings would. It loads the collector's host keys,
 /// without which a host key MAC cannot be verified.
 fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
-    let mut policy = Policy::default();
+    let mut policy = VerifierRules::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {
         policy.keys = keys::ring(path)?;
     }

@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use super::failover_check::FailoverCheck;
 use crate::failover::core::Access;
 use crate::failover::core::coverage::{HostRow, Latest, Protection, Reason, Summary, blockers};
 use crate::model::UtcTime;
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::Finding;
 
 /// Gaps that an operator has chosen, or that other findings report.
 const EXPECTED: [Reason; 4] = [
@@ -27,7 +28,7 @@ pub(super) fn findings(
     may_act: bool,
     now: UtcTime,
 ) -> Vec<Finding> {
-    let about = Check::Host.about("coverage");
+    let about = FailoverCheck::Coverage.about();
     let Some(latest) = latest else {
         let unseen = about.unseen("the decider has made no report yet", RERUN);
         return Vec::from_iter(may_act.then_some(unseen));
@@ -39,7 +40,7 @@ pub(super) fn findings(
             // Cloud-wide blockers are permission problems, which have their own finding.
             let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
             findings.extend(
-                of_hosts.map(|it| Check::Host.about("failover").fail(it.message, it.remedy)),
+                of_hosts.map(|it| FailoverCheck::Blockers.about().fail(it.message, it.remedy)),
             );
             findings.extend(notes(summary));
             findings
@@ -53,7 +54,7 @@ pub(super) fn findings(
 }
 
 fn rights(summary: &Summary, age: &str, may_act: bool) -> Finding {
-    let about = Check::Host.about("rights");
+    let about = FailoverCheck::Rights.about();
     let rights = || summary.rights.iter();
     if rights().next().is_none() {
         return about.unseen("the leader is too old to test them", "upgrade it");
@@ -88,8 +89,8 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
         .map(|(reason, count)| format!("; {reason}: {count}"));
     let (protected, listed) = (summary.instances.protected, String::from_iter(listed));
     let found = format!("{protected} of {total} instances protected ({age}){listed}");
-    Check::Host
-        .about("coverage")
+    FailoverCheck::Coverage
+        .about()
         .warn_if(!gaps.is_empty(), found, RERUN)
 }
 
@@ -98,9 +99,5 @@ fn notes(summary: &Summary) -> impl Iterator<Item = Finding> {
     let findings = summary.findings.iter();
     let findings =
         findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
-    findings.map(|it| {
-        Check::Host
-            .about(it.reason.as_str())
-            .warn(&it.message, &it.remedy)
-    })
+    findings.map(|it| FailoverCheck::about_reason(it.reason).warn(&it.message, &it.remedy))
 }

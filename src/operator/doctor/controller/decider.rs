@@ -1,18 +1,18 @@
 //! Checks the deciders: the lease, the stop file and open incidents.
 //!
-//! [`Check`] is a released enum, so these findings belong to `host` and differ by subject. An installation without a
-//! decider gets none.
+//! An installation without a decider gets no findings.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use super::failover_check::FailoverCheck;
 use super::{Controller, coverage, fence_checks};
 use crate::db::Database;
 use crate::failover::core::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
 use crate::failover::core::{Guest, HostRecord, Incident, Order};
 use crate::failover::journal::{Journal, JournalError, RunningDecider, Ticket};
-use crate::operator::doctor::{Check, Finding, some_of};
+use crate::operator::doctor::{Finding, some_of};
 use crate::support::clock;
 use crate::support::log::Chain;
 use crate::support::text::counted;
@@ -55,8 +55,8 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         Err(error) => {
             let advice = "resolve the database and schema findings first";
             return vec![
-                Check::Host
-                    .about("decider")
+                FailoverCheck::Decider
+                    .about()
                     .unseen(Chain(&error).to_string(), advice),
             ];
         }
@@ -146,11 +146,15 @@ fn blockers(deciders: &[RunningDecider]) -> impl Iterator<Item = Finding> {
     let leader = deciders.iter().filter(|it| it.is_leader);
     let blockers = leader.flat_map(|it| &it.status).flat_map(|it| &it.blockers);
     let blockers = blockers.filter(|it| it.is_of_cloud);
-    blockers.map(|it| Check::Host.about("failover").fail(&it.message, &it.remedy))
+    blockers.map(|it| {
+        FailoverCheck::Blockers
+            .about()
+            .fail(&it.message, &it.remedy)
+    })
 }
 
 fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
-    let about = Check::Host.about("decider");
+    let about = FailoverCheck::Decider.about();
     let advice = "start compute-ha-decider on a controller, and read its log";
     match deciders.iter().find(|decider| decider.is_leader) {
         Some(leader) => {
@@ -198,7 +202,7 @@ fn stop_file(deciders: &[RunningDecider], local: &Path, may_act: bool) -> Option
         true => return None,
     };
     let advice = "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
-    let about = Check::Host.about("stop file");
+    let about = FailoverCheck::StopFile.about();
     Some(match may_act && stopped.clone().any(|it| it.is_leader) {
         true => about.fail(found, advice),
         false => about.warn(found, advice),
@@ -210,11 +214,11 @@ fn autostart(guests: &[Guest]) -> Option<Finding> {
     let named = Vec::from_iter(starting.map(|it| format!("{} on {}", it.instance, it.host)));
     let found = format!("libvirt starts {} at boot", some_of(&named, NAMED));
     let advice = "run `virsh autostart --disable UUID` there; an evacuated guest would run twice when its host returns";
-    (!named.is_empty()).then(|| Check::Host.about("autostart").warn(found, advice))
+    (!named.is_empty()).then(|| FailoverCheck::Autostart.about().warn(found, advice))
 }
 
 fn incidents(open: &[Incident], is_running: bool) -> Finding {
-    let about = Check::Host.about("incidents");
+    let about = FailoverCheck::Incidents.about();
     let (mut hosts, mut described) = (Vec::new(), Vec::new());
     for incident in open.iter().filter(|incident| !incident.needs.is_empty()) {
         let needs: Vec<_> = incident

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use super::failover_check::FailoverCheck;
 use crate::failover::core::HostRecord;
 use crate::model::UtcTime;
 use crate::operator::doctor::{Check, Finding, some_of};
@@ -14,8 +15,6 @@ const NAMED: usize = 5;
 
 /// Checks run hourly, so a result of this age means that two were missed.
 const STALE_SECONDS: f64 = 3.0 * 3600.0;
-
-const SUBJECT: &str = "fence devices";
 
 pub(super) fn findings(
     records: &BTreeMap<String, HostRecord>,
@@ -37,13 +36,13 @@ pub(super) fn findings(
             "the latest checks of {} passed",
             counted(current.len(), "host")
         );
-        findings.push(Check::Host.about(SUBJECT).pass(found));
+        findings.push(FailoverCheck::FenceDevices.about().pass(found));
     }
     if current.is_empty() && has_devices {
         let advice = "reload the deciders if the file is new; only healthy hosts are checked";
         findings.push(
-            Check::Host
-                .about(SUBJECT)
+            FailoverCheck::FenceDevices
+                .about()
                 .warn("none was checked in the last 3 hours", advice),
         );
     }
@@ -62,12 +61,12 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
         let found = format!("{host}: {level}: {}", problem.message);
         let advice = "check the device, its network and its credentials; the check is repeated every 5 minutes";
         let finding = match (problem.is_wrong_device, has_fallback) {
-            (true, _) => Check::Identity.about(SUBJECT).fail(
+            (true, _) => Check::Identity.about("fence devices").fail(
                 found,
                 "correct the host's entry in the fence devices file, and reload the deciders",
             ),
-            (false, true) => Check::Host.about(SUBJECT).warn(found, advice),
-            (false, false) => Check::Host.about(SUBJECT).fail(found, advice),
+            (false, true) => FailoverCheck::FenceDevices.about().warn(found, advice),
+            (false, false) => FailoverCheck::FenceDevices.about().fail(found, advice),
         };
         finding.of_hosts(&[host.to_owned()])
     });
@@ -75,7 +74,7 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
 }
 
 fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
-    let about = Check::Identity.about(SUBJECT);
+    let about = Check::Identity.about("fence devices");
     let unverified = checked.iter().filter(|(_, record)| {
         // The list ends with the host's system UUID; only level IDs contain `#`.
         let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));

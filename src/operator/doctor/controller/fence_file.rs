@@ -8,24 +8,23 @@ use std::time::Duration;
 use nix::unistd::User;
 
 use super::Controller;
+use super::failover_check::FailoverCheck;
 use crate::config::DeciderSettings;
 use crate::db::Database;
 use crate::failover::fence::{DECIDER, DevicesFile, Fencer, LoadError};
-use crate::operator::doctor::{Check, Finding, some_of};
+use crate::operator::doctor::{Finding, some_of};
 use crate::status::FleetStatus;
 use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
-const SUBJECT: &str = "fence devices file";
-
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let settings = &controller.settings.decider;
     let Some(path) = &settings.fence_devices_file else {
         return Vec::new();
     };
-    let (about, shown) = (Check::Host.about(SUBJECT), path.display());
+    let (about, shown) = (FailoverCheck::FenceDevicesFile.about(), path.display());
     let advice = "correct the file (docs/guide/fence-devices.md); until then the decider cannot start or reload";
     match DevicesFile::load(path) {
         Ok(file) => {
@@ -94,11 +93,11 @@ fn access(directory: &Path, stop_file: &Path) -> Option<Finding> {
     hidden.sort();
     let found = format!("the user {DECIDER} cannot read {}", some_of(&hidden, NAMED));
     let advice = format!("if the decider needs them, set the group {DECIDER} and mode 0640");
-    (!hidden.is_empty()).then(|| Check::Host.about(SUBJECT).warn(found, advice))
+    (!hidden.is_empty()).then(|| FailoverCheck::FenceDevicesFile.about().warn(found, advice))
 }
 
 async fn agents(file: &DevicesFile) -> Vec<Finding> {
-    let about = Check::Host.about("fence agents");
+    let about = FailoverCheck::FenceAgents.about();
     let problems = file.installation_problems().await;
     if problems.is_empty() {
         return vec![about.pass("all are installed and know their options")];
@@ -147,8 +146,8 @@ fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
     let findings = findings.map(|(names, found, advice)| {
         let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
         let found = format!("{found} {}", some_of(&names, NAMED));
-        Check::Host
-            .about(SUBJECT)
+        FailoverCheck::FenceDevicesFile
+            .about()
             .warn(found, advice)
             .of_hosts(&names)
     });

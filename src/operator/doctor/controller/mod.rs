@@ -7,6 +7,7 @@ mod collector;
 mod coverage;
 mod database;
 mod decider;
+mod failover_check;
 mod fence_checks;
 mod fence_file;
 mod keys;

@@ -15,7 +15,7 @@ use crate::agent::pollsters::ping::routes::{Routes, interface_name};
 use crate::config::pipeline::{NotifierTarget, Publisher, UdpTarget};
 use crate::model::FailReason;
 use crate::operator::doctor::runner::resolve;
-use crate::operator::doctor::{About, Check, Finding, Verdict, broker};
+use crate::operator::doctor::{About, Check, CheckResult, Finding, broker};
 use crate::support::clock;
 use crate::transport::broker::Link as BrokerLink;
 use crate::transport::publisher::udp::connected;
@@ -192,7 +192,7 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
     let pending = broker::check_queue(link, &target.topic);
     let mut queue = node.runtime.block_on(pending);
     // A queue problem is not this node's fault, so it is at most a warning.
-    queue.verdict = queue.verdict.min(Verdict::Warn);
+    queue.verdict = queue.verdict.min(CheckResult::Warn);
     (interfaces, vec![about.pass(by), queue])
 }
 

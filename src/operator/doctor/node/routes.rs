@@ -93,7 +93,7 @@ fn shared_device<'c>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::operator::doctor::Verdict;
+    use crate::operator::doctor::CheckResult;
 
     fn set(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -102,7 +102,7 @@ mod tests {
     fn found(
         routes: &[&[&str]],
         physical_devices: &[(&str, &[&str])],
-    ) -> Option<(Verdict, String)> {
+    ) -> Option<(CheckResult, String)> {
         let routes: Vec<PublisherRoute> = routes
             .iter()
             .enumerate()
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn single_point_of_failure_in_publisher_routes_is_reported() {
-        use Verdict::{Pass, Warn};
+        use CheckResult::{Pass, Warn};
         let vlans: &[(&str, &[&str])] = &[("v1", &["eth0"]), ("v2", &["eth0"])];
         let on_a_bond: &[(&str, &[&str])] = &[("v1", &["eth0", "eth1"]), ("v2", &["eth0", "eth1"])];
         for (routes, physical_devices, verdict, expected) in [

@@ -12,7 +12,7 @@ use super::user::{AgentUser, MAKE_FILES, READ};
 use crate::agent::pollsters::mounts::Mount;
 use crate::agent::state;
 use crate::app::workers::within;
-use crate::config::pipeline::{Policy, Publisher};
+use crate::config::pipeline::{DeliveryPolicy, Publisher};
 use crate::operator::doctor::{About, Check, Finding};
 use crate::transport::publisher::spool::disk::{Used, folder_of, used};
 
@@ -141,7 +141,7 @@ fn spools(node: &Node) -> Vec<Finding> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
     let publishers = node.publishers().into_iter().filter(|_| capacity > 0);
     let spooled = publishers.filter_map(|publisher| match publisher {
-        Publisher::Notifier(target) if matches!(target.policy, Policy::Queue(_)) => {
+        Publisher::Notifier(target) if matches!(target.policy, DeliveryPolicy::Queue(_)) => {
             Some(publisher.path())
         }
         _ => None,

@@ -96,7 +96,7 @@ mod tests {
     use serde_json::Value as Json;
 
     use super::*;
-    use crate::config::pipeline::Policy;
+    use crate::config::pipeline::DeliveryPolicy;
     use crate::model::{Identity, Metadata, Sample, Secret, Volume, meters};
 
     fn readings(sizes: &[usize]) -> Batch {
@@ -132,7 +132,7 @@ mod tests {
             host: "n",
             target: &NotifierTarget {
                 topic: "t".to_owned(),
-                policy: Policy::Drop,
+                policy: DeliveryPolicy::Drop,
                 per_meter,
                 path: "notifier://?topic=t".to_owned(),
             },

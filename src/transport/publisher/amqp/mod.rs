@@ -22,7 +22,7 @@ use self::delivery::{Delivery, Undeliverable};
 use self::session::Session;
 use super::queue::{Batch, Queue};
 use crate::config::BrokerSettings;
-use crate::config::pipeline::{NotifierTarget, Policy};
+use crate::config::pipeline::{DeliveryPolicy, NotifierTarget};
 use crate::model::Shared;
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -84,11 +84,11 @@ impl<E: std::error::Error> From<E> for ConnectionLost {
 }
 
 /// Creates the in-memory backlog for a policy.
-pub fn in_memory(policy: Policy) -> Box<dyn Backlog> {
+pub fn in_memory(policy: DeliveryPolicy) -> Box<dyn Backlog> {
     Box::new(match policy {
-        Policy::Drop => Memory::new(0, None),
-        Policy::Retry(tries) => Memory::new(super::queue::ROUNDS_MAX, Some(tries)),
-        Policy::Queue(rounds) => Memory::new(rounds, None),
+        DeliveryPolicy::Drop => Memory::new(0, None),
+        DeliveryPolicy::Retry(tries) => Memory::new(super::queue::ROUNDS_MAX, Some(tries)),
+        DeliveryPolicy::Queue(rounds) => Memory::new(rounds, None),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Groups problems of one kind that started together into incidents, one sentence each.
+//! Groups problems of one kind that started together, and describes each group in one sentence.
 //!
 //! A switch failure that affects 300 hosts is thus reported in a single line.
 //!
@@ -16,13 +16,13 @@ use crate::model::UtcTime;
 use crate::model::storage_probe::is_ping;
 use crate::support::text::age;
 
-/// Maximum time, in seconds, between the starts of consecutive problems of one incident. Hosts that poll every 30 s
+/// Maximum time, in seconds, between the starts of consecutive problems of one group. Hosts that poll every 30 s
 /// detect the same loss at different times.
 const MERGE_WINDOW_SECONDS: f64 = 30.0;
 
-/// Maximum number of incidents per kind, so that all fit on a screen. The last one absorbs the rest; the JSON output
+/// Maximum number of groups per kind, so that all fit on a screen. The last one absorbs the rest; the JSON output
 /// lists every problem.
-const INCIDENTS_MAX: usize = 3;
+const GROUPS_MAX: usize = 3;
 
 /// Maximum number of hosts or clusters named in a sentence. The rest are counted.
 const NAMED_MAX: usize = 5;
@@ -32,7 +32,7 @@ const EVIDENCE_MAX: usize = 2;
 
 /// Problems of one kind that began together.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Incident {
+pub struct ProblemGroup {
     /// The kind of the grouped problems.
     pub kind: ProblemKind,
     /// A one-sentence description.
@@ -41,8 +41,8 @@ pub struct Incident {
     pub hosts: Vec<String>,
 }
 
-impl Incident {
-    /// Whether the incident is urgent, given the problems that it was built from.
+impl ProblemGroup {
+    /// Whether the group is urgent, given the problems that it was built from.
     pub(crate) fn is_urgent(&self, problems: &[Problem]) -> bool {
         let is_affected = |host: &String| self.hosts.binary_search(host).is_ok();
         let mut urgent = problems
@@ -52,18 +52,18 @@ impl Incident {
     }
 }
 
-/// Groups the fleet's problems into incidents, the most urgent first and, within a kind, the newest first.
-pub fn incidents(fleet: &FleetView) -> Vec<Incident> {
-    incidents_in(Language::English, fleet, &fleet.problems, &Details::new())
+/// Groups the fleet's problems, the most urgent first and, within a kind, the newest first.
+pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
+    problem_groups_in(Language::English, fleet, &fleet.problems, &Details::new())
 }
 
-/// Like [`incidents`], given the fleet's problems in `language`. The details supply the affected instances.
-pub(crate) fn incidents_in(
+/// Like [`problem_groups`], given the fleet's problems in `language`. The details supply the affected instances.
+pub(crate) fn problem_groups_in(
     language: Language,
     fleet: &FleetView,
     problems: &[Problem],
     details: &Details,
-) -> Vec<Incident> {
+) -> Vec<ProblemGroup> {
     // The number of hosts per cluster.
     let clusters = fleet
         .hosts
@@ -72,21 +72,22 @@ pub(crate) fn incidents_in(
     let clusters = tally(clusters);
     let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
     let groups = kinds.flat_map(group_by_start);
-    let mut incidents =
-        Vec::from_iter(groups.filter_map(|group| incident(language, &group, &clusters, fleet.now)));
-    for one in incidents
+    let mut described = Vec::from_iter(
+        groups.filter_map(|group| describe_group(language, &group, &clusters, fleet.now)),
+    );
+    for one in described
         .iter_mut()
         .filter(|one| one.kind == ProblemKind::StorageLost)
     {
         append_affected(language, &mut one.words, &one.hosts, details);
     }
-    incidents
+    described
 }
 
 /// Describes one problem in a sentence.
 pub(super) fn sentence(language: Language, problem: &Problem, now: UtcTime) -> String {
-    let alone = incident(language, &[problem], &BTreeMap::new(), now);
-    alone.map_or_else(String::new, |incident| incident.words)
+    let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
+    alone.map_or_else(String::new, |group| group.words)
 }
 
 /// Groups problems of one kind by urgency, subject and start time. Urgent groups come first, then the newest.
@@ -105,8 +106,8 @@ fn group_by_start(same_kind: &[Problem]) -> Vec<Vec<&Problem>> {
         .flat_map(|problems| problems.chunk_by(is_next));
     let mut groups: Vec<Vec<&Problem>> = groups.map(<[_]>::to_vec).collect();
     groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
-    if groups.len() > INCIDENTS_MAX {
-        let rest = groups.split_off(INCIDENTS_MAX - 1);
+    if groups.len() > GROUPS_MAX {
+        let rest = groups.split_off(GROUPS_MAX - 1);
         groups.push(rest.concat());
     }
     groups
@@ -121,12 +122,12 @@ fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
     }
 }
 
-fn incident(
+fn describe_group(
     language: Language,
     problems: &[&Problem],
     clusters: &BTreeMap<&str, usize>,
     now: UtcTime,
-) -> Option<Incident> {
+) -> Option<ProblemGroup> {
     let kind = problems.first()?.kind;
     let hosts = problems.iter();
     let hosts = hosts.filter_map(|one| Some((one.host.as_deref()?, one.cluster.as_deref())));
@@ -139,7 +140,7 @@ fn incident(
         now,
     )?;
     let evidence = evidence(language, problems);
-    Some(Incident {
+    Some(ProblemGroup {
         kind,
         words: match evidence.is_empty() {
             true => fact,
@@ -252,7 +253,7 @@ mod tests {
             let problems = problems.each_ref();
             for group in [&problems[..1], &problems] {
                 for language in Language::ALL {
-                    let text = incident(language, group, &BTreeMap::new(), now)
+                    let text = describe_group(language, group, &BTreeMap::new(), now)
                         .unwrap()
                         .words;
                     assert!(text.contains("n7") || text.contains("10.0.0.1"), "{text}");

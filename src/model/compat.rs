@@ -1,0 +1,223 @@
+//! The released types of `model` that cannot grow, and their conversions to the code's own types.
+//!
+//! Pure: no I/O and no clock.
+
+use super::nova::{NovaChange, NovaChangeKind};
+use super::reading::{Authentication, Proof};
+pub use super::state::ReadingStatus as Verdict;
+use super::{UtcTime, closed_list};
+
+/// The key number by which [`Proof`] represents a release 0.1 agent. It is never issued.
+const LEGACY_KEY: u32 = 0;
+
+impl From<Proof> for Authentication {
+    fn from(proof: Proof) -> Self {
+        match proof {
+            Proof::SharedSecret => Authentication::SharedSecret,
+            Proof::HostKey(LEGACY_KEY) => Authentication::Legacy,
+            Proof::HostKey(number) => Authentication::HostKey(number),
+        }
+    }
+}
+
+impl From<Authentication> for Proof {
+    fn from(authentication: Authentication) -> Self {
+        match authentication {
+            Authentication::SharedSecret => Proof::SharedSecret,
+            Authentication::Legacy => Proof::HostKey(LEGACY_KEY),
+            Authentication::HostKey(number) => Proof::HostKey(number),
+        }
+    }
+}
+
+closed_list! {
+    /// A Nova event, named after its versioned notification. Service events are named after the service's new state.
+    pub NovaEvent {
+        /// An instance was created on a host.
+        Created = "instance.create.end";
+        /// An instance was live-migrated to another host.
+        LiveMigrated = "instance.live_migration_post_dest.start";
+        /// An instance was cold-migrated or resized to another host.
+        Migrated = "instance.resize.end";
+        /// An instance was evacuated: rebuilt on another host because its own was down.
+        Evacuated = "instance.rebuild.end";
+        /// An instance was deleted.
+        Deleted = "instance.delete.end";
+        /// A host could not build a new instance.
+        CreateFailed = "instance.create.error";
+        /// The scheduler found no host for a new instance.
+        CreateRefused = "compute_task.build_instances.error";
+        /// A live migration was rolled back, so the instance stays on its host.
+        LiveMigrationFailed = "instance.live_migration_rollback.end";
+        /// The scheduler found no host for a migration.
+        MigrateRefused = "compute_task.migrate_server.error";
+        /// A host failed to rebuild an instance.
+        RebuildFailed = "instance.rebuild.error";
+        /// The scheduler found no host for an evacuation.
+        RebuildRefused = "compute_task.rebuild_server.error";
+        /// A compute service was disabled, so its host gets no new instances.
+        Disabled = "service.disabled";
+        /// A compute service was enabled again.
+        Enabled = "service.enabled";
+        /// A compute service was forced down.
+        ForcedDown = "service.forced_down";
+    }
+}
+
+/// A Nova notification as `ha_notification` stores it. It is unsigned and has no observer, so it never updates
+/// current state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NovaNotification {
+    /// The notification's message ID.
+    pub message_id: String,
+    /// The time of sending, by Nova's clock.
+    pub sent_at: UtcTime,
+    /// The type of event.
+    pub event: NovaEvent,
+    /// The affected host, or the source host of a move.
+    pub host: Option<String>,
+    /// The destination host of a move.
+    pub destination: Option<String>,
+    /// The instance's UUID.
+    pub instance_id: Option<String>,
+    /// The instance's display name.
+    pub display_name: Option<String>,
+    /// Why a host was disabled, or Nova's event type if `event` is only the nearest match.
+    pub reason: Option<String>,
+}
+
+/// The stored `event` of a kind and, if several kinds share that, the stored `reason` that identifies this one.
+fn stored(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
+    use NovaChangeKind as Kind;
+    let name = Some(kind.as_str());
+    match kind {
+        Kind::Created => (NovaEvent::Created, None),
+        Kind::LiveMigrated => (NovaEvent::LiveMigrated, None),
+        Kind::Migrated => (NovaEvent::Migrated, None),
+        Kind::Evacuated => (NovaEvent::Evacuated, None),
+        Kind::Deleted => (NovaEvent::Deleted, None),
+        Kind::CreateFailed => (NovaEvent::CreateFailed, None),
+        Kind::CreateRefused => (NovaEvent::CreateRefused, None),
+        Kind::LiveMigrationFailed => (NovaEvent::LiveMigrationFailed, None),
+        Kind::MigrateRefused => (NovaEvent::MigrateRefused, None),
+        Kind::RebuildFailed => (NovaEvent::RebuildFailed, None),
+        Kind::RebuildRefused => (NovaEvent::RebuildRefused, None),
+        Kind::Disabled => (NovaEvent::Disabled, None),
+        Kind::Enabled => (NovaEvent::Enabled, None),
+        Kind::ForcedDown => (NovaEvent::ForcedDown, None),
+        Kind::ResizeConfirmed | Kind::ResizeReverted | Kind::Offloaded | Kind::Unshelved => {
+            (NovaEvent::Migrated, name)
+        }
+        Kind::ResizeFailed => (NovaEvent::MigrateRefused, name),
+        Kind::LiveMigrationAborted => (NovaEvent::LiveMigrationFailed, name),
+        Kind::ServiceDeleted => (NovaEvent::Disabled, name),
+        Kind::ForcedDownAndDisabled => (NovaEvent::ForcedDown, Some(Kind::Disabled.as_str())),
+    }
+}
+
+impl From<NovaChange> for NovaNotification {
+    fn from(change: NovaChange) -> Self {
+        let (event, marker) = stored(change.event);
+        NovaNotification {
+            message_id: change.message_id,
+            sent_at: change.sent_at,
+            event,
+            host: change.host,
+            destination: change.destination,
+            instance_id: change.instance_id,
+            display_name: change.display_name,
+            reason: marker.map(str::to_owned).or(change.reason),
+        }
+    }
+}
+
+impl NovaNotification {
+    /// Converts the stored form back. Every [`NovaEvent`] has a kind, so this always succeeds.
+    pub(crate) fn into_change(self) -> Option<NovaChange> {
+        let find = |marker| {
+            NovaChangeKind::ALL
+                .into_iter()
+                .find(|kind| stored(*kind) == (self.event, marker))
+        };
+        let event = find(self.reason.as_deref()).or_else(|| find(None))?;
+        Some(NovaChange {
+            message_id: self.message_id,
+            sent_at: self.sent_at,
+            event,
+            host: self.host,
+            destination: self.destination,
+            instance_id: self.instance_id,
+            display_name: self.display_name,
+            reason: self.reason.filter(|_| stored(event).1.is_none()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn change(event: NovaChangeKind, reason: Option<&str>) -> NovaChange {
+        NovaChange {
+            message_id: "1".to_owned(),
+            sent_at: UtcTime::from_unix_micros(1),
+            event,
+            host: Some("a".to_owned()),
+            destination: Some("b".to_owned()),
+            instance_id: Some("c".to_owned()),
+            display_name: Some("d".to_owned()),
+            reason: reason.map(str::to_owned),
+        }
+    }
+
+    #[test]
+    fn every_nova_change_survives_its_stored_form() {
+        let all = NovaChangeKind::ALL.map(|kind| change(kind, None));
+        for change in all
+            .into_iter()
+            .chain([change(NovaChangeKind::Disabled, Some("new disks"))])
+        {
+            assert_eq!(
+                NovaNotification::from(change.clone()).into_change(),
+                Some(change)
+            );
+        }
+    }
+
+    #[test]
+    fn later_nova_events_are_stored_as_release_0_3_stored_them() {
+        use NovaChangeKind as Kind;
+        for (kind, event, reason) in [
+            (
+                Kind::Unshelved,
+                NovaEvent::Migrated,
+                "instance.unshelve.end",
+            ),
+            (Kind::ServiceDeleted, NovaEvent::Disabled, "service.delete"),
+            (
+                Kind::ForcedDownAndDisabled,
+                NovaEvent::ForcedDown,
+                "service.disabled",
+            ),
+        ] {
+            let stored = NovaNotification::from(change(kind, None));
+            assert_eq!(
+                (stored.event, stored.reason.as_deref()),
+                (event, Some(reason))
+            );
+        }
+    }
+
+    #[test]
+    fn only_key_number_zero_is_a_legacy_agent() {
+        assert_eq!(Proof::from(Authentication::Legacy), Proof::HostKey(0));
+        assert_eq!(
+            Authentication::from(Proof::HostKey(0)),
+            Authentication::Legacy
+        );
+        assert_eq!(
+            Authentication::from(Proof::HostKey(1)),
+            Authentication::HostKey(1)
+        );
+    }
+}

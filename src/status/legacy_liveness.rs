@@ -1,0 +1,33 @@
+//! Derives host liveness by the rule of release 0.2.
+//!
+//! Pure: no I/O and no clock.
+
+use super::view::{FleetView, OutsideView};
+use crate::model::{Liveness, LivenessRow, LivenessRows};
+
+/// Approximates `ha_host` where that view is unavailable: for the released [`view`](super::view()), which gets no rows
+/// of it, and for a database whose migration is pending. It knows nothing of maintenance or announced shutdowns.
+pub(super) fn derived_liveness(fleet: &FleetView) -> LivenessRows {
+    let row = |name: &String, outside: &[OutsideView]| {
+        let has = |answers| outside.iter().any(|view| view.answers == Some(answers));
+        let state = match has(false) && !has(true) {
+            true => Liveness::Dead,
+            false => Liveness::Silent,
+        };
+        let row = LivenessRow {
+            state,
+            ..LivenessRow::default()
+        };
+        (name.clone(), row)
+    };
+    let is_collector_blamed = fleet.collectors.iter().any(|it| it.trouble.is_some());
+    let observers = fleet.observers.iter().filter(|it| match &it.heartbeat {
+        Some(heartbeat) => heartbeat.silent,
+        None => it.stale && !is_collector_blamed,
+    });
+    let observers = observers.filter(|it| !it.is_host);
+    let hosts = fleet.hosts.iter().filter(|host| host.is_silent());
+    (hosts.map(|it| row(&it.host, &it.outside)))
+        .chain(observers.map(|it| row(&it.observer, &it.outside)))
+        .collect()
+}
