@@ -16,7 +16,7 @@ use clap::{Parser, Subcommand};
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 urgent problem found by `status --problems`.
 #[derive(Parser)]
-#[command(name = "compute-ha", version)]
+#[command(name = "compute-ha", version, help_template = help_template())]
 struct Args {
     #[command(flatten)]
     config: ConfigArgs,
@@ -133,6 +133,64 @@ enum Command {
     MigrateFromOriginal(migrate_from_original::MigrateArgs),
 }
 
+/// The commands by task, as `--help` lists them. A test checks that none is missing.
+const TASKS: [(&str, &[&str]); 7] = [
+    (
+        "Set up",
+        &["init", "key", "doctor", "migrate-from-original"],
+    ),
+    ("Run a service", &["decide", "serve"]),
+    ("Monitor", &["status", "events", "coverage", "explain"]),
+    (
+        "Handle an incident",
+        &["incidents", "approve", "confirm-off", "recover", "abandon"],
+    ),
+    (
+        "Maintain",
+        &[
+            "maintenance",
+            "confirm-identity",
+            "forget",
+            "reset-identity",
+            "quarantine",
+        ],
+    ),
+    (
+        "Query the history",
+        &["samples", "statistics", "meters", "resources"],
+    ),
+    (
+        "Test",
+        &[
+            "drill",
+            "test-notification",
+            "send-sample",
+            "listen",
+            "simulate-fleet",
+        ],
+    ),
+];
+
+/// The help layout. clap puts all commands under one heading, so each task is rendered as a program of its own.
+fn help_template() -> String {
+    let all = Command::augment_subcommands(clap::Command::new(""));
+    let section = |(heading, names): (&'static str, &[&str])| {
+        let commands = names.iter().filter_map(|name| all.find_subcommand(name));
+        let commands = commands.map(|it| it.clone().display_order(None));
+        let mut task = clap::Command::new("")
+            .subcommands(commands)
+            .subcommand_help_heading(heading)
+            .disable_help_flag(true)
+            .disable_help_subcommand(true)
+            .help_template("{all-args}");
+        format!("{}\n", task.render_help().ansi())
+    };
+    let (tasks, header) = (TASKS.map(section).concat(), all.get_styles().get_header());
+    format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{tasks}{header}Options:{header:#}\n{{options}}"
+    )
+}
+
 fn main() -> ExitCode {
     let Args {
         mut config,
@@ -173,4 +231,29 @@ fn main() -> ExitCode {
         Command::Statistics(args) => history::statistics(&config, args),
         Command::MigrateFromOriginal(args) => migrate_from_original::run(&config, &args),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use super::*;
+
+    #[test]
+    fn help_lists_every_command_once_under_its_task() {
+        let mut program = Args::command();
+        let mut names =
+            Vec::from_iter(program.get_subcommands().map(|it| it.get_name().to_owned()));
+        let help = program.render_help().to_string();
+        let lines = help.lines().take_while(|line| *line != "Options:");
+        let listed = lines.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+        let mut listed = Vec::from_iter(listed.filter(|name| !name.is_empty()));
+        assert!(
+            help.contains("\nHandle an incident:\n  incidents "),
+            "{help}"
+        );
+        names.sort_unstable();
+        listed.sort_unstable();
+        assert_eq!(listed, names);
+    }
 }

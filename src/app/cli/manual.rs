@@ -93,4 +93,7 @@ fn option_entry(page: &mut Roff, option: &OptionSpec) {
         page.text([roman(format!("Default: {}.", option.default))]);
     }
     page.text([roman(option.help)]);
+    for (group, name) in option.deprecated {
+        page.text([roman(format!("Deprecated name: [{group}] {name}."))]);
+    }
 }
