@@ -40,8 +40,8 @@ fi
 %%license %{_datadir}/licenses/%1
 
 Name:           ceilometer-ha
-Version:        0.1.0
-Release:        2%{?dist}
+Version:        0.4.0
+Release:        1%{?dist}
 Summary:        Compute-node health monitoring for OpenStack/KVM high availability
 # Each program's package lists its statically linked crates and their licenses.
 License:        Apache-2.0
@@ -250,5 +250,8 @@ END
 %doc %{_datadir}/doc/compute-ha-decider
 
 %changelog
+* Sun Dec 27 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.4.0-1
+- New upstream release.
+
 * Fri Dec 25 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.1.0-2
 - First RPM packages. See CHANGELOG.md for the changes in each release.
