@@ -1,6 +1,6 @@
-//! Compares the confirmed messages per second of a `notifier://` publisher with bare lapin publishing prebuilt bodies.
-//! Both use the same bodies, in-flight window and private RabbitMQ, in alternating runs. The publisher also signs every
-//! reading, encodes it as JSON and checks every confirm.
+//! Compares the rate of confirmed messages of a `notifier://` publisher with that of bare lapin, which publishes
+//! prebuilt message bodies. Both use the same bodies, the same limit on unconfirmed messages and the same private
+//! RabbitMQ, in alternating runs. The publisher also signs every reading, encodes it as JSON and checks every confirm.
 
 // A benchmark reads the clock and may panic on the first error.
 #![allow(
@@ -38,7 +38,7 @@ const WINDOW: usize = 128;
 const GOAL: f64 = 0.8;
 /// Number of rounds kept in the publisher's queue, so that it neither overflows nor runs empty.
 const WAITING: usize = 512;
-/// Readings per round. The shipped pipeline's fast source produces a few more with two gateways.
+/// Readings per round. With two gateways, the fast source in the shipped pipeline produces a few more than this.
 const READINGS: u64 = 4;
 
 fn main() {

@@ -1,6 +1,6 @@
-//! Times loading a configuration of 10,000 lines, mostly comments and other services' options as in a copied
-//! `ceilometer.conf`, and one of 10,000 misspelt options. As a baseline, oslo.config parses the first file in the same
-//! run.
+//! Measures the time to load two configuration files of 10,000 lines each. The first resembles a copied
+//! `ceilometer.conf`: it consists mostly of comments and options of other services. The second contains only misspelt
+//! options. As a baseline, oslo.config parses the first file in the same run.
 
 // A benchmark has to read the clock.
 #![allow(clippy::disallowed_methods)]
@@ -48,8 +48,8 @@ fn main() {
     }
 }
 
-/// Builds a typical file: a commented block per option, as the sample generator writes it, between options of other
-/// services.
+/// Builds a typical file. Each option has a commented block, as the sample generator writes it, and is followed by an
+/// option of another service.
 fn typical() -> String {
     let mut lines: Vec<String> = Vec::with_capacity(LINES);
     let mut number = 0;

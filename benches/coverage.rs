@@ -131,7 +131,7 @@ async fn main() {
     println!("load average: {}", load.split(' ').next().unwrap());
 }
 
-/// The facts and state of a leader that has verified one fence level of every host.
+/// Returns the facts and state of a leading decider that has verified one fence level for every host.
 async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Facts, State) {
     let (mut evidence, mut hosts) = (Evidence::new(topology.clone()), BTreeMap::new());
     let pass = evidence.read(database, &mut hosts, BTreeSet::new());

@@ -31,7 +31,7 @@ use self::world::{World, utc};
 const HOSTS: usize = 10_000;
 const STEP_LIMIT_MS: f64 = 10.0;
 const MASS_OUTAGE_LIMIT_MS: f64 = 50.0;
-/// Number of leading situations with at most 10 failed hosts. The rest are mass outages.
+/// Number of situations, at the start of the list, that have at most 10 failed hosts. The others are mass outages.
 const SMALL_SITUATIONS: usize = 3;
 /// How many simulated seconds each situation is timed for.
 const SECONDS: usize = 90;
@@ -130,8 +130,8 @@ fn large_cloud() -> World {
     world
 }
 
-/// Copies the first host's device check to all hosts, spread over the last hour. Real checks would take most of that
-/// hour.
+/// Copies the result of the first host's fence device check to all hosts, with check times spread over the last hour.
+/// Running the checks would take most of that hour.
 fn verify_all(world: &mut World) {
     let World {
         cloud,
@@ -165,8 +165,8 @@ fn timed_tick(world: &mut World) -> (f64, bool) {
     measured
 }
 
-/// Returns the thread's CPU time. A step never blocks, so this is its duration without interference from other
-/// programs.
+/// Returns the thread's CPU time. A step never blocks, so CPU time measures its duration without interference from
+/// other programs.
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID)
         .unwrap()

@@ -1,12 +1,12 @@
 //! Benchmarks instance polling:
 //!
-//! - The bulk state query through `LibvirtLink` (a thread, a deadline, safe types) against the bare libvirt call,
-//!   interleaved in one process. The limit is 1.2 times the bare call. A third variant also fetches each record's UUID,
-//!   which is needed to identify the domain. That costs a microsecond per record, because libvirt formats every call's
-//!   arguments for its log even when logging is off.
-//! - An idle agent that polls two gateways every second and fifty domains every 10 s: memory (at most 8 MB more than a
-//!   bare libvirt and tokio client) and CPU over a minute (at most 0.5 % of a core).
-//! - The latency from a real guest's lifecycle event to the database row.
+//! - Compares the bulk state query through `LibvirtLink`, which adds a thread, a deadline and safe types, with the bare
+//!   libvirt call. The calls are interleaved in one process, and the limit is 1.2 times the bare call. A third variant
+//!   also fetches each record's UUID, which is needed to identify the domain. That costs a microsecond per record,
+//!   because libvirt formats every call's arguments for its log even when logging is off.
+//! - Measures an idle agent that polls two gateways every second and fifty domains every 10 s. It may use at most 8 MB
+//!   more memory than a bare libvirt and tokio client, and at most 0.5 % of a core over a minute.
+//! - Measures the latency from a real guest's lifecycle event to the database row.
 //!
 //! Twenty guests are real QEMUs under a private libvirtd. Needs root.
 
@@ -123,8 +123,8 @@ fn compare(what: &str, uri: &str) {
     );
 }
 
-/// Does what a C client would: makes the call, fetches each record's UUID if `named`, and frees the records. Returns
-/// the last byte of each UUID.
+/// Makes the bulk state call as a C client would, fetches each record's UUID if `named` is set, and frees the records.
+/// Returns the last byte of each UUID.
 fn bare_call(connect: &Connect, named: bool) -> Vec<u8> {
     let mut records = std::ptr::null_mut();
     let mut seen = Vec::new();

@@ -1,5 +1,5 @@
-//! Measures the idle agent with service and path probes, including its I/O probe process, and the CPU time that a probe
-//! costs each server. Needs root.
+//! Measures the resource use of an idle agent that probes storage services and paths, including its I/O probe process.
+//! Also measures the CPU time that a probe costs each storage server. Needs root.
 //!
 //! `cargo bench --bench probes -- 120` measures for 120 s; the default is 60.
 

@@ -1,7 +1,9 @@
-//! Compares the collector's cost for hosts in a steady state with Prometheus scraping nine values per host and second.
+//! Compares the resource use of the collector with that of Prometheus, for hosts whose state does not change.
+//! Prometheus scrapes nine values from each host every second.
 //!
 //! `cargo bench --bench prometheus -- 1000 60` measures 1,000 hosts for 60 s in each run, after a warm-up. It needs
-//! root for a network namespace, which excludes unrelated traffic, and the Prometheus that `make test` installs.
+//! root to create a network namespace, which excludes unrelated traffic. It also needs the Prometheus that `make test`
+//! installs.
 //!
 //! The collector runs with and without instances. Each case runs with the default history interval and with almost no
 //! history; the difference is history's share of the writes.
@@ -163,7 +165,7 @@ fn prometheus(hosts: u32, seconds: u32) -> Cost {
     cost
 }
 
-/// Answers each scrape with a host's nine values under the shortest names, which favours Prometheus.
+/// Answers each scrape with a host's nine values. The metric names are as short as possible, which favours Prometheus.
 fn export(mut stream: &TcpStream) {
     let requests = BufReader::new(stream).lines().map_while(Result::ok);
     for (beat, _) in requests.filter(String::is_empty).enumerate() {

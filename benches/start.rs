@@ -1,6 +1,7 @@
-//! Measures the time from process start to the first stored reading, on loopback, for an agent with a running collector
-//! and for the standalone program, which first creates its database. Each start uses a different host name, because the
-//! name determines the first poll's offset. Prints p50 and the maximum next to the limit of 1.5 s.
+//! Measures the time from process start to the first stored reading, on loopback. One case is an agent whose collector
+//! is already running. The other is the standalone program, which first creates its database. Each start uses a
+//! different host name, because the name determines the first poll's offset. Prints p50 and the maximum next to the
+//! limit of 1.5 s.
 
 // A benchmark may panic on the first error.
 #![allow(

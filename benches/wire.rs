@@ -17,7 +17,8 @@ use ceilometer_ha::transport::wire;
 
 /// Time limit for receiving one datagram from a plain Ceilometer sender.
 const LIMIT_US: f64 = 4.0;
-/// Limit for an agent's datagram, which also has a MAC, as a multiple of the plain cost.
+/// Time limit for receiving an agent's datagram, which also has a MAC. The limit is a multiple of the time for a plain
+/// Ceilometer datagram.
 const LIMIT_TIMES: f64 = 2.0;
 /// Number of runs; the median is reported.
 const RUNS: usize = 9;

@@ -4,9 +4,9 @@
 //!
 //! `cargo bench --bench fleet -- mariadb 1000 600 50 1` runs 1,000 hosts for 600 s, with 50 instances each and a
 //! polling interval of 1 s; trailing numbers are optional. The alternatives to `mariadb` are `sqlite`, `galera` (three
-//! nodes) and `rabbitmq` (RabbitMQ transport with SQLite). With a final `faults`, a database server is killed and then
-//! suspended during the first half of the run. Standalone MariaDB is also made read-only for a while, and its disk is
-//! filled.
+//! nodes) and `rabbitmq` (RabbitMQ transport with SQLite). If the last argument is `faults`, a database server is
+//! killed during the first half of the run, and its replacement is suspended. Standalone MariaDB is also made read-only
+//! for a while, and its disk is filled.
 //!
 //! Prints the resource use of the collector and the servers, the latency until a reader sees a reading, and whether the
 //! final database contents match what was sent. The collector runs with the packaged priority (if run as root) and the
@@ -107,8 +107,8 @@ impl Backend {
         }
     }
 
-    /// Kills the database server that takes the writes. Returns its successor: the restarted server, or the next Galera
-    /// node.
+    /// Kills the database server that receives the writes. Returns the server that replaces it: the restarted server,
+    /// or the next Galera node.
     fn kill(&mut self) -> &Server {
         match self {
             Backend::Mariadb(server) => {

@@ -11,7 +11,7 @@ use super::support::site::SECRET;
 pub(crate) const HOSTS: usize = 250;
 /// Instances per host.
 const INSTANCES: usize = 20;
-/// Each host polls its instances every 30th round, as shipped. The hosts are staggered.
+/// Number of rounds between a host's instance polls, as in the shipped pipeline. The hosts' polls are staggered.
 const SLOW: u64 = 30;
 /// Number of initial rounds in which every host polls its instances, so that all resources exist afterwards.
 pub(crate) const FULL: u64 = 2;

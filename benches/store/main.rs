@@ -45,8 +45,8 @@ const BATCH: usize = 5000;
 const BATCH_SMALL: usize = 1000;
 /// Number of measured polling rounds per run.
 const ROUNDS: u64 = 40;
-/// The warm-up rounds: one with all meters, then one with the per-second meters. The first may start new runs of equal
-/// values, if the previous reading is too old.
+/// The warm-up rounds. The first has all meters, and the second has only the meters that are polled every second. If
+/// the previous reading is too old, the first round may start new runs of equal values.
 const WARM_UP_ROUNDS: std::ops::Range<u64> = FULL - 1..FULL + 1;
 /// Alternating runs per variant; the median is reported.
 const RUNS: usize = 5;

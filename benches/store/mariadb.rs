@@ -20,7 +20,7 @@ const OPTIONS: [&str; 4] = [
     "--secure-file-priv=",
 ];
 
-/// The table that records the most recent writer. Every batch updates it, on this engine only.
+/// The table that records which collector wrote last. On MariaDB, every batch updates this table; on SQLite, none does.
 const WRITER: Table = Table {
     name: "ha_writer",
     key: Some("id"),

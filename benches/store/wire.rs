@@ -21,8 +21,8 @@ use super::support::process::Process;
 use super::support::site::{Daemon, Site};
 use super::support::wait_for;
 
-/// Maximum number of messages sent but not yet stored: enough to keep the database busy, and below the per-sender queue
-/// limit.
+/// Maximum number of messages that are sent but not yet stored. This is enough to keep the database busy, and below the
+/// collector's queue limit for one sender.
 const IN_FLIGHT: u64 = 15_000;
 /// Duration of each latency measurement.
 const LAG_RUN: Duration = Duration::from_secs(15);
@@ -71,7 +71,7 @@ impl Wire {
             next: 0,
             last_kept_id: 0,
         };
-        // Send the full rounds first, so that all resources exist before the measurement.
+        // First send the rounds that contain all meters, so that all resources exist before the measurement.
         let datagrams = datagrams(&wire.next_rounds(FULL));
         wire.send_all(&datagrams);
         wire.wait();
@@ -83,7 +83,7 @@ impl Wire {
     fn reset(&mut self) {
         let last_kept_id = self.last_kept_id;
         self.query_number(&format!("DELETE FROM sample WHERE id > {last_kept_id}"));
-        // The external write invalidates the collector's caches, so warm them up again.
+        // Deleting from another connection invalidates the collector's caches, so warm them up again.
         let datagrams = datagrams(&self.next_rounds(2));
         self.send_all(&datagrams);
         self.wait();
@@ -257,8 +257,8 @@ fn runtime() -> tokio::runtime::Runtime {
         .unwrap()
 }
 
-/// Polls until the sender has finished and every heartbeat is readable, and returns the latencies. A heartbeat that was
-/// overwritten counts as readable when its successor is seen.
+/// Polls until the sender has finished and every heartbeat is readable, and returns the latencies. If a newer heartbeat
+/// overwrites an older one, the older one counts as readable when the newer one is seen.
 fn watch(location: Location, sent: &std::sync::mpsc::Receiver<Sent>) -> Vec<Duration> {
     runtime().block_on(async {
         let mut reader = Reader::open(location).await;

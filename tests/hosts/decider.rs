@@ -1,4 +1,4 @@
-//! Runs the packaged decider under its unit, with SQLite and the real fence agents.
+//! Runs the packaged decider under its systemd unit, with SQLite and the real fence agents.
 
 use std::fs;
 

@@ -98,7 +98,8 @@ impl Deployment {
         })
     }
 
-    /// Waits until the controller probes the node, and checks that it never reported as a compute node itself.
+    /// Waits until the controller probes the node. Also checks that the controller has never reported as a compute
+    /// node.
     #[track_caller]
     fn wait_for_external_probes(&self) {
         let database = self.controller.file(DATABASE);
@@ -187,7 +188,7 @@ fn fresh_install_reports_and_survives_a_hang_and_a_reboot() {
     let third = deployment.wait_for_epoch_after(second);
     assert_eq!(node.property(AGENT, "NRestarts"), "1");
 
-    // The controller reboots second, so that it receives the node's shutdown announcement.
+    // Reboot the node first, so that the controller is still running to receive the node's shutdown announcement.
     deployment.node.reboot();
     deployment.controller.reboot();
     deployment.wait_for_epoch_after(third);
@@ -238,7 +239,8 @@ fn assert_ocf_exit_codes(host: &Host) {
         let code = output.lines().last();
         assert_eq!(code, Some(&*expected.to_string()), "{action}: {output}");
     }
-    // On a host without the daemon, `start` fails but `stop` must succeed, or Pacemaker would fence the host.
+    // On a host where the daemon is not installed, `start` fails. `stop` must still succeed, or Pacemaker would fence
+    // the host.
     host.run(&format!("cp {RESOURCE_AGENTS}/{COLLECTOR} /tmp/another"));
     let codes = host.run(
         "for action in monitor start stop; do /tmp/another $action 2>/dev/null && echo 0 || echo $?; done",
@@ -247,7 +249,7 @@ fn assert_ocf_exit_codes(host: &Host) {
     assert_eq!(codes.lines().collect::<Vec<_>>(), expected);
 }
 
-/// Checks that a second cloud's collector instance stores readings only in its own database.
+/// Starts a second collector instance for another cloud, and checks that it stores readings only in its own database.
 #[track_caller]
 fn assert_second_cloud_is_isolated(host: &Host) {
     let config = "/etc/ceilometer/north.conf";

@@ -18,7 +18,8 @@ const DATABASE: &str = "10.77.1.254:3306";
 /// Timeout for cluster changes. An election takes 20 s, and detecting a lost member takes 10 s.
 const LIMIT: Duration = Duration::from_secs(90);
 
-/// A fence agent without a BMC. It waits for the file that the test creates after powering off a host.
+/// A fence agent that needs no BMC. It reports success once the test has powered off the host and created a marker
+/// file.
 const FENCE: &str = r#"#!/bin/sh
 while IFS='=' read -r name value; do
     case $name in

@@ -90,7 +90,7 @@ fn ansible_lint_reports_no_warnings() {
 }
 
 #[test]
-fn programs_link_only_system_libraries_and_the_agent_libvirt() {
+fn programs_link_only_system_libraries_except_that_the_agent_links_libvirt() {
     for program in PROGRAMS {
         let files = unpacked(program);
         let binary = files.path().join("usr/bin").join(program);

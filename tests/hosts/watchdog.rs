@@ -1,5 +1,5 @@
-//! Tests self-fencing with a real kernel, a real watchdog and unplugged virtual cables. A node resets only after it has
-//! lost both its storage and every reporting path for long enough.
+//! Tests self-fencing with a real kernel, a real watchdog and unplugged virtual cables. A node resets only if it has
+//! been unable to reach both its storage and every collector for the configured time.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use crate::support::machine::{MANAGEMENT, Machine, STORAGE, WATCHDOG_SECONDS};
 use ceilometer_ha::support::clock;
 
 const RESET_AFTER: u64 = 10;
-/// The time from the loss to the reset, as the agent announces it.
+/// The delay from the loss of connectivity to the reset, as the agent announces it.
 const TOTAL: Duration = Duration::from_secs(RESET_AFTER + WATCHDOG_SECONDS);
 /// Allowance for the last successful poll, the first failed poll and a slow machine.
 const SLACK: Duration = Duration::from_secs(6);
@@ -169,7 +169,7 @@ fn nowayout_watchdog_is_reported_and_still_resets_the_node() {
 }
 
 #[test]
-fn ipmi_watchdog_is_recognised_can_be_cancelled_and_resets_the_node() {
+fn ipmi_watchdog_is_detected_and_resets_the_node_unless_cancelled() {
     let mut machine = boot(Machine::boot_with_bmc);
     machine.wait_inside("test -c /dev/watchdog && echo found", "found");
     machine.inside("test ! -e /sys/class/watchdog/watchdog0");

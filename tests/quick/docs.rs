@@ -188,7 +188,7 @@ fn reason_codes_and_advice_match_the_code() {
     );
 }
 
-/// The checks that a section of docs/guide/troubleshooting.md has a row for.
+/// Returns the checks that have a table row in the given section of docs/guide/troubleshooting.md.
 fn explained_checks(heading: &str) -> Vec<String> {
     let text = read("docs/guide/troubleshooting.md");
     let section = text.split(&format!("\n## {heading}\n")).nth(1).unwrap();
@@ -211,7 +211,7 @@ fn every_check_is_explained() {
     assert_eq!(controller_checks, checks_of(Subject::Controller));
 }
 
-/// A publisher whose broker is unavailable, and one that its broker has blocked.
+/// The URLs of two publishers. The first one's broker is unavailable, and the second one is blocked by its broker.
 const UNAVAILABLE: &str = "notifier://?topic=unavailable";
 const BLOCKED: &str = "notifier://?topic=blocked";
 
@@ -397,7 +397,7 @@ fn metrics_table(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -
 fn documented_metrics_match_the_daemons() {
     let (agent, collector) = (declared(agent::METRICS), declared(collector::METRICS));
     for lists in [agent::METRICS, collector::METRICS, daemon::METRICS] {
-        // These panic on a name that Prometheus does not allow.
+        // These calls panic if a name is not valid in Prometheus.
         ceilometer_ha::support::metrics::begin(lists, &[]);
         ceilometer_ha::support::metrics::render(lists, clock::now(), || {});
     }
@@ -511,7 +511,8 @@ fn assert_metrics_exist(document: &str) {
 
 #[test]
 fn documented_rejection_reasons_match_the_code() {
-    // Only these need an explanation; the names of the others describe how a message is malformed.
+    // Only reasons that contain these words need an explanation. The other reasons describe a malformed message, and
+    // their names are self-explanatory.
     let is_explained = |refusal: &Refusal| {
         let words = [
             "signature",
@@ -540,7 +541,8 @@ fn documented_rejection_reasons_match_the_code() {
     );
 }
 
-/// Makes a list item of each section for whose options `describe` returns a text.
+/// Builds a Markdown list with one item per configuration section. `describe` turns a section's options into the item's
+/// text; sections with an empty text are omitted.
 fn list_by_section(describe: impl Fn(&[&OptionSpec]) -> String) -> String {
     let mut groups: Vec<&str> = Vec::new();
     for spec in OPTIONS {
@@ -568,7 +570,8 @@ fn restart_options(options: &[&OptionSpec]) -> String {
     }
 }
 
-/// Lists the former sections and names of all options. The warning for each names its replacement.
+/// Lists the deprecated sections and names of all options. The replacements are omitted, because each deprecation
+/// warning names them.
 fn deprecated_names() -> String {
     let (mut sections, mut names) = (BTreeSet::new(), BTreeSet::new());
     for spec in OPTIONS {
@@ -648,7 +651,7 @@ fn blocks(document: &str) -> Vec<Block> {
     blocks
 }
 
-/// Recognises a block that sets a known option or is a pipeline.
+/// Whether the text of a code block sets a known option or defines a pipeline.
 fn looks_like_configuration(text: &str) -> bool {
     let is_ini = text.lines().any(|line| {
         let name = line
@@ -706,7 +709,7 @@ fn load_hosts(document: &str, text: &str) {
     assert!(list.targets().count() > 0, "{document}:\n{text}");
 }
 
-/// Marks a block that is not loaded, after its language: ```` ```ini excerpt ````.
+/// Marks a code block that the test must not load. The marker goes after the language: ```` ```ini excerpt ````.
 const EXCERPT: &str = "excerpt";
 
 #[test]
@@ -902,10 +905,12 @@ fn examples_contain_no_secret_that_could_be_copied() {
     }
 }
 
-/// Constants that are named like limits but are the exponents at which Python switches its float notation.
+/// Constants that are named like limits but are not limits. They are the exponents at which Python switches its float
+/// notation.
 const NOT_LIMITS: &[&str] = &["EXPONENT_MAX_OLD", "EXPONENT_MAX_REPR"];
 
-/// The names and values of a file's limit constants, outside its tests. Each must have a comment.
+/// Returns the names and values of a file's limit constants, excluding test code. Asserts that each constant has a doc
+/// comment.
 fn limit_constants(file: &str) -> Vec<(String, String)> {
     let text = read(file);
     let code = text.split("#[cfg(test)]").next().unwrap();
@@ -931,7 +936,8 @@ fn limit_constants(file: &str) -> Vec<(String, String)> {
     limits.collect()
 }
 
-/// How the source writes a documented value such as `1,000`, `64 MiB` or `10 s`, without underscores.
+/// Returns the ways in which the source code may spell a documented value such as `1,000`, `64 MiB` or `10 s`.
+/// Underscores are omitted.
 fn spellings(value: &str) -> Vec<String> {
     let (number, unit) = value.split_once(' ').unwrap_or((value, ""));
     let number: u64 = number.replace(',', "").parse().unwrap();

@@ -11,7 +11,8 @@ const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
 /// The line of a module header that declares the module pure.
 const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
 
-/// What a pure file must not use. `std::net` has addresses as well as sockets, so sockets are listed individually.
+/// Identifiers that a pure file must not use. Socket types are listed individually, because `std::net` also contains
+/// the address types, which are allowed.
 const IMPURE: &[&str] = &[
     "std::fs",
     "io::stdin",
@@ -58,7 +59,7 @@ fn without_tests(text: &str) -> String {
             code.push(line);
             continue;
         };
-        // The item ends at the next line of the same indentation that opens nothing.
+        // The item ends at the next line that has the same indentation and does not open a block.
         lines.find(|line| {
             let rest = line.strip_prefix(indent).unwrap_or_default();
             !rest.starts_with(' ') && rest.ends_with([';', '}', ','])
@@ -85,7 +86,8 @@ fn modules() -> Vec<(Vec<String>, PathBuf)> {
     files.filter_map(module).collect()
 }
 
-/// The paths that start with `crate` or `super` in a module's code, made absolute and with `use` groups expanded.
+/// Returns the paths in a module's code that start with `crate` or `super`. The paths are made absolute, and `use`
+/// groups are expanded.
 fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let starts = code
         .match_indices("crate::")
@@ -123,7 +125,8 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     paths
 }
 
-/// For each module, the siblings that it or its submodules import, each with a file that does so.
+/// Maps each module to the sibling modules that it or its submodules import. Each sibling is paired with a file that
+/// contains the import.
 fn sibling_imports() -> BTreeMap<String, BTreeMap<String, PathBuf>> {
     let modules = modules();
     let known = BTreeSet::from_iter(modules.iter().map(|(module, _)| module.join("::")));
@@ -134,7 +137,7 @@ fn sibling_imports() -> BTreeMap<String, BTreeMap<String, PathBuf>> {
                 continue;
             };
             let (from, to) = (module[..=depth].join("::"), path[..=depth].join("::"));
-            // At the top level, any other name is a released path in `compat`.
+            // At the top level, a name that is not a known module is a re-export from `compat`, so it counts too.
             if depth == 0 || known.contains(&to) {
                 graph.entry(from).or_default().insert(to, file.clone());
             }
@@ -171,7 +174,7 @@ fn imports_are_found_in_groups_and_expressions() {
 }
 
 #[test]
-fn the_architecture_map_matches_the_tree() {
+fn module_table_in_architecture_md_matches_the_source_tree() {
     let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
     let mut mapped = Vec::new();
@@ -187,7 +190,7 @@ fn the_architecture_map_matches_the_tree() {
 }
 
 #[test]
-fn top_level_modules_import_only_earlier_ones() {
+fn top_level_modules_import_only_modules_declared_before_them() {
     let (order, graph) = (top_level_modules(), sibling_imports());
     assert!(
         graph["standalone"].contains_key("agent"),
@@ -207,7 +210,8 @@ fn top_level_modules_import_only_earlier_ones() {
 #[test]
 fn sibling_modules_have_no_import_cycle() {
     let mut graph = sibling_imports();
-    // A module that imports none of the remaining ones, or that none of them imports, is in no cycle.
+    // Repeatedly remove modules that cannot be part of a cycle: those that import no remaining module, and those that
+    // no remaining module imports.
     loop {
         let remaining = BTreeSet::from_iter(graph.keys().cloned());
         let imported = BTreeSet::from_iter(graph.values().flat_map(|it| it.keys().cloned()));

@@ -1,5 +1,6 @@
-//! What needs neither a server nor root: files, texts, bytes, documents. These run first.
-// A test's helpers may fail as the test itself may.
+//! Tests that need neither a server nor root, such as those of file formats, wire formats and the documentation. They
+//! run first.
+// Test helpers may panic, like the tests themselves.
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -7,7 +8,7 @@
     clippy::indexing_slicing
 )]
 
-#[allow(dead_code)] // each of the three test programs uses its own part of it
+#[allow(dead_code)] // each of the three test binaries uses only part of this module
 #[path = "../ceilometer/mod.rs"]
 mod ceilometer;
 #[path = "../targets/mod.rs"]

@@ -46,7 +46,7 @@ fn assert_has(text: &str, expected: &[&str]) {
 }
 
 #[test]
-fn comments_capitals_and_missing_gateways_are_handled() {
+fn check_config_handles_inline_comments_uppercase_values_and_no_gateways() {
     let comment = check(AGENT, &format!("{GATEWAY}[DEFAULT]\nhost = a  # comment"));
     assert_has(&comment, &["warning: ", "[DEFAULT] host: inline comments"]);
     let host = "[DEFAULT]\nhost = a\n";
@@ -56,7 +56,7 @@ fn comments_capitals_and_missing_gateways_are_handled() {
 }
 
 #[test]
-fn keystone_urls_use_version_3_and_gnocchi_needs_no_url() {
+fn versioned_keystone_urls_are_rewritten_to_v3_and_gnocchi_needs_no_url() {
     for (given, used) in [
         ("http://k:5000/v2.0/", "http://k:5000/v3"),
         ("http://k:35357/v2.0/tokens", "http://k:35357/v3"),
@@ -77,7 +77,7 @@ fn keystone_urls_use_version_3_and_gnocchi_needs_no_url() {
 }
 
 #[test]
-fn messaging_urls_are_checked_and_never_shown() {
+fn messaging_urls_are_validated_without_printing_their_passwords() {
     let url = "messaging_urls = rabbit://nova:hunter2@mq/nova\n";
     let topics = "[collector]\nnotification_topics = notifications\n";
     for (text, expected) in [
@@ -100,7 +100,7 @@ fn messaging_urls_are_checked_and_never_shown() {
 }
 
 #[test]
-fn migration_reads_directories_variables_and_options_of_the_job() {
+fn migration_reads_config_dirs_variables_and_options_from_the_upstart_job() {
     let job = "env SITE=site.d\nscript\n  ARGS=\"--config-file=old.conf --config-dir ${SITE}\"\n  \
         [ -r /etc/default/ceilometer ] && . /etc/default/ceilometer\n  \
         [ \"$SYSLOG\" = yes ] && ARGS=\"$ARGS --use-syslog\"\n  \

@@ -106,8 +106,8 @@ fn is_one_edit_apart(a: &str, b: &str) -> bool {
     }
 }
 
-/// For each occurrence of `word` after `before`, returns the file with that occurrence replaced by `typo`, and its line
-/// number.
+/// Finds each occurrence of `word` that follows `before`. For each, returns the file's text with that occurrence
+/// replaced by `typo`, and the line number.
 fn with_typo(text: &str, before: &str, word: &str, typo: &str) -> Vec<(String, usize)> {
     let mut found = Vec::new();
     for (at, _) in text.match_indices(&format!("{before}{word}")) {
@@ -376,7 +376,7 @@ fn short_interval_is_only_a_warning_in_strict_mode() {
     assert_eq!(reported[0].severity, Severity::Warning);
 }
 
-/// The number of messages is bounded, and an error among the omitted ones still rejects the file.
+/// The number of reported problems is limited. If an omitted problem is an error, the file is still rejected.
 #[test]
 fn problems_beyond_the_first_hundred_are_summarised() {
     let meters: String = (0..1_000).map(|number| format!("'no{number}', ")).collect();

@@ -80,7 +80,7 @@ struct State {
     removed: BTreeMap<u64, Vec<u8>>,
     quarantined: BTreeSet<u64>,
     progress: Vec<u8>,
-    /// Every earlier version of the progress file.
+    /// Every earlier version of the progress file, oldest first.
     history: Vec<Vec<u8>>,
     /// If set, the next append writes only this many bytes and fails.
     cut: Option<usize>,
@@ -433,7 +433,8 @@ impl Model {
         assert!(self.files.0.borrow().segments.is_empty());
     }
 
-    /// Without restarts or disk faults, every reading is pending, sent, or counted as dropped.
+    /// Checks that every reading is pending, sent, or counted as dropped. This holds only if there was no restart or
+    /// disk fault.
     fn check_counts(&self) {
         let of =
             |seqs: &BTreeSet<u64>| -> usize { seqs.iter().map(|seq| self.accepted[seq]).sum() };
@@ -445,7 +446,7 @@ impl Model {
             .collect();
         let stats = self.store.stats();
         let waiting = accepted - of(&self.sent) - self.losses.full;
-        // Records that were read but not sent may belong to a segment that was since dropped to make room.
+        // A record that was read but not yet sent may belong to a segment that has since been dropped to free space.
         assert!(stats.readings <= waiting && waiting <= stats.readings + of(&in_flight_seqs));
     }
 }
@@ -628,7 +629,7 @@ fn expired_records_are_dropped_and_counted() {
     assert_eq!(store.losses().too_old, 2, "what is being sent is not lost");
     store.sent(read[0].end).unwrap();
     assert!(files.0.borrow().segments.is_empty());
-    // A clock that is behind expires nothing.
+    // If the clock is behind a record's timestamp, the record does not expire.
     let mut store = Store::open(files, BYTES_MAX).unwrap();
     append(&mut store, 4, later(AGE_MAX * 9));
     store.expire(noon());
@@ -668,7 +669,7 @@ struct Faults {
     /// Whether the worker has blocked on the hung disk.
     is_waited_for: bool,
     error: Option<io::ErrorKind>,
-    /// The number of records in each append, and so in each sync.
+    /// The number of records in each append. Each append is synced once.
     appends: Vec<usize>,
 }
 
@@ -800,7 +801,7 @@ impl Running {
         view.works && view.waiting == 0
     }
 
-    /// The backlog and sequence numbers of the next rounds, without marking them as sent.
+    /// Returns the backlog number and the sequence number of each of the next rounds, without marking them as sent.
     fn peek(&self, most: usize, ahead: Duration) -> Vec<(u64, u64)> {
         let given = self.spool().peek(most, clock::now() + ahead);
         let seq = |(number, round): (u64, Undelivered)| (number, round.batch[0].identity.seq);
@@ -865,7 +866,7 @@ fn hung_disk_accepts_no_readings_and_does_not_block_the_publisher() {
     running.put(3..=3);
     running.faults.wait_until_blocked();
     assert!(!running.is_settled(), "the round is not on disk yet");
-    // Memory holds 300 rounds. The oldest one that isn't being written is dropped first.
+    // The memory queue holds 300 rounds. When it is full, it drops the oldest round that is not being written.
     assert_eq!(running.put(4..=310), 308 - 300);
     assert_eq!(running.written(), 2);
     assert!(running.count(|event| *event == SpoolEvent::Lost(SpoolLoss::Disk, 1)) == 8);
@@ -893,7 +894,7 @@ fn hung_disk_accepts_no_readings_and_does_not_block_the_publisher() {
 }
 
 #[test]
-fn pending_rounds_share_one_sync() {
+fn pending_rounds_are_written_with_a_single_disk_sync() {
     let dir = tempfile::tempdir().unwrap();
     let mut running = Running::start(&dir.path().join("spool"), 9999);
     running.faults.set(|state| state.hangs = true);
@@ -955,7 +956,7 @@ fn next_run_sends_only_the_unsent_rounds() {
     assert_eq!(second.drain(), [90, 91]);
     first.put(21..=22);
     first.end();
-    // The second spool takes over the directory once it is free, with the first one's unsent rounds.
+    // Once the lock is released, the second spool takes over the directory and the first spool's unsent rounds.
     second.wait_for(|events| events.contains(&SpoolEvent::Works));
     assert_eq!(second.drain(), (8..=22).collect::<Vec<_>>());
     second.end();
@@ -976,7 +977,8 @@ fn original_record_is_kept_until_its_requeued_copy_is_written() {
     first
         .faults
         .set(|state| state.error = Some(io::ErrorKind::StorageFull));
-    // Simulate a rejection of the first round: it is appended again, and its original is marked as sent.
+    // Simulate that the broker rejects the first round: the round is appended again, and the original record is marked
+    // as sent.
     first.put(1..=1);
     first.spool().sent(given[0].0);
     first.wait_for(|events| events.iter().any(failures));
@@ -993,7 +995,7 @@ fn original_record_is_kept_until_its_requeued_copy_is_written() {
 }
 
 #[test]
-fn spool_files_are_private_and_damaged_segments_are_limited() {
+fn spool_files_are_owner_only_and_only_the_newest_damaged_segments_are_kept() {
     let state_path = tempfile::tempdir().unwrap();
     let path = folder_of(state_path.path(), "notifier://?topic=metering_ha");
     let name = path.file_name().unwrap().to_str().unwrap();

@@ -20,7 +20,8 @@ const NOW_MICROS: i64 = 1_772_334_000_000_000;
 const EPOCH: u64 = 1_772_330_000_000;
 
 fn ago(seconds: f64) -> i64 {
-    #[allow(clippy::cast_possible_truncation)] // Test ages are small enough.
+    #[allow(clippy::cast_possible_truncation)]
+    // The ages in these tests are too small to be truncated.
     let micros = (seconds * 1e6) as i64;
     NOW_MICROS - micros
 }
@@ -50,11 +51,11 @@ struct Rows {
     paths: Vec<PathRow>,
     /// Earlier complete instance polls: observer, seq, instances, received_at.
     rounds: Vec<(String, u64, u64, i64)>,
-    /// Per observer: its name, the seconds by which its clock is behind, and when a second agent with its name was last
-    /// seen.
+    /// One tuple per observer: its name, the seconds by which its clock is behind, and the time at which a second agent
+    /// with the same name was last seen.
     observers: Vec<(String, f64, Option<i64>)>,
-    /// The collector of all readings, as ages in seconds: its newest heartbeat, and the start and end of its listening
-    /// period.
+    /// The state of the collector that received all readings, as three ages in seconds: the age of its newest
+    /// heartbeat, of the start of its listening period, and of the end of that period.
     collector: Option<[f64; 3]>,
 }
 
@@ -142,7 +143,8 @@ impl Rows {
         texts
     }
 
-    /// Returns the SQL for the poll that an `instance.round` reading ends, with its count of missing readings.
+    /// If `row` is an `instance.round` reading, returns SQL that records the instance poll which this reading
+    /// concludes. The record includes the number of missing readings.
     fn round_of(&self, row: &StateRow) -> Option<String> {
         if row.meter != meters::INSTANCE_ROUND.name {
             return None;
@@ -175,7 +177,8 @@ impl Rows {
             let newest = newest(observer);
             let settings = self.observers.iter().find(|(name, ..)| name == observer);
             let (behind, rival_at) = settings.map_or((0.0, None), |(_, behind, at)| (*behind, *at));
-            #[allow(clippy::cast_possible_truncation)] // Test clock offsets are small enough.
+            #[allow(clippy::cast_possible_truncation)]
+            // The clock offsets in these tests are too small to be truncated.
             let observed_at = newest.received_at - (behind * 1e6) as i64;
             let rival =
                 rival_at.map_or("NULL, NULL".to_owned(), |at| format!("{}, {at}", EPOCH - 1));
@@ -421,7 +424,7 @@ fn only_host(states: &[StateRow]) -> HostView {
     hosts.remove(0)
 }
 
-/// A fleet with one host of each kind.
+/// A fleet in which each host is in a different state.
 fn mixed_fleet() -> (Vec<StateRow>, Vec<PathRow>) {
     let states = vec![
         // Healthy, with two gateways.
@@ -501,7 +504,8 @@ fn problem_lines(rows: &Rows) -> Vec<String> {
     lines.map(str::to_owned).collect()
 }
 
-/// Builds a host whose gateways have had these status codes for `held` seconds, with the matching storage reading.
+/// Builds the readings of a host whose gateways have had these status codes for `held` seconds. The storage reading is
+/// 1 if any gateway answers.
 fn node(host: &str, cluster: &str, codes: &[f64], held: f64) -> Vec<StateRow> {
     let since = |row: StateRow| StateRow {
         since: Some(ago(held)),
@@ -525,7 +529,7 @@ fn node(host: &str, cluster: &str, codes: &[f64], held: f64) -> Vec<StateRow> {
 }
 
 #[test]
-fn problems_come_first_and_are_grouped_into_few_sentences() {
+fn status_starts_with_problems_and_groups_similar_ones_into_one_line() {
     let silent = |host: &str, age| vec![heartbeat(host, 9, age), storage(host, 10, 1.0, age)];
     let seen = |host: &str, code| external_probe("ctl", host, 1, 0.4, &[("net", code)]);
     let many = |codes: &[f64], held| {
@@ -754,7 +758,7 @@ fn colour_is_optional_and_does_not_change_the_text() {
 }
 
 #[test]
-fn control_characters_from_the_network_are_replaced() {
+fn control_characters_in_received_readings_are_replaced() {
     let evil = "no\u{1b}]0;pwn\u{7}de\u{9b}2J\n\u{202e}1";
     let states = [
         heartbeat(evil, 2, 0.4).with("version", "\u{1b}[2J"),
@@ -932,7 +936,7 @@ fn storage_verdict_requires_a_valid_current_reading() {
 }
 
 #[test]
-fn gateway_without_a_valid_status_is_stale_and_not_answering() {
+fn gateway_without_a_valid_status_is_marked_stale_and_not_counted_as_answering() {
     let beat = || heartbeat("node-1", 50, 0.4);
     let seen = |age| gateway("node-1", "fd00::1", 20, 0.0, age);
     let failure = |seq| failed("node-1", "storage_gateway/fd00::1", seq, 8.0, 0.2);
@@ -1052,14 +1056,15 @@ fn host_is_silent_only_if_its_collector_was_receiving() {
         (Some([0.5, 600.0, 0.5]), 1.0, None),
         (Some([0.5, 600.0, 0.5]), 10.0, silent),
         (None, 10.0, silent),
-        // The collector started listening only later, or received nothing from other hosts either.
+        // The host does not count as silent if the collector started listening too late, or if the collector received
+        // nothing from other hosts either.
         (Some([0.5, 2.0, 0.5]), 10.0, deaf),
         (Some([0.5, 600.0, 9.5]), 10.0, deaf),
         (Some([0.5, 600.0, 7.0]), 10.0, deaf),
         (Some([0.5, 600.0, 6.9]), 10.0, silent),
         (Some([6.0, 600.0, 6.0]), 10.0, unproven),
         (Some([6.0, 600.0, 6.0]), 1.0, unproven),
-        // The database's clock was set back, which the collector's next heartbeat will reflect.
+        // The database's clock was set back. The collector's timestamps are in the future until its next heartbeat.
         (Some([-6.0, 600.0, -6.0]), 1.0, None),
     ] {
         let fleet = shown(&Rows {
@@ -1333,7 +1338,7 @@ fn status_json_format_is_stable() {
 
 /// A pipeline source may have a longer interval than the heartbeat's source.
 #[test]
-fn reading_expires_by_its_own_declared_interval() {
+fn reading_expiry_depends_on_the_interval_declared_in_the_reading() {
     for (interval, age_seconds, expected) in [
         ("30", 89.0, StorageState::Lost),
         ("30", 91.0, StorageState::Unknown),
@@ -1354,7 +1359,8 @@ fn fleet_with_instances_and_probes() -> Vec<StateRow> {
     let external_probe =
         |host: &str, seq, networks: &[(&str, f64)]| probe_from("ctl-1", host, seq, 0.6, networks);
     let mut states = Vec::new();
-    // Healthy. One of the two observers has too few responding witnesses.
+    // A healthy host. One of its two observers, `ctl-2`, gets replies from too few other hosts (witnesses) to rule out
+    // a local fault.
     states.extend(healthy("node-1"));
     states.extend([
         instance("node-1", "a", 1, 1.0, "booted"),
@@ -1409,7 +1415,8 @@ fn fleet_with_instances_and_probes() -> Vec<StateRow> {
         libvirt("node-5", 70, 0.0),
         failed("node-5", "instance.round", 71, 16.0, 0.4),
     ]);
-    // Never reported: a witness, or a host whose agent was never started.
+    // This host has never reported. It may be a router that is probed only as a witness, or a host whose agent was
+    // never started.
     states.extend(external_probe("router", 50, &[("management", 0.0)]));
     states
 }
@@ -1554,9 +1561,9 @@ fn libvirt_is_reported_down_only_on_a_fresh_reading() {
     }
 }
 
-/// All instances of a host whose storage is gone pause at once.
+/// The limit is needed because all instances of a host pause at once when the host loses its storage.
 #[test]
-fn faulty_instances_listed_per_host_are_limited() {
+fn table_lists_at_most_ten_faulty_instances_per_host() {
     for (number, listed, more) in [(10, 10, None), (11, 10, Some(1)), (500, 10, Some(490))] {
         let uuids: Vec<String> = (0..number).map(|n| format!("{n:03}")).collect();
         let mut states: Vec<_> = (1..)
@@ -1582,7 +1589,7 @@ fn faulty_instances_listed_per_host_are_limited() {
 
 /// Each case lists the expected hosts and the expected observers.
 #[test]
-fn agent_that_only_probes_others_is_an_observer_not_a_host() {
+fn agent_that_only_probes_other_hosts_is_listed_as_an_observer() {
     let probes = || external_probe("ctl", "n", 1, 0.4, &[("net", 0.0)]);
     let and = |rows: Vec<StateRow>| [probes(), rows].concat();
     let no_witness = |pollster: &str| failed("ctl", pollster, 60, 24.0, 0.4);
@@ -1681,7 +1688,8 @@ fn agent_that_only_probes_others_is_an_observer_not_a_host() {
     }
 }
 
-/// Each case has probes of host `n` on network `net`, the expected `(stale, answers)` and the observer's failure count.
+/// Each case lists the probes of host `n` on network `net`, the expected `(stale, answers)`, and the expected number of
+/// observer failures.
 #[test]
 fn observer_failure_makes_its_probe_results_unknown() {
     let lost = |age| external_probe("ctl", "n", 10, age, &[("net", 1.0)]);
@@ -1725,7 +1733,8 @@ fn observer_failure_makes_its_probe_results_unknown() {
             (false, Some(false)),
             1,
         ),
-        // In the same poll, other hosts on the network lacked a witness, but this one had one.
+        // The failure is from the same poll, so it concerns other hosts on the network. This host had a witness, and
+        // its result is valid.
         (
             "in the same round",
             and(lost(0.4), failing("host_network/net", 50, 0.4)),
@@ -1806,8 +1815,8 @@ fn the_most_urgent_host_comes_first() {
     assert_eq!(order, expected);
 }
 
-/// With two agents under one name, all their readings are unknown, including their probes of other hosts. Other
-/// observers' probes of that host stay valid.
+/// If two agents use the same host name, all their readings count as unknown, including their probes of other hosts.
+/// Probes of that host by other observers stay valid.
 #[test]
 fn readings_of_a_duplicate_host_name_are_unknown() {
     let fleet = |rival_seconds: Option<f64>| {
@@ -1886,8 +1895,8 @@ fn readings_of_a_duplicate_host_name_are_unknown() {
     assert!(table.contains(&format!("{}", EPOCH - 1)), "{table}");
 }
 
-/// Each host is (state, reason, seconds since last seen, seconds in that state). The flag is whether a conflict is
-/// expected.
+/// Each case describes the instance on two hosts as (state, reason, seconds since last seen, seconds in that state).
+/// The final flag indicates whether a conflict is expected.
 #[test]
 fn instance_on_two_hosts_is_a_conflict_unless_migrating() {
     let (running, paused, shutoff) = (1.0, 3.0, 5.0);

@@ -74,7 +74,7 @@ fn body_of(readings: &[Reading]) -> Vec<u8> {
 }
 
 #[test]
-fn golden_bodies_are_accepted_unless_unsigned_or_with_a_bad_timestamp() {
+fn golden_bodies_are_accepted_if_signed_and_timestamp_is_valid() {
     let goldens = goldens();
     assert_eq!(goldens.len(), 58);
     for case in goldens {

@@ -138,7 +138,8 @@ fn received<'d>(datagrams: impl Iterator<Item = &'d Vec<u8>>) -> Vec<Received> {
 fn both_formats_deliver_the_same_readings() {
     let cases = (prop::collection::vec(reading(), 1..8), 100..600_usize);
     let outcome = TestRunner::deterministic().run(&cases, |(mut readings, limit)| {
-        // Cover back-references with repeated readings, and derived message IDs with an agent's readings.
+        // Repeat the readings to exercise back-references. Add an agent's poll to exercise message IDs that the decoder
+        // derives.
         readings.extend_from_within(..);
         readings.extend(poll());
         let frames = wire::frames(&readings, PATH, &signing(), limit);
@@ -169,7 +170,7 @@ fn modified_or_truncated_frames_are_rejected() {
 }
 
 #[test]
-fn frames_are_checked_for_key_host_and_path() {
+fn frames_with_a_wrong_key_host_or_path_are_rejected() {
     let key = |number, byte| HostKey::new("node-1", number, [byte; 32]);
     let mut policy = VerifierRules {
         require_proof: true,

@@ -126,9 +126,11 @@ fn every_golden_datagram_decodes_to_its_message() {
     }
 }
 
-/// This verifier deliberately differs from the old collector in two cases. It accepts `md_list_long`, which the old
-/// sender signed with an `L` after every number; the old collector decodes small numbers as `int` and omits the `L`. It
-/// rejects everything without a secret, whereas the old collector accepts everything.
+/// The verifier deliberately differs from the original Ceilometer collector in two cases:
+///
+/// - It accepts `md_list_long`. The original sender signed that message with an `L` after every number, but the
+///   original collector decodes small numbers as `int` and omits the `L`.
+/// - If no secret is set, it rejects every message, whereas the original collector accepts every message.
 #[test]
 fn golden_datagrams_verify_except_the_unsigned_one() {
     for case in GOLDENS.iter() {
@@ -322,8 +324,8 @@ fn with_copied_signature(entries: Vec<(&str, Value)>, signature: &Value) -> Vec<
     message
 }
 
-/// The signature covers names and values without separators. A user who can name a VM could therefore get a whole
-/// reading signed, by moving the surrounding text into an unknown entry.
+/// The signature covers names and values without separators. A user could therefore put the text of a whole reading
+/// into a VM's name and get it signed. The forged message then hides the rest of the signed text in an unknown entry.
 #[test]
 fn reading_forged_through_a_vm_name_is_rejected() {
     let secret = Secret::new("s");
@@ -384,8 +386,8 @@ fn reading_forged_through_a_vm_name_is_rejected() {
         ("ha_v", Value::Int(1)),
     ]);
     assert_eq!(accept(forged), Err(Refusal::NoProof));
-    // The wire layer accepts the same forgery as a plain Ceilometer sample; see `storage::transaction` for how those
-    // are stored.
+    // If the forgery has no identity fields, the wire layer accepts it as a plain Ceilometer sample. See
+    // `storage::transaction` for how plain samples are stored.
     let plain = reading(&[("ha", "_epoch7ha_observernode-1ha_seq9ha_v1".into())]);
     assert_eq!(accept(plain).unwrap().identity, None);
 }
@@ -393,7 +395,7 @@ fn reading_forged_through_a_vm_name_is_rejected() {
 /// An on-path attacker without the secret can move the entry boundaries of an authentic datagram and keep its signature
 /// valid.
 #[test]
-fn reading_with_shifted_entry_boundaries_is_rejected() {
+fn reading_with_moved_field_boundaries_is_rejected_despite_a_valid_signature() {
     let secret = Secret::new("s");
     let extra = [("ha_path", "udp://h:1".into())];
     let datagram = altered(&extra, &secret);
@@ -560,7 +562,8 @@ fn with_identity(case: &Golden) -> Vec<u8> {
     out.into_vec()
 }
 
-/// Returns the text that each message's signature covers, as an old sender builds it, with floats cut to twelve digits.
+/// Returns the text that each message's signature covers. The text is built as a Python 2 sender builds it, with floats
+/// rounded to twelve digits.
 fn signed_texts(datagram: &[u8]) -> Vec<Result<String, Refusal>> {
     let messages = decoded(datagram).into_iter();
     let text = |message: Value| {
@@ -602,7 +605,8 @@ fn signature_without_mac_does_not_protect_entry_boundaries() {
     assert!(passes.count() > 0);
 }
 
-/// An old sender's signature does not cover a float beyond its twelfth digit. A current sender's covers all digits.
+/// A Python 2 sender's signature covers only the first twelve digits of a float. A current sender's signature covers
+/// all digits.
 #[test]
 fn old_signature_covers_only_twelve_digits_of_a_float() {
     let case = by_name("volume_0.1+0.2");
@@ -724,7 +728,8 @@ fn any_metadata_value() -> impl Strategy<Value = Value> {
             .prop_map(|(mantissa, places)| Value::Float(mantissa as f64 / 10f64.powi(places))),
         any::<String>().prop_map(Value::Text),
     ];
-    // Lists contain no strings or maps, which the two Python dialects format differently. No built-in meter uses them.
+    // The generated lists contain no strings or maps, because Python 2 and 3 format those differently. No built-in
+    // meter puts them in a list.
     let listed = prop_oneof![
         Just(Value::Null),
         any::<bool>().prop_map(Value::Bool),
@@ -786,7 +791,8 @@ prop_compose! {
     }
 }
 
-/// Whether a received float is within the rounding that the encoder applies for compatibility with both dialects.
+/// Whether a received float equals the sent one, apart from rounding. The encoder rounds floats so that Python 2 and 3
+/// format them identically.
 fn is_close(sent: f64, received: f64) -> bool {
     (sent.is_nan() && received.is_nan())
         || sent == received

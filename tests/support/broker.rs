@@ -129,7 +129,7 @@ impl Client {
     /// Removes the first message from a queue. Returns `None` if the queue is empty or missing.
     pub fn take(&self, queue: &str) -> Option<Taken> {
         let got = self.runtime.block_on(async {
-            // Use a new channel, because a missing queue closes it.
+            // Use a new channel, because the broker closes the channel if the queue is missing.
             let channel = self.connection.create_channel().await.expect("a channel");
             let options = BasicGetOptions { no_ack: true };
             let got = channel.basic_get(queue.into(), options).await.ok()?;

@@ -73,7 +73,8 @@ impl Monitor {
 }
 
 impl Ceph {
-    /// Starts a monitor at each network namespace and IP address, and waits until all are in the quorum.
+    /// Starts one monitor for each pair of network namespace and IP address, and waits until all monitors are in the
+    /// quorum.
     pub fn monitors_only(locations: &[(PathBuf, &str)]) -> Ceph {
         let mut ceph = Ceph {
             monitors: Vec::new(),

@@ -1,8 +1,8 @@
 //! A small cloud in network namespaces: compute nodes, controllers and a storage gateway, running
 //! the shipped pipeline on one SQLite database.
 //!
-//! Every machine has an address on the storage network 10.79.1.0/24 and on the management network
-//! 10.79.2.0/24. Node N ends in 10 + N, controller N in N, and the gateway in 250.
+//! Every machine has an address on the storage network 10.79.1.0/24 and on the management network 10.79.2.0/24. The
+//! last octet is 10 + N for node N, N for controller N, and 250 for the gateway.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -39,7 +39,7 @@ pub struct Cloud {
     pub reporting_network: u8,
     /// Additional configuration lines for every daemon.
     pub options: String,
-    /// The machines whose libvirt has domains, with the file that lists them.
+    /// Maps each machine that has libvirt domains to the XML file that defines them.
     hypervisors: BTreeMap<String, String>,
     folder: TempDir,
 }
@@ -129,7 +129,7 @@ impl Cloud {
         command.args(["netns", "exec", &self.namespace(machine)]);
         let identity = self.path(&format!("{machine}-identity"));
         if identity.exists() {
-            // `ip netns exec` has made a private mount namespace.
+            // The bind mount affects only this daemon, because `ip netns exec` creates a private mount namespace.
             let line = "mount --bind \"$RUNTIME_DIRECTORY/boot_id\" /proc/sys/kernel/random/boot_id; exec \"$@\"";
             command.env("RUNTIME_DIRECTORY", identity);
             command.args(["sh", "-ec", line, "sh"]);
@@ -285,7 +285,8 @@ impl Drop for Cloud {
     }
 }
 
-/// The problems of a status, each as `KIND HOST`, or `KIND` alone for a shared component.
+/// Returns the problems in a status. Each is formatted as `KIND HOST`, or as `KIND` alone if it concerns no single
+/// host.
 pub fn problems(status: &Json) -> Vec<String> {
     status["problems"]
         .as_array()

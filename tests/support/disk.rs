@@ -10,7 +10,7 @@ use super::run;
 /// The default disk size.
 const BYTES: u64 = 64 << 20;
 
-/// A mounted disk. Create it before its users, so that it is dropped after them.
+/// A mounted disk. Create it before the processes that use it, so that it is dropped after them.
 pub struct Disk {
     at: PathBuf,
     frozen: Option<Child>,
@@ -43,8 +43,8 @@ impl Disk {
         }
     }
 
-    /// Freezes the file system, which blocks all writes. A helper process thaws it when the pipe from this process
-    /// closes, so a killed test leaves nothing frozen.
+    /// Freezes the file system, which blocks all writes. A helper process thaws the file system when its pipe from this
+    /// process closes. A killed test therefore leaves nothing frozen.
     pub fn freeze(&mut self) {
         let mut holder = Command::new("sh")
             .args([

@@ -1,6 +1,6 @@
 //! Simulated BMCs on loopback for the real fence agents: OpenIPMI's `ipmi_sim` and sushy-tools.
 //!
-//! Both simulators call one shell script to read and set the power, which keeps its state in files.
+//! Both simulators call the same shell script to read and set the power state. The script keeps that state in files.
 
 use std::fs;
 use std::net::{TcpListener, UdpSocket};
@@ -15,7 +15,7 @@ use super::process::Process;
 use super::{run, wait_until, write_private};
 
 pub const USERNAME: &str = "fencer";
-/// A password whose punctuation would expose missing quoting.
+/// A password with shell metacharacters, so that missing quoting makes a test fail.
 pub const PASSWORD: &str = "Zq7x$w0rd';kp";
 
 const CONTROL: &str = r#"#!/bin/sh
@@ -68,7 +68,8 @@ impl SimulatedBmc {
         Self::start_with(protocol, system_uuid, |program| Command::new(program))
     }
 
-    /// Starts a BMC through `launch`, such as `|program| lab.command("ctl", program)` for another namespace's loopback.
+    /// Starts a BMC with the command that `launch` builds. For example, `|program| lab.command("ctl", program)` starts
+    /// it on the loopback of another namespace.
     pub fn start_with(
         protocol: Protocol,
         system_uuid: &str,
@@ -171,7 +172,7 @@ impl SimulatedBmc {
     }
 }
 
-/// Writes a devices file in which each host has its BMC as the only level.
+/// Writes a fence devices file in which each host has a single fence level: its BMC.
 pub fn write_devices_file(path: &Path, hosts: &[(&str, &SimulatedBmc)]) {
     let entry = |(host, bmc): &(&str, &SimulatedBmc)| {
         format!("  {host}:\n    levels:\n      - {}\n", bmc.device())

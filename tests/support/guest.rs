@@ -105,8 +105,8 @@ impl Key {
                 &[0xeb, 0xed],             // jmp again
             ],
             // With TCG emulation, QEMU before 9.0 misses repeated writes to a page during migration until the guest's
-            // TLB is flushed ("physmem: Fix migration dirty bitmap coherency with TCG memory access"). Toggling WP in
-            // cr0 flushes the TLB.
+            // TLB is flushed. The QEMU fix is "physmem: Fix migration dirty bitmap coherency with TCG memory access".
+            // As a workaround, this loop flushes the TLB by toggling the WP bit in cr0.
             Key::Dirty => &[
                 &[0xfc],                               // cld
                 &[0x0f, 0x20, 0xc0],                   // round: mov eax, cr0

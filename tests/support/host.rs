@@ -1,7 +1,8 @@
 //! A complete Debian host with its own systemd, booted in a lab's network namespace. Packages are installed on it as an
 //! administrator would.
 //!
-//! `make test-long` builds the prerequisites: the packages, and a minimal Debian root that each host overlays.
+//! `make test-long` builds the prerequisites: the packages, and a minimal Debian root file system. Each host mounts its
+//! own overlay on that file system.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -140,7 +141,8 @@ impl Host {
             .iter()
             .map(|package| format!("{folder}/{package}_*.deb"))
             .collect();
-        // dpkg would otherwise ask about an edited configuration file whose packaged version changed.
+        // Without this option, dpkg prompts if a configuration file was edited locally and has also changed in the
+        // package.
         let keep = "--option=Dpkg::Options::=--force-confold";
         self.apt(&format!("install {keep} {}", files.join(" ")));
     }

@@ -27,8 +27,8 @@ use super::guest::{BOOTED, Disk, Guest, Key, boot_sector};
 use super::process::{Process, signal};
 use super::{run, run_unchecked, wait_for, wait_until};
 
-/// The script for PID 1. It mounts writable overlays on libvirt's directories and then only reaps orphans, because a
-/// zombie QEMU would count as running.
+/// The script that runs as PID 1. It mounts writable overlays on libvirt's directories. Afterwards it only reaps
+/// orphaned processes, which is needed because a zombie QEMU would count as running.
 const INIT_SCRIPT: &str = r#"
 mount -t tmpfs -o mode=755 hypervisor "$1/layers"
 for at in /etc /run /var/lib /var/log /var/cache; do
@@ -70,7 +70,7 @@ pub struct Hypervisor {
     /// Whether libvirtd also listens on TCP.
     listens: bool,
     namespaces: Child,
-    /// The namespaces' init process, by its pid outside them.
+    /// The pid of the namespaces' init process, as seen from outside the namespaces.
     init: Pid,
     pub folder: TempDir,
 }
@@ -370,8 +370,8 @@ impl Hypervisor {
         process
     }
 
-    /// Lets a slow migration finish. The higher bandwidth alone may suffice, so the guest may be gone before its
-    /// downtime limit is raised.
+    /// Lets a slow migration finish by raising its bandwidth and then its downtime limit. The higher bandwidth alone
+    /// may suffice, so the guest may already have left when the downtime limit is raised.
     pub fn finish_migration(&self, name: &str) {
         self.virsh(&["migrate-setspeed", name, "1000"]);
         let over = [
@@ -416,7 +416,8 @@ impl Hypervisor {
     pub fn kill_libvirtd(&mut self) {
         let pid = self.libvirtd();
         signal(pid, Signal::SIGKILL);
-        // Kill nsenter too: it normally reaps libvirtd, but it stops itself when libvirtd gets SIGSTOP.
+        // Kill nsenter too. It normally reaps libvirtd and exits, but it suspends itself when libvirtd receives
+        // SIGSTOP.
         self.libvirtd.take().expect("a libvirtd").kill();
         wait_for("libvirtd to be gone", || {
             (!process_exists(pid)).then_some(())
@@ -447,8 +448,8 @@ impl Hypervisor {
             let error = String::from_utf8_lossy(&output.stderr).into_owned();
             output.status.success().then_some(()).ok_or(error)
         });
-        // libvirtd reconnects to each QEMU in the background and reports the saved state meanwhile. This query waits
-        // for that job to end; it fails for a guest that turns out to be dead.
+        // libvirtd reconnects to each QEMU in the background, and reports the guest's saved state in the meantime.
+        // `domjobinfo` blocks until the reconnection has finished. It fails if the guest turns out to be dead.
         for name in self.virsh(&["list", "--name"]).split_whitespace() {
             self.virsh_unless(&["domjobinfo", name], &["not running"]);
         }
@@ -513,7 +514,7 @@ impl Hypervisor {
         command
     }
 
-    /// Returns the outside pids of all processes in the namespaces.
+    /// Returns the pids of all processes in the namespaces, as seen from outside the namespaces.
     pub fn processes(&self) -> Vec<Pid> {
         let own = pid_namespace(self.init).expect("process 1 runs");
         all_processes()
@@ -575,7 +576,8 @@ impl Drop for Hypervisor {
         }
         // When a PID namespace's init dies, the kernel kills all its other processes.
         let _ = kill(self.init, Signal::SIGKILL);
-        // Init exits only after all other processes are reaped. A stopped nsenter never reaps libvirtd, so kill it too.
+        // Init exits only after all other processes are reaped. A suspended nsenter never reaps libvirtd, so kill
+        // nsenter too.
         drop(self.libvirtd.take());
         let _ = self.namespaces.wait();
     }

@@ -208,7 +208,8 @@ impl Lab {
         .success()
     }
 
-    /// Returns a command that runs inside a namespace. `ip` execs the program, so the pid is the program's.
+    /// Returns a command that runs inside a namespace. `ip` replaces itself with the program, so the child's pid is the
+    /// program's pid.
     pub fn command(&self, namespace: &str, program: &Path) -> Command {
         let mut command = Command::new("ip");
         command
@@ -382,7 +383,7 @@ impl Lab {
         })
     }
 
-    /// Waits until `more` further heartbeats are stored. Use it before asserting that something did not happen.
+    /// Waits until `more` additional heartbeats are stored. Call this before asserting that something did not happen.
     #[track_caller]
     pub fn wait_for_rounds(&self, more: usize) {
         let before = volumes(&self.database(), "compute.heartbeat").len();

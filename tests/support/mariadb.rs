@@ -49,7 +49,7 @@ impl Server {
 
     /// Starts a MySQL version, such as `8.4`, from `target/servers`. For `long` tests only.
     ///
-    /// Like MariaDB, it listens on TCP if `options` include `--port` (and `--bind-address`).
+    /// Like MariaDB, the server listens on TCP if `options` include `--port` (and `--bind-address`).
     pub fn start_mysql(version: &str, options: &[&str]) -> Self {
         let prefix = target_dir().join(format!("servers/mysql-{version}"));
         Server::start_temporary(Flavor::mysql(&prefix), options)
@@ -223,7 +223,7 @@ impl Server {
         text.lines().map(str::to_owned).collect()
     }
 
-    /// The one number that a query yields; 0 for null.
+    /// Runs a query that yields a single number, and returns that number. Returns 0 for NULL.
     #[track_caller]
     pub fn number(&self, sql: &str) -> u64 {
         let lines = self.sql(&format!("SELECT coalesce(({sql}), 0)"));
@@ -258,8 +258,8 @@ pub struct Cluster {
 
 /// The port for Galera's group communication.
 const GROUP_PORT: u16 = 4567;
-/// Galera options that suspect a node after four silent seconds. With shorter timeouts, the whole cluster fails on a
-/// busy machine.
+/// Galera options that mark a node as suspect after four seconds without a message from it. With shorter timeouts, the
+/// whole cluster fails on a busy machine.
 const GALERA_OPTIONS: &str = "evs.suspect_timeout=PT4S;evs.inactive_timeout=PT8S;evs.install_timeout=PT4S;pc.recovery=false;\
      gcache.size=16M";
 
@@ -272,7 +272,7 @@ impl Cluster {
     /// Like [`Cluster::start`], with extra `mariadbd` options.
     pub fn start_with(extra: &[&str]) -> Self {
         let own = tempfile::tempdir().expect("create a directory");
-        // The loopback network has sixteen million addresses, so each cluster gets its own.
+        // The loopback network has sixteen million addresses, so each cluster can use addresses of its own.
         static CLUSTERS: AtomicU8 = AtomicU8::new(0);
         let first = CLUSTERS.fetch_add(4, Ordering::Relaxed);
         let [.., high, low] = std::process::id().to_be_bytes();
@@ -354,8 +354,9 @@ impl Server {
     }
 }
 
-/// Copies Galera's helper programs, including the state transfer scripts, and returns the `PATH` for a node. Nodes run
-/// as `nobody`, because rsync started by root would write as that user, so the programs must be world-readable.
+/// Copies Galera's helper programs, including the state transfer scripts, and returns the `PATH` for a node. The copies
+/// must be world-readable, because the nodes run as `nobody`. They run as that user because an rsync that root starts
+/// would write files as `nobody`.
 fn install_helpers(directory: &Path) -> String {
     fs::set_permissions(directory, fs::Permissions::from_mode(0o755))
         .expect("make a directory accessible");
@@ -419,7 +420,8 @@ impl Flavor {
         }
     }
 
-    /// A data directory to copy. It is created once for all tests, because that takes seconds.
+    /// Returns a data directory that each server copies. It is created only once for all tests, because creating it
+    /// takes seconds.
     fn template(&self) -> PathBuf {
         let (name, mut install, options) = match self {
             Flavor::Mariadb => (
@@ -459,7 +461,8 @@ fn target_dir() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("..")
 }
 
-/// A derived table for either server whose column `seq` counts from 0 to `count - 1`.
+/// Returns SQL for a derived table whose column `seq` counts from 0 to `count - 1`. The SQL works on both MariaDB and
+/// MySQL.
 pub fn sequence(count: usize) -> String {
     format!(
         "(SELECT CAST(n AS SIGNED) - 1 AS seq FROM JSON_TABLE(concat('[0', repeat(',0', {count} - 1), ']'), \

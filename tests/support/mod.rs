@@ -43,7 +43,8 @@ use std::time::Duration;
 use ceilometer_ha::support::clock;
 use serde_json::Value;
 
-/// The default timeout for waits. It is far above the expected times, so only a condition that never holds reaches it.
+/// The default timeout for waits. It is far longer than any expected wait, so it expires only if the condition never
+/// becomes true.
 pub const LIMIT: Duration = Duration::from_secs(30);
 
 /// Polls `check` until it returns a value. Fails the test after [`LIMIT`].
@@ -81,8 +82,8 @@ pub fn wait_within<T>(
     }
 }
 
-/// Waits until `read` returns `expected`. A daemon updates its counters one by one, after the commit that they count,
-/// so seeing one counter or row does not imply that another is up to date.
+/// Waits until `read` returns `expected`. Waiting is needed because a daemon updates its counters one at a time, after
+/// the database commit. One counter or row may therefore be current while another is not yet.
 #[track_caller]
 pub fn wait_for_value<T: PartialEq + Debug>(what: &str, expected: &T, mut read: impl FnMut() -> T) {
     wait_until(what, || match read() {
@@ -91,8 +92,8 @@ pub fn wait_for_value<T: PartialEq + Debug>(what: &str, expected: &T, mut read: 
     });
 }
 
-/// The initial polling interval. It grows, because each poll starts a process, which often costs more than the awaited
-/// work.
+/// The initial polling interval. The interval grows during a wait, because each poll starts a process, which often
+/// costs more than the work being waited for.
 const PAUSE_MIN: Duration = Duration::from_millis(15);
 /// The maximum polling interval.
 const PAUSE_MAX: Duration = Duration::from_millis(150);

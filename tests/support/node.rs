@@ -60,7 +60,8 @@ impl Node {
         self.start_agent(Command::new(program("ceilometer-polling-ha")))
     }
 
-    /// Starts the agent as an unprivileged user that can only ping and read its own program and files.
+    /// Starts the agent as an unprivileged user. Its only capabilities are those needed to ping and to read its program
+    /// and files.
     pub fn unprivileged_agent(&self) -> Process {
         let state = self.site.path("agent");
         fs::create_dir_all(&state).expect("create a directory");
@@ -167,7 +168,7 @@ impl Node {
         })
     }
 
-    /// Waits until `more` further values of a meter are stored, and returns the whole history.
+    /// Waits until `more` additional values of a meter are stored, and returns the whole history.
     #[track_caller]
     pub fn wait_for_more(&self, meter: &str, resource: &str, more: usize) -> Vec<f64> {
         let before = self.history(meter, resource).len();

@@ -61,7 +61,7 @@ impl OpenStack {
         run(lab().args([action, service]).arg(self.folder.path()));
     }
 
-    /// Returns a `clouds.yaml` for one of the lab's users, with `further` appended to the cloud's settings.
+    /// Returns a `clouds.yaml` for one of the lab's users. The text in `further` is appended to the cloud's settings.
     pub fn clouds_yaml(&self, user: &str, further: &str) -> String {
         clouds_yaml(self.url("keystone"), user, further)
     }
@@ -86,7 +86,8 @@ impl OpenStack {
         answer
     }
 
-    /// Creates one instance on each of these hosts, and returns the IDs once all are active. The flavor `small` exists.
+    /// Creates one instance on each of these hosts, and returns the IDs once all are active. The lab provides the
+    /// flavor `small`.
     pub fn create_servers<const N: usize>(&self, flavor: &str, hosts: [&str; N]) -> [String; N] {
         let ids = hosts.map(|host| {
             let server = json!({
@@ -202,7 +203,7 @@ fn curl(method: &str, url: &str, body: &Json) -> Command {
     curl
 }
 
-/// A `clouds.yaml` for a user whose password and project equal its name.
+/// Returns a `clouds.yaml` for a user whose password and project name are the same as the user name.
 pub fn clouds_yaml(auth_url: &str, user: &str, further: &str) -> String {
     format!(
         "clouds:\n  lab:\n    auth:\n      auth_url: {auth_url}\n      username: {user}\n      \
@@ -235,7 +236,8 @@ pub struct HttpServer {
 }
 
 impl Request {
-    /// Whether this is a real evacuation. A request with `force` and no host only tests the permission.
+    /// Whether this request starts a real evacuation. A request with `force` and no host only checks whether the caller
+    /// is permitted to evacuate.
     pub fn is_evacuation(&self) -> bool {
         self.body.contains("\"evacuate\"") && !self.body.contains("\"force\"")
     }

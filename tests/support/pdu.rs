@@ -4,8 +4,8 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Creates the PDU's scripts in `directory`, and returns its devices file entry for a fence agent that sees the
-/// directory as `seen_as`.
+/// Creates the PDU's scripts in `directory`, and returns the PDU's entry for the fence devices file. `seen_as` is the
+/// path under which the fence agent sees that directory.
 pub(crate) fn install(directory: &Path, seen_as: &Path, plugs: &str) -> String {
     let mut entry = format!(
         "{{agent: fence_apc_snmp, ip: 127.0.0.1, community: private, plug: '{plugs}', power_wait: 0, power_timeout: 2"

@@ -148,8 +148,8 @@ impl Drop for Process {
     }
 }
 
-/// Sends a signal. After SIGSTOP, waits until every thread has stopped, because on a busy machine a server can keep
-/// responding for milliseconds.
+/// Sends a signal. For SIGSTOP, also waits until every thread has stopped. On a busy machine, a server can otherwise
+/// keep responding for some milliseconds.
 pub fn signal(pid: Pid, signal: Signal) {
     kill(pid, signal).expect("signal a running process");
     if signal == Signal::SIGSTOP {

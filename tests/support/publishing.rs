@@ -157,7 +157,8 @@ pub fn broker(url: &str, options: &str) -> BrokerSettings {
 /// The sequence numbers that an agent's debug log reports as accepted, by epoch.
 pub fn accepted(log: &str) -> BTreeMap<u64, BTreeSet<u64>> {
     let mut accepted: BTreeMap<u64, BTreeSet<u64>> = BTreeMap::new();
-    // Keep the newlines, because a number is known to be complete only if another character follows it.
+    // Keep the newlines. The last line may be partly written, so a number counts as complete only if another character
+    // follows it.
     let lines = log.split_inclusive('\n');
     for line in lines.filter(|line| line.contains("readings accepted")) {
         let (epoch, first, last) = (

@@ -32,8 +32,8 @@ pub const REQUIRE_CLIENT_CERTIFICATE: [(&str, &str); 2] = [
     ("ssl_options.fail_if_no_peer_cert", "true"),
 ];
 
-/// Replaces the start script's Erlang flags. Busy waiting is off, because a spinning thread yields its time
-/// slice to every other runnable process. The script's defaults would also pin the scheduler to one core and
+/// Erlang flags that replace those of the start script. They disable busy waiting, because a spinning thread yields its
+/// time slice to every other runnable process. The script's default flags would also pin the scheduler to one core and
 /// allocate tables for a million processes.
 const ERLANG: &str = "+S 1:1 +SDcpu 1:1 +SDio 2 +sbwt none +sbwtdcpu none +sbwtdio none \
                       -start_epmd false -kernel inet_dist_use_interface {127,0,0,1}";
@@ -43,7 +43,7 @@ const MEMORY: &str = "\"1GB\"";
 const PROTOCOL_HEADER: &[u8] = b"AMQP\x00\x00\x09\x01";
 /// Timeout for one readiness probe of a server.
 const PROBE_LIMIT: Duration = Duration::from_secs(5);
-/// Timeout for a start, which needs about four seconds of CPU time on a machine that may be busy.
+/// Timeout for starting a server. A start needs about four seconds of CPU time, and the machine may be busy.
 pub const START_LIMIT: Duration = Duration::from_secs(100);
 
 /// A RabbitMQ server, running or stopped. Dropping it ends its processes and deletes its files.
@@ -68,7 +68,8 @@ struct Installation {
 }
 
 impl Installation {
-    /// The prefix in `CEILOMETER_HA_TEST_RABBITMQ`, or else Debian's package.
+    /// Returns the installation under the conda prefix in `CEILOMETER_HA_TEST_RABBITMQ`, or Debian's package if that
+    /// variable is unset.
     fn selected() -> Self {
         if let Some(prefix) = std::env::var_os("CEILOMETER_HA_TEST_RABBITMQ") {
             return Installation::conda(Path::new(&prefix));
@@ -81,7 +82,7 @@ impl Installation {
         }
     }
 
-    /// A conda prefix, absolute or relative to the project's root.
+    /// Returns the installation under a conda prefix. The prefix is absolute or relative to the project's root.
     fn conda(prefix: &Path) -> Self {
         let prefix = Path::new(env!("CARGO_MANIFEST_DIR")).join(prefix);
         let home = prefix.join("lib/rabbitmq");
@@ -96,11 +97,12 @@ impl Installation {
         }
     }
 
-    /// Creates a copy without the optional plug-ins. The start script puts all of them on the code path, which
-    /// Erlang searches for every module that it loads.
+    /// Copies the installation without the optional plug-ins, to speed up the start. The start script adds every
+    /// plug-in to the code path, and Erlang searches that path for every module that it loads.
     fn copy_core(&self, to: &Path) {
         fs::create_dir_all(to.join("plugins")).expect("create a directory");
-        // The scripts resolve symbolic links to find their home, so they have to be copied.
+        // Copy the scripts instead of linking them, because they resolve symbolic links to find the installation
+        // directory.
         run(Command::new("cp")
             .arg("-rL")
             .arg(self.home.join("sbin"))
@@ -129,11 +131,12 @@ struct Ports {
 #[derive(Clone)]
 pub struct Tls {
     pub port: u16,
-    /// The CA that signed the client certificate and the server's, which is valid for `localhost` and 127.0.0.1.
+    /// The CA that signed both the client and the server certificate. The server certificate is valid for `localhost`
+    /// and 127.0.0.1.
     pub ca: PathBuf,
     pub client_certificate: PathBuf,
     pub client_key: PathBuf,
-    /// An unrelated CA. The next two fields are a client certificate that it signed.
+    /// An unrelated CA. The next two fields are a client certificate signed by this CA, and its key.
     pub other_ca: PathBuf,
     pub other_certificate: PathBuf,
     pub other_key: PathBuf,
@@ -192,7 +195,8 @@ impl Server {
         Server::start_member(Installation::selected(), NODE, None, options, has_tls)
     }
 
-    /// Starts a node with its own epmd, or with that of other nodes so that it can join their cluster.
+    /// Starts a node. If `epmd` is given, the node shares that epmd with other nodes, so that it can join their
+    /// cluster. Otherwise it starts its own epmd.
     fn start_member(
         installation: Installation,
         name: &str,
@@ -427,7 +431,7 @@ impl Server {
             .env("RABBITMQ_LOG_BASE", in_dir("logs"))
             .env("RABBITMQ_LOGS", "-")
             .env("RABBITMQ_PID_FILE", in_dir("pid"))
-            // The script then ends in exec, so that the pid is the Erlang VM's.
+            // With this variable, the start script execs the Erlang VM, so the child's pid is the VM's pid.
             .env("RUNNING_UNDER_SYSTEMD", "true")
             .env("RABBITMQ_SERVER_ERL_ARGS", ERLANG)
             .env("RABBITMQ_CTL_ERL_ARGS", ERLANG);
@@ -464,7 +468,7 @@ impl Server {
     }
 }
 
-/// The node name, which all servers can share because each has its own epmd.
+/// The Erlang node name. All servers can use the same name, because each has its own epmd.
 const NODE: &str = "ha";
 
 fn url_on(port: u16) -> String {
@@ -541,7 +545,7 @@ fn write_files(dir: &Path, ports: Ports, tls: Option<&Tls>, options: &[(&str, &s
         .expect("restrict the cookie's permissions");
 }
 
-/// Starts a private epmd, Erlang's name server. The machine's own would outlive the test.
+/// Starts a private epmd, Erlang's name server. The default epmd would keep running after the test.
 fn start_epmd(installation: &Installation, dir: &Path, port: u16) -> Process {
     let mut command = Command::new(installation.erlang.join("epmd"));
     command.args(["-address", "127.0.0.1", "-port", &port.to_string()]);
@@ -557,8 +561,8 @@ fn start_epmd(installation: &Installation, dir: &Path, port: u16) -> Process {
     process
 }
 
-/// Each test process reserves 16 ports by holding the first for its lifetime, so that no other test takes the rest
-/// while a server is down. They lie below Linux's ephemeral port range.
+/// Reserves a block of 16 ports for this test process. The process keeps the first port bound for its lifetime, so that
+/// no other test takes the remaining ports while a server is down. The blocks lie below Linux's ephemeral port range.
 static LEASE: LazyLock<(TcpListener, u16)> = LazyLock::new(|| {
     const LEASES: u32 = 1_400;
     let own = std::process::id();
@@ -571,7 +575,8 @@ static LEASE: LazyLock<(TcpListener, u16)> = LazyLock::new(|| {
     held.expect("free ports")
 });
 
-/// Picks unused ports from this process's reservation, which no client can be assigned while a server is down.
+/// Picks unused ports from this process's reserved block. The kernel never assigns these ports to a client, so they
+/// stay free while a server is down.
 fn free_ports() -> Ports {
     static NEXT: AtomicU16 = AtomicU16::new(1);
     let own = std::iter::from_fn(|| {

@@ -47,7 +47,8 @@ pub enum Daemon {
     Decider,
 }
 
-/// The value of a series in a scrape, given its name without the prefix and its labels in alphabetical order.
+/// Returns the value of a series in a scrape. `series` is the metric name without the `ceilometer_ha_` prefix, followed
+/// by its labels in alphabetical order.
 pub fn series_value<T: FromStr<Err: Debug>>(scrape: &str, series: &str) -> Option<T> {
     let start = format!("ceilometer_ha_{series} ");
     let value = scrape.lines().find_map(|line| line.strip_prefix(&start));
@@ -91,8 +92,8 @@ impl Site {
         format!("udp://{}:{UDP_PORT}", self.ip)
     }
 
-    /// Returns environment variables that set the daemons' addresses, for a program with its own configuration files.
-    /// They also disable downsampling, so that tests can find every reading in history.
+    /// Returns environment variables that set the daemons' addresses. Use them for a program that has its own
+    /// configuration files. The variables also disable downsampling, so that tests can find every reading in history.
     pub fn environment(&self) -> Vec<(&'static str, String)> {
         vec![
             ("OS_COLLECTOR__UDP_ADDRESS", self.ip.to_string()),

@@ -85,7 +85,7 @@ impl Nfs {
         }
     }
 
-    /// The exported directory, which has this path for NFSv3 clients too.
+    /// Returns the exported directory. NFSv3 clients use the same path.
     pub fn export(&self) -> PathBuf {
         self.sandbox.path("export")
     }
@@ -148,10 +148,11 @@ impl Iscsi {
     }
 }
 
-/// A FUSE mount of a directory. Create it before its users, so that it is dropped after them.
+/// A FUSE mount of a directory. Create it before the processes that use it, so that it is dropped after them.
 ///
-/// The mount has two layers, and [`HangingMount::freeze`] suspends the lower one. The upper layer then accepts requests
-/// but never replies, so a reader cannot even be killed, as with a multipath device that has lost all paths.
+/// The mount has two layers, and [`HangingMount::freeze`] suspends the lower layer. The upper layer then accepts
+/// requests but never replies, so a reader cannot even be killed. A multipath device that has lost all paths behaves
+/// the same way.
 pub struct HangingMount {
     upper: Process,
     lower: Process,

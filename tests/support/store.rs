@@ -62,7 +62,7 @@ enum Backend {
     Mariadb(Box<Server>),
 }
 
-/// The columns of a row as text; None for null.
+/// The columns of a row as text. NULL is `None`.
 pub type Cells = Vec<Option<String>>;
 
 impl Scratch {
@@ -169,7 +169,7 @@ impl Scratch {
         self.cells(text).await.into_iter().map(line).collect()
     }
 
-    /// The rows of a query; floats as Rust prints them.
+    /// Returns the rows of a query as text. Floats use Rust's debug format.
     pub async fn cells(&self, text: &str) -> Vec<Cells> {
         let text = AssertSqlSafe(text.to_owned()).into_sql_str();
         match &self.backend {
@@ -307,7 +307,8 @@ pub async fn present(db: &Database) -> (Vec<StateRow>, Vec<PathRow>) {
 pub const EPOCH: u64 = 1_700_000_000_000;
 pub const OBSERVED: i64 = 1_800_000_000_000_000;
 
-/// Reading `seq` of node-1: storage is reachable, received over the storage network.
+/// Builds reading number `seq` of node-1. It reports the storage as reachable, and was received over the storage
+/// network.
 pub fn reading(seq: u64) -> Received {
     reading_of("node-1", EPOCH, seq)
 }

@@ -165,7 +165,8 @@ pub(super) fn hosts_file(bytes: &[u8]) {
     list.read_resources(&file.path, "a", &urls);
 }
 
-/// Returns the problems of a result, and asserts that a success has only warnings and a failure has at least one error.
+/// Returns the problems in a result. Asserts that a successful result has only warnings, and that a failed result has
+/// at least one error.
 fn outcome_problems<'p>(outcome: Result<&'p [Problem], &'p Problems>) -> Vec<&'p Problem> {
     match outcome {
         Ok(warnings) => {

@@ -1,5 +1,5 @@
-//! Fuzz target for compact frames. Input without a valid MAC stops at authentication, so the input is also tested with
-//! a valid MAC.
+//! Fuzz target for compact frames. Input without a valid MAC is rejected before it is decoded, so the target also tests
+//! the input with a valid MAC appended.
 
 use ceilometer_ha::model::{Secret, is_host_name};
 use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
@@ -12,7 +12,7 @@ const KEY: [u8; 32] = [7; 32];
 /// A frame header with the marker, the version, key number 1 and the observer `node-1`.
 const HEADER: &[u8] = b"\xc1\x01\x01\x33node-1";
 
-/// Treats the input as the part of a frame from the epoch up to the MAC.
+/// Uses the input as the middle of a frame: everything after `HEADER` and before the MAC.
 pub(super) fn frame(bytes: &[u8]) {
     let mut keys = KeyRing::default();
     keys.add(&HostKey::new("node-1", 1, KEY));

@@ -14,13 +14,13 @@ use ceilometer_ha::transport::wire::{self, Refusal, envelope, msgpack, signature
 const SECRET: &str = "a shared secret";
 /// The maximum UDP payload over IPv4.
 const PAYLOAD_MAX: usize = 65_507;
-/// The size limit for `pack`, as a publisher uses on Ethernet.
+/// The datagram size limit for `pack`, equal to the one that a publisher uses on Ethernet.
 const LIMIT: usize = 1_472;
 
 type Entries = Vec<(String, Value)>;
 
-/// Fuzzes the whole UDP receive path. Input without a valid signature stops at verification, so each decoded message is
-/// also signed and received again.
+/// Fuzzes the whole UDP receive path. Input without a valid signature gets no further than verification, so the target
+/// also signs each decoded message and receives it again.
 pub(super) fn datagram(bytes: &[u8]) {
     let secret = Secret::new(SECRET);
     let messages = msgpack::messages(bytes);
@@ -97,8 +97,8 @@ fn check_body(messages: &[Entries]) {
     }
 }
 
-/// Overlays the given entries on a valid message, so that each field parser sees any value that an authenticated sender
-/// could send.
+/// Builds a valid message and replaces its entries with the given ones. This exposes each field parser to any value
+/// that an authenticated sender could send.
 fn completed(message: Entries) -> Entries {
     let sample = sample(Metadata::new());
     let encoded = wire::encode(
@@ -115,15 +115,15 @@ fn completed(message: Entries) -> Entries {
 }
 
 fn sign(mut message: Entries) -> Entries {
-    // Remove any existing signature entry, as no real sender has one. If it held a map, the map would be signed and
-    // then overwritten.
+    // Remove any existing signature entry, because no real sender signs a message that already has one. If that entry
+    // held a map, the map would be included in the signed text and then overwritten by the signature.
     message.retain(|(key, _)| key != signature::KEY);
     wire::Signing::new("openstack", Secret::new(SECRET)).sign(&mut message);
     message
 }
 
-/// Receives a signed message. Its signature and MAC must verify regardless of its fields, unless it was too large to
-/// sign, and changing one digit must invalidate the signature.
+/// Receives a signed message. Whatever its fields contain, its signature and MAC must verify, unless the message was
+/// too large to sign. Changing one digit of the signature must make verification fail.
 fn accept(signed: &Entries) -> Option<Received> {
     let verifier = wire::Verifier::new(Secret::new(SECRET));
     let accept = |message| wire::accept(message, &verifier, wire::Via::Anywhere);
@@ -196,8 +196,8 @@ fn check_transport(signed: &[Entries], accepted: &[Received]) {
     }
 }
 
-/// Fuzzes single messages. Each must round-trip through msgpack, have a signature that is independent of entry order,
-/// format its floats without loss, and be deliverable as a reading's metadata.
+/// Fuzzes single messages. Each message must round-trip through msgpack, and its signature must not depend on the order
+/// of its entries. Its floats must be formatted without loss, and it must be deliverable as a reading's metadata.
 pub(super) fn message(bytes: &[u8]) {
     for message in msgpack::messages(bytes).into_iter().flatten().map(own) {
         let bytes = encoded(&message);
@@ -262,7 +262,8 @@ fn check_as_metadata(message: Entries) {
     }
 }
 
-/// Asserts that old and current verifiers format a value identically. Lists are skipped, because their formats differ.
+/// Asserts that Python 2 and Python 3 verifiers format a value identically. Lists are skipped, because the two format
+/// them differently.
 fn check_portable(value: &Value) {
     match value {
         Value::Map(entries) => entries.iter().for_each(|(_, value)| check_portable(value)),
@@ -283,8 +284,8 @@ fn check_time(text: &str) {
     }
 }
 
-/// Fuzzes the domain XML parser. Parsed values must be within their limits, and the instance's and its interfaces'
-/// readings must fit a datagram and be accepted.
+/// Fuzzes the domain XML parser. Parsed values must be within their limits. Each reading for the instance or for one of
+/// its interfaces must fit in a datagram and be accepted by the receiver.
 pub(super) fn nova_xml(bytes: &[u8]) {
     let Ok(domain) = domain::parse(&String::from_utf8_lossy(bytes)) else {
         return;
@@ -321,7 +322,8 @@ fn assert_short(text: &str) {
     assert!(text.chars().count() <= 255, "{text}");
 }
 
-/// Asserts the string length limit, and the map size limit of 128 properties plus `interfaceid` and `bridge`.
+/// Asserts that strings and maps are within their size limits. A map may have 130 entries: 128 properties plus
+/// `interfaceid` and `bridge`.
 fn check_value(value: &Value) {
     match value {
         Value::Text(text) => assert_short(text),

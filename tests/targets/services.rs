@@ -4,8 +4,8 @@ use ceilometer_ha::agent::pollsters::storage::protocol::{Protocol, REPLY_BYTES_M
 
 const TOKEN: u32 = 0x0102_0304;
 
-/// Checks that parsing finishes within the size limit, that additional bytes never change a result, and that a reply to
-/// another request is rejected.
+/// Checks three properties of reply parsing. The parser reaches a result within the reply size limit. Additional bytes
+/// never change a result. A reply to a different request is rejected.
 pub(super) fn service_replies(bytes: &[u8]) {
     for protocol in [Protocol::Ceph, Protocol::Nfs, Protocol::Iscsi] {
         let reply = protocol.reply(TOKEN, bytes);

@@ -14,8 +14,9 @@ const BEGIN: Position = Position {
     offset: 0,
 };
 
-/// Any input must parse as records or as corruption, and reading must terminate. The input is also used as saved
-/// progress, and as the readings of a record with a valid checksum, to reach the code after the checksum test.
+/// Any input must parse as records or as corruption, and reading must terminate. The input is also used as the contents
+/// of the progress file. To reach the code after the checksum test, it is also used as the readings of a record with a
+/// valid checksum.
 pub(super) fn spool(bytes: &[u8]) {
     let bytes = &bytes[..bytes.len().min(SEGMENT_BYTES_MAX)];
     check_lines(bytes);

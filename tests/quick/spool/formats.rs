@@ -61,7 +61,7 @@ fn an_unknown_format_is_refused_and_left_untouched() {
 }
 
 #[test]
-fn a_released_spool_gets_a_version_and_resumes_after_a_restart() {
+fn spool_from_an_earlier_release_gets_a_version_file_and_resumes_after_restart() {
     for release in ["3bc7489", "f54a2a6"] {
         let spool = copy_of(release);
         let (mut store, old) = open(&spool);
@@ -80,7 +80,7 @@ fn a_released_spool_gets_a_version_and_resumes_after_a_restart() {
 }
 
 #[test]
-fn format_1_progress_is_honoured() {
+fn reading_resumes_at_the_position_in_a_format_1_progress_file() {
     let spool = copy_of("3bc7489");
     let (_, all) = open(&spool);
     // Written by release 0.1: segment 1, offset 209.

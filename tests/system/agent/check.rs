@@ -135,7 +135,7 @@ fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
     let report = check_at(&lab, &config, "-8000s");
     report.expect(("clock", ""), "fail", "do not update current state", "NTP");
 
-    // The route to a gateway differs from the one over which it first answered.
+    // Change the route to a gateway, so that it differs from the route over which the gateway first answered.
     lab.default_route_over_management();
     lab.inside("node", "ip route add 10.77.1.12 via 10.77.2.1");
     let report = check(&lab, &config);
@@ -155,7 +155,7 @@ fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
     lab.inside("node", "ip route del 10.77.1.12; ip route del default");
     assert!(agent.terminate().success());
 
-    // Inject all faults that do not interfere with each other at once.
+    // Inject several faults at once. These faults do not interfere with each other.
     lab.silence("gw2", true);
     lab.inside("gw1", "iptables -A INPUT -p icmp --icmp-type echo-request -m statistic --mode nth --every 4 --packet 0 -j DROP");
     lab.inside("node", "ip link set st0 mtu 9000");
@@ -312,7 +312,7 @@ fn unprivileged_agent(lab: &Lab, config: &Path, state: &Path) -> Process {
 }
 
 #[test]
-fn check_run_as_root_reports_the_agents_missing_permissions() {
+fn check_run_as_root_reports_permissions_that_the_agent_lacks() {
     let lab = Lab::new();
     let state = lab.path("agent");
     let _disk = Disk::of(8 << 20, &state);

@@ -14,7 +14,7 @@ fn check(lab: &Lab, config: &AgentConfig) -> DiagnosticReport {
 }
 
 #[test]
-fn each_service_and_path_is_checked() {
+fn check_and_once_report_each_storage_service_and_path() {
     let lab = Lab::new();
     let _target = Iscsi::start(&lab.network("gw1"));
     let local = program("ceilometer-polling-ha").display().to_string();
@@ -54,7 +54,7 @@ fn each_service_and_path_is_checked() {
 }
 
 #[test]
-fn probes_are_suggested_for_the_instances_disks() {
+fn check_suggests_storage_probes_for_instance_disks() {
     let lab = Lab::new();
     let network = |protocol: &str, name: &str, hosts: &str| {
         format!("type='network'><source protocol='{protocol}' name='{name}'>{hosts}</source>")

@@ -1,4 +1,5 @@
-//! Runs real plug-ins: every way in which one can misbehave, and its isolation from the other pollsters.
+//! Runs real plug-ins. Tests every way in which a plug-in can misbehave, and that plug-ins are isolated from the other
+//! pollsters.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -31,11 +32,11 @@ use tempfile::TempDir;
 
 /// Plug-in timeout: long enough for a shell to start on a busy machine, but short enough to keep the tests fast.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How far a run may overrun its deadline, for killing and reaping on a busy machine.
+/// How far a run may overrun its deadline. This allows time to kill and reap the plug-in on a busy machine.
 const SLACK: Duration = Duration::from_secs(3);
 
-/// Serializes the tests that share a process. Each inspects all of its children, and a process that leaves one
-/// plug-in's session may be killed by the sweep after any other plug-in.
+/// Serializes these tests when they run in one process, for two reasons. Each test inspects all children of the
+/// process. Also, the cleanup after any plug-in may kill a process that has left another plug-in's session.
 fn serialize() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
@@ -302,8 +303,8 @@ fn leftover_processes_are_killed_and_the_output_is_kept() {
     let _guard = serialize();
     let scripts = ScriptDir::new();
     let sleeper = sleep_marker("leaves");
-    // All of the plug-in's descendants inherit this pipe, which reaches end-of-file only after they have all exited.
-    // That also detects processes that fork too fast to appear in a process list.
+    // All of the plug-in's descendants inherit this pipe, so it reaches end-of-file only after they have all exited.
+    // The pipe therefore also detects processes that fork too fast to appear in a process list.
     let held = scripts.0.path().join("held");
     mkfifo(&held, Mode::from_bits_truncate(0o666)).unwrap();
     fs::set_permissions(&held, fs::Permissions::from_mode(0o666)).unwrap();
@@ -341,7 +342,7 @@ while True:
             ),
         ),
     ] {
-        // Wait until the leftover process has started before its parent exits.
+        // Make the plug-in wait until the leftover process has started, and only then exit.
         let wait = format!("until pgrep -f '^slee[p] {sleeper}$' >/dev/null; do :; done");
         let hold = format!("exec 9>{}\necho x >&9", held.display());
         let text = format!("{hold}\n{lines}\n{wait}\necho 'OK|x=1'");
@@ -375,9 +376,9 @@ fn fork_bomb_is_killed_with_its_plugin() {
 }
 
 #[test]
-fn a_plug_in_has_no_privileges_no_environment_and_no_descriptors() {
+fn plugin_inherits_no_privileges_environment_variables_or_file_descriptors() {
     let _guard = serialize();
-    // Open descriptors that would leak into a carelessly spawned child.
+    // Open some file descriptors, which a child process would inherit unless they are closed for it.
     let here = File::open("/").unwrap();
     let leak = nix::unistd::dup(&here).unwrap();
     let report = shell(
@@ -463,7 +464,8 @@ fn agent_shutdown_kills_running_commands() {
 fn concurrent_commands_do_not_kill_each_others_processes() {
     let _guard = serialize();
     let sleeper = sleep_marker("two at once");
-    // The first command has an orphan in its own session while the second exits and triggers a sweep.
+    // The first command leaves an orphan in the command's own session. While it is still running, a second command
+    // exits and triggers the cleanup of leftover processes.
     let flag = TempDir::new().unwrap();
     fs::set_permissions(flag.path(), fs::Permissions::from_mode(0o777)).unwrap();
     let go = flag.path().join("go").display().to_string();
@@ -622,7 +624,7 @@ fn documented_example_plugins_run() {
     }
 }
 
-/// Writes a copy of an example whose meter is renamed for plug-in `p`.
+/// Writes a copy of an example plug-in, with its meter renamed to match the plug-in name `p`.
 fn with_name(command: &Path, code: &str, scripts: &ScriptDir) -> PathBuf {
     let name = command.file_name().unwrap().to_str().unwrap().to_owned();
     scripts.program(

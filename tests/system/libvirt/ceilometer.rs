@@ -1,5 +1,4 @@
-//! Compares the metadata parsed from domain XML with the result of current Ceilometer's instance discovery for the same
-//! XML.
+//! Checks that the agent extracts the same metadata from a domain XML as current Ceilometer's instance discovery does.
 
 use std::fs;
 use std::path::Path;

@@ -20,7 +20,7 @@ fn wait_for_disks(node: &Node, disks: &[&str]) {
 }
 
 #[test]
-fn disk_list_follows_hot_plug_and_marks_invisible_files_unknown() {
+fn disk_list_tracks_hot_plug_and_marks_files_the_agent_cannot_see_as_unknown() {
     let hypervisor = Hypervisor::new();
     let scsi = "<controller type='scsi' model='virtio-scsi'/></devices>";
     let xml = Guest::idle("guest").xml(None, "/dev/null");

@@ -12,9 +12,9 @@ use ceilometer_ha::agent::pollsters::libvirt::link::THREADS_MAX;
 use ceilometer_ha::model::FailReason;
 use nix::sys::signal::Signal;
 
-/// A short libvirt timeout in seconds, for tests in which only a hang is slow.
+/// A short libvirt timeout in seconds, for tests in which libvirt responds quickly unless it hangs.
 const SHORT_TIMEOUT: f64 = 2.0;
-/// The default libvirt timeout in seconds, for tests that must see no false timeout on a busy machine.
+/// The default libvirt timeout in seconds, for tests that a spurious timeout on a busy machine would break.
 const DEFAULT_TIMEOUT: f64 = 3.0;
 /// The names under which pollsters report failures.
 const CONNECTIVITY: &str = "hypervisor.connectivity";
@@ -33,7 +33,7 @@ fn assert_unknown(node: &Node) {
 }
 
 #[test]
-fn frozen_libvirtd_reports_connectivity_0_and_loses_no_instance() {
+fn frozen_libvirtd_yields_connectivity_0_and_no_instance_is_reported_as_gone() {
     let hypervisor = Hypervisor::new();
     let guests = ["one", "two"].map(Guest::new);
     guests.iter().for_each(|guest| hypervisor.run(guest));
@@ -156,7 +156,7 @@ fn libvirtd_restart_between_polls_reports_no_outage() {
 }
 
 #[test]
-fn libvirtd_hanging_on_connect_reports_0_until_it_responds() {
+fn connectivity_is_0_while_libvirtd_hangs_on_connect() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     hypervisor.freeze();
@@ -173,7 +173,7 @@ fn libvirtd_hanging_on_connect_reports_0_until_it_responds() {
 }
 
 #[test]
-fn missing_libvirtd_is_unknown_if_never_seen_and_0_otherwise() {
+fn missing_libvirt_socket_yields_0_only_if_libvirt_was_seen_before() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     let socket = hypervisor.path("run/libvirt-sock-ro");
@@ -207,7 +207,7 @@ fn missing_libvirtd_is_unknown_if_never_seen_and_0_otherwise() {
 }
 
 #[test]
-fn denied_socket_is_unknown_until_permission_is_granted() {
+fn connectivity_is_unknown_until_access_to_the_libvirt_socket_is_granted() {
     let hypervisor = Hypervisor::new();
     hypervisor.run(&Guest::new("guest"));
     hypervisor.restrict_socket(true);
@@ -226,7 +226,7 @@ fn denied_socket_is_unknown_until_permission_is_granted() {
 }
 
 #[test]
-fn invalid_uri_is_unknown_and_does_not_affect_other_pollsters() {
+fn invalid_uri_makes_connectivity_unknown_without_affecting_other_pollsters() {
     let hypervisor = Hypervisor::new();
     let socket = hypervisor.path("run/libvirt-sock-ro");
     let refused_by_libvirtd = format!("nonsense+unix:///system?socket={}", socket.display());
@@ -242,7 +242,7 @@ fn invalid_uri_is_unknown_and_does_not_affect_other_pollsters() {
     }
 }
 
-/// Waits until each guest has `more` further `cpu` samples.
+/// Waits until each guest has `more` additional `cpu` samples.
 #[track_caller]
 fn wait_for_more_of_each(node: &Node, guests: &[&Guest], more: usize) {
     let before = node.counts("cpu");
@@ -424,8 +424,8 @@ fn statistics_match_virsh_domstats() {
     });
     node.wait_for_history("cpu", &guest.uuid, |history| !history.is_empty());
     let before = counted(&hypervisor, "guest");
-    // Wait for three samples: the first may predate `before`, and the third shows that all meters of the second poll
-    // are stored.
+    // Wait for three samples. The first may have been taken before `before` was read. The third proves that all meters
+    // of the second poll are stored.
     node.wait_for_more("cpu", &guest.uuid, 3);
     node.end(agent);
     let after = counted(&hypervisor, "guest");

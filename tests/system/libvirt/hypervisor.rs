@@ -48,8 +48,8 @@ impl Fixture {
         self.before = self.events.of("guest").len();
     }
 
-    /// Waits for a state and the `always` events, in any order and possibly repeated. Events in `sometimes` may also
-    /// occur.
+    /// Waits for a state and for all events in `always`, which may arrive in any order and more than once. Events in
+    /// `sometimes` are also allowed; any other event fails the test.
     #[track_caller]
     fn expect_event_kinds(&mut self, state: &str, always: &[&str], sometimes: &[&str]) {
         let emitted = wait_until("these kinds of events", || {

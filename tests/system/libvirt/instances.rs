@@ -33,7 +33,7 @@ struct Node {
     markers: usize,
 }
 
-/// A stored reading. For meters other than `instance.state`, only the numbers and metadata are meaningful.
+/// A stored reading. For meters other than `instance.state`, only the numeric values and the metadata are meaningful.
 #[derive(Debug, Clone)]
 struct Stored {
     /// The reading as `STATE (REASON)`, followed by `: EVENT DETAIL` if an event triggered it.
@@ -84,7 +84,7 @@ impl Node {
         self.checked.insert(guest.name.clone(), 0);
     }
 
-    /// Waits until the instance counts of all polls since the start equal `counts`.
+    /// Waits until the list of instance counts, one for each poll since the agent started, equals `counts`.
     #[track_caller]
     fn wait_for_rounds(&self, site: &Site, counts: &[usize]) {
         wait_until("complete rounds", || match self.rounds(site) {
@@ -138,8 +138,8 @@ impl Node {
         stored(&rows[0])
     }
 
-    /// Waits until all libvirt events so far are stored. Events arrive in order, so this triggers a recognisable marker
-    /// event and waits for its reading.
+    /// Waits until all libvirt events so far are stored. It triggers an event on the marker guest and waits for that
+    /// event's reading. Events arrive in order, so all earlier events are then stored too.
     #[track_caller]
     fn sync_with_marker(&mut self, site: &Site) {
         self.markers += 1;
@@ -345,7 +345,8 @@ fn lifecycle_changes_are_stored_with_their_reasons() {
         "shut off (destroyed)",
         &["shutoff (destroyed): stopped destroyed"],
     );
-    // The event's reason is "failed" and the state's is "crashed". The state is stored last.
+    // libvirt gives the event the reason "failed", but gives the resulting state the reason "crashed". The reading with
+    // the state's reason is stored last.
     node.libvirt.kill_qemu("killed");
     node.expect_readings(
         &site,

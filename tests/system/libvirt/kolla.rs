@@ -1,5 +1,5 @@
-//! An unprivileged agent and a real libvirtd configured as by kolla-ansible: SASL on TCP, and polkit on the
-//! socket although polkit has no policy for libvirt.
+//! Runs an unprivileged agent against a real libvirtd that is configured as kolla-ansible does it. TCP connections use
+//! SASL. The socket uses polkit, although polkit has no policy for libvirt.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -47,7 +47,7 @@ fn agent(node: &Hypervisor, user: u32, uri: &str) -> Command {
 }
 
 #[test]
-fn an_unprivileged_agent_connects_with_sasl_and_check_explains_each_refusal() {
+fn unprivileged_agent_connects_with_sasl_and_check_explains_auth_failures() {
     let node = Hypervisor::like_kolla("nova", "sasl-secret");
     node.define(&Guest::idle("guest"));
     let config = "[DEFAULT]\nhost = node-1\nstate_path = state\n[compute]\nlibvirt_timeout = 20\n\
