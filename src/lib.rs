@@ -1,10 +1,11 @@
 //! Compute-node high availability for OpenStack/KVM clouds. `ARCHITECTURE.md` has a map of the modules.
 //!
-//! The library exists for the four programs in `src/bin`. What this documentation shows is the API of earlier
-//! releases, which keeps working. The hidden modules are public only for the programs, tests and benchmarks, and are
-//! not a stable interface.
+//! The library exists to support the four programs in `src/bin`. The items shown in this documentation are the API of
+//! earlier releases, which remains supported. The hidden modules are public only for the programs, tests and
+//! benchmarks, and are not a stable interface.
 
-// A build with one feature leaves some shared code unused. The build with all features finds real dead code.
+// A build with only some features leaves shared code unused, so these lints are allowed there. The build with all
+// features still detects dead code.
 #![cfg_attr(
     not(all(feature = "agent", feature = "collector", feature = "decider")),
     allow(dead_code, unused_imports, unused_mut)

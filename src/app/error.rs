@@ -22,13 +22,13 @@ pub enum DaemonError {
     /// The reader of stdout closed the pipe, as `head` does: exit code 0, without a message.
     #[error("stdout was closed")]
     Unread,
-    /// The command succeeded but found urgent problems: exit code 3, without a further message.
+    /// The command succeeded but found urgent problems: exit code 3, without an additional message.
     #[error("urgent problems found")]
     Unwell,
     /// Any other failure: exit code 1.
     #[error("{what} failed")]
     Failed {
-        /// The operation and its subject.
+        /// The operation that failed, including the file or other object that it acted on.
         what: String,
         /// The underlying error.
         source: Box<dyn std::error::Error + Send + Sync>,

@@ -16,8 +16,8 @@ pub trait Health: Send + Sync + 'static {
     fn metrics(&self, is_ready: bool) -> String;
 }
 
-/// Builds the response for a request path. `/healthz` reports stuck components and `/readyz` also readiness problems:
-/// 200 `ok` if there are none, or else 503 with one problem per line.
+/// Builds the response for a request path. `/healthz` reports stuck components. `/readyz` reports both stuck components
+/// and readiness problems. Each returns 200 `ok` if there are no problems, or else 503 with one problem per line.
 pub fn answer(health: &dyn Health, path: &str) -> Response<String> {
     let problems = || [health.stuck(), health.not_ready()].concat();
     let (status, text) = match path {

@@ -133,7 +133,7 @@ enum Command {
     MigrateFromOriginal(migrate_from_original::MigrateArgs),
 }
 
-/// The commands by task, as `--help` lists them. A test checks that none is missing.
+/// The subcommands, grouped by task for the `--help` output. A test checks that no subcommand is missing.
 const TASKS: [(&str, &[&str]); 7] = [
     (
         "Set up",
@@ -171,7 +171,8 @@ const TASKS: [(&str, &[&str]); 7] = [
     ),
 ];
 
-/// The help layout. clap puts all commands under one heading, so each task is rendered as a program of its own.
+/// Builds the `--help` template, with one heading per task. clap supports only one heading for subcommands, so each
+/// task's section is rendered from a separate `clap::Command`.
 fn help_template() -> String {
     let all = Command::augment_subcommands(clap::Command::new(""));
     let section = |(heading, names): (&'static str, &[&str])| {

@@ -13,11 +13,11 @@ use super::options::{
 use super::values::Values;
 use crate::model::Secret;
 
-/// The validated settings that the programs use. It dereferences to the released [`Settings`], which cannot gain a
-/// field, and holds every option that is not part of them.
+/// The validated settings that the programs use. [`Settings`] is part of the released API and cannot gain fields, so
+/// this type holds the remaining options and dereferences to `Settings` for the rest.
 #[derive(Debug, Clone)]
 pub(crate) struct AllSettings {
-    /// Shared with the pollsters, whose released interface takes this type.
+    /// The base settings. They are shared with the pollsters, whose public API takes this type.
     pub(crate) base: Arc<Settings>,
     pub(crate) storage_probes: StorageProbeSettings,
     pub(crate) learn_hosts: bool,
@@ -30,7 +30,8 @@ pub(crate) struct AllSettings {
 }
 
 impl AllSettings {
-    /// Completes `base` from the validated configuration that it was read from.
+    /// Combines `base` with the remaining options. `draft` must be the validated configuration that `base` was read
+    /// from.
     pub(crate) fn new(base: Settings, draft: &Draft) -> Self {
         let values = &Values::read(draft);
         AllSettings {

@@ -35,7 +35,8 @@ pub(super) fn read(values: &mut Values<'_>) -> BrokerSettings {
     read_url(values, option, url.expose())
 }
 
-/// Combines `text`, a value of the option `url`, with the driver's options.
+/// Builds broker settings from the URL in `text` and the `[oslo_messaging_rabbit]` options. `url` is the option that
+/// `text` came from.
 pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) -> BrokerSettings {
     let transport = transport::parse(text).unwrap_or_else(|expected| {
         let message = format!("invalid URL, expected {expected}");

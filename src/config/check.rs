@@ -27,7 +27,8 @@ impl Draft {
         let (options, more) = (values.set, values.problems);
         let mut problems = std::mem::take(&mut self.problems);
         problems.extend(more);
-        // Operator commands run often, so omit notes, and warnings about options that only daemons use.
+        // Operator commands run often, so their output is kept short: drop all notes, and drop warnings about options
+        // that the command does not use. The same applies to the decider.
         problems.retain(|problem| {
             let is_noise = match problem.severity {
                 Severity::Error => false,
@@ -52,8 +53,8 @@ impl Draft {
         })
     }
 
-    /// Whether this program can start despite the error. Broker errors are fatal only to programs that consume from the
-    /// broker: the agent reports them when its pipeline uses the broker, and a command when it needs one.
+    /// Whether this program can start despite the error. Errors in the broker settings are fatal only if the program
+    /// consumes from the broker. The agent and one-shot commands fail later instead, and only if they need the broker.
     fn tolerates(&self, problem: &Problem, settings: &mut Settings) -> bool {
         let consumes = match self.scope {
             Scope::Agent | Scope::Operator | Scope::Decider | Scope::Wire => false,

@@ -8,8 +8,8 @@ use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_p
 use super::value::{one_of, words};
 use crate::model::Secret;
 
-/// Maximum number of words in a command; longer commands are rejected. A wrapper with every option set needs a few
-/// dozen.
+/// Maximum number of words in a command; longer commands are rejected. Even a wrapper command with all of its options
+/// needs only a few dozen.
 const WORDS_MAX: usize = 64;
 
 /// Maximum length of a plug-in name; longer names are rejected. The name prefixes the plug-in's meter names, which the
@@ -70,7 +70,7 @@ words! {
 /// A plug-in declaration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PluginSpec {
-    /// The plug-in's meter name, or the prefix of its meter names up to the first dot.
+    /// The plug-in's name. Each of its meters is named either `<name>` or `<name>.<suffix>`.
     pub name: String,
     /// The plug-in's output format.
     pub format: PluginFormat,
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plugin_has_a_name_a_format_and_a_command() {
+    fn plugin_declaration_requires_a_valid_name_format_and_command() {
         let spec = plugin("raid_1 nagios /opt/check \"a b\" -c 3")
             .ok()
             .unwrap();
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_a_path_or_a_plain_name_and_hides_its_arguments() {
+    fn command_needs_an_absolute_path_or_bare_name_and_debug_hides_arguments() {
         let line = command("ipmitool -P hunter2").ok().unwrap();
         assert_eq!(line.program, "ipmitool");
         assert_eq!(exposed(&line), ["-P", "hunter2"]);

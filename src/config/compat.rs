@@ -1,4 +1,4 @@
-//! The released items of `config` that the code does not use.
+//! Public items of `config` that are kept only for API compatibility with earlier releases.
 //!
 //! Pure: no I/O and no clock.
 

@@ -133,8 +133,8 @@ pub enum TlsMode {
     VerifyIdentity,
 }
 
-/// Describes the expected URL format. It quotes only parameter and engine names from the URL, which may contain a
-/// password.
+/// An invalid database URL; the message describes the expected format. The URL may contain a password, so the message
+/// quotes only parameter and engine names from it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct ConnectionError(String);
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn tls_mode_follows_url_parameters() {
+    fn tls_mode_is_derived_from_url_parameters() {
         for (options, expected) in [
             ("", TlsMode::Preferred),
             ("connect_timeout=3&whatever=x", TlsMode::Preferred),

@@ -8,14 +8,14 @@ use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 use super::value::{one_of, words};
 
 words! {
-    /// How much the decider may do.
+    /// The decider's level of automation.
     DeciderMode {
-        /// Changes nothing.
+        /// Only records what the decider would do, and changes nothing.
         #[default]
         Observe = "observe",
         /// Fences after an operator's approval.
         Approve = "approve",
-        /// Fences when all gates are open.
+        /// Fences automatically when all safety checks (gates) pass.
         Auto = "auto",
     }
 
@@ -31,11 +31,11 @@ words! {
     }
 }
 
-/// The mode of one cluster.
+/// The decider mode configured for one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClusterMode {
-    /// The agents' `[compute] cluster`.
+    /// The cluster name, as set in the agents' `[compute] cluster` option.
     pub cluster: String,
     /// The decider's mode for this cluster.
     pub mode: DeciderMode,

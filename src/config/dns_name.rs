@@ -1,6 +1,6 @@
 //! Validates DNS names (RFC 1123).
 //!
-//! Host names in readings follow the looser `model::is_host_name`.
+//! Host names in readings are validated by the less strict `model::is_host_name` instead.
 //!
 //! Pure: no I/O and no clock.
 

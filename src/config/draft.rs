@@ -1,6 +1,6 @@
-//! Layers files, credentials and environment variables with the `config` crate.
+//! Merges files, credentials and environment variables by precedence, using the `config` crate.
 //!
-//! The caller then reads the secret files that the result names and calls [`Draft::check`].
+//! The caller then reads the files listed by [`Draft::secret_files`] and passes their contents to [`Draft::check`].
 //!
 //! Pure: no I/O and no clock.
 
@@ -70,7 +70,8 @@ impl Draft {
             .uses(problem.option.as_deref().unwrap_or_default())
     }
 
-    /// Whether an option is set, even to its default. A file that is named explicitly must exist.
+    /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
+    /// error only if its path was set explicitly.
     pub(crate) fn is_set(&self, option: &OptionSpec) -> bool {
         !self.setting(option).is_empty()
     }
@@ -141,8 +142,8 @@ impl Draft {
         self.base(self.origin(spec))
     }
 
-    /// Returns the base directory for a relative path: the directory of the file that sets it, or else of the first
-    /// configuration file.
+    /// Returns the base directory for a relative path. This is the directory of the file that sets the value. If the
+    /// value does not come from a file, it is the directory of the first configuration file.
     pub(super) fn base(&self, origin: Option<&Origin>) -> PathBuf {
         let file = match origin {
             Some(Origin::File(file, _) | Origin::SecretFile(file)) => Some(file),

@@ -1,4 +1,4 @@
-//! Recognises the unused sections and options of a copied `ceilometer.conf`.
+//! Recognises foreign sections and options: those in a copied `ceilometer.conf` that this project does not use.
 //!
 //! Names must match exactly, so that a typo in one of our options is still reported.
 //!
@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use super::spec::{DEFAULT, group_key};
 
-/// The section and option names. The file's header describes its format.
+/// The names of the foreign sections and options. The header of `foreign.txt` describes the format.
 const NAMES: &str = include_str!("foreign.txt");
 
 /// An unsupported option that an operator would expect to have an effect.
@@ -18,7 +18,7 @@ pub struct Expected {
     pub group: &'static str,
     /// The option's name.
     pub name: &'static str,
-    /// Suffixes of the values that produce no warning. An empty value never produces one.
+    /// A value that ends with one of these suffixes produces no warning. Neither does an empty value.
     pub harmless: &'static [&'static str],
     /// The warning text, which explains what applies instead.
     pub instead: &'static str,

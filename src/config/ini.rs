@@ -99,7 +99,7 @@ pub(crate) enum FaultKind {
 pub(crate) fn read(text: &str) -> Document {
     let mut reader = Reader::default();
     for (index, line) in lines(text).enumerate() {
-        // Concatenated files have byte order marks after the first line too.
+        // Strip a byte order mark from every line, because concatenated files have one at the start of each part.
         let line = line.trim_start_matches('\u{feff}');
         reader.parse_line(index + 1, line.trim_end());
     }
@@ -212,8 +212,8 @@ impl Reader {
         }
     }
 
-    /// Handles a line without a separator or an opening bracket. If it looks like a header that lacks its `[`, the
-    /// following entries must not be assigned to the previous section.
+    /// Handles a line that has neither a separator nor an opening bracket. If the line looks like a header with a
+    /// missing `[`, the entries after it are skipped so that they do not end up in the previous section.
     fn parse_bare_line(&mut self, number: usize, line: &str) {
         if line.ends_with([']', '}', ')']) && !line.contains(char::is_whitespace) {
             self.scope = Scope::Unknown;
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_blank_lines_and_headers_make_no_entries() {
+    fn comments_blank_lines_and_headers_produce_no_entries() {
         assert_eq!(entries("\u{feff}# a\n; b\n\n   \n[S]\n#c = d\n"), []);
     }
 

@@ -1,4 +1,4 @@
-//! Holds the result of the `config` crate's layering: each option's raw value and its origin.
+//! Holds each option's raw value and origin, after the `config` crate has merged the sources.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,8 +10,8 @@ use super::options::{DatabaseSettings, TransportSettings};
 use super::origin::Origin;
 use super::spec::{DEFAULT, OptionSpec, group_key};
 
-/// Ceilometer and oslo.messaging options that override a more general option, whichever source sets them. Earlier
-/// entries take precedence.
+/// Ceilometer and oslo.messaging options that override a more general option, regardless of which source sets them.
+/// Each entry is (section, name, overridden option). Earlier entries take precedence.
 pub(super) const NARROWER: &[(&str, &str, OptionSpec)] = &[
     (
         "database",
@@ -30,11 +30,12 @@ pub(super) const NARROWER: &[(&str, &str, OptionSpec)] = &[
     ),
 ];
 
-/// The option that holds the query parameters that oslo.db appends to the connection URL.
+/// The section and name of the option that holds additional query parameters, which oslo.db appends to the connection
+/// URL.
 pub(super) const PARAMETERS: (&str, &str) = ("database", "connection_parameters");
 
-/// An option's key in a source. The leading bracket keeps the `config` crate from parsing dots and
-/// subscripts in other services' names as a path.
+/// Returns the key under which an option is stored in the `config` crate. Option names of other services may contain
+/// dots or subscripts. The leading bracket prevents the crate from parsing such a key as a nested path.
 pub(super) fn key(group: &str, name: &str) -> String {
     format!("[{}] {name}", group_key(group))
 }
@@ -47,7 +48,7 @@ pub(super) struct RawValue {
 }
 
 impl RawValue {
-    /// Makes a value of the `config` crate, which carries the origin through the merge as a string.
+    /// Wraps `text` in a `config::Value`. The origin is encoded as a string so that it survives the merge.
     pub(super) fn encode(text: &str, origin: &Origin) -> Value {
         Value::new(Some(&origin.to_uri()), text)
     }
@@ -60,7 +61,8 @@ impl RawValue {
     }
 }
 
-/// The winning values of our options, and of other services' options that `$name` may refer to.
+/// The highest-precedence value of each option. Options of other services are included, because a `$name` substitution
+/// may refer to them.
 #[derive(Clone, Default)]
 pub(super) struct Merged(BTreeMap<String, Vec<RawValue>>);
 

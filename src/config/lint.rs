@@ -27,7 +27,7 @@ pub(super) struct Linter {
 }
 
 impl Linter {
-    /// With `strict`, unknown names are errors.
+    /// Creates a linter. With `strict`, unknown names are errors instead of warnings.
     pub(super) fn new(strict: bool) -> Self {
         Linter {
             strict,

@@ -1,8 +1,8 @@
 //! Turns oslo.config INI files, credentials and environment variables into validated settings.
 //!
-//! `sources` feeds the `config` crate, which layers them; `values` substitutes and parses each option
-//! declared in [`options`]; `settings` checks options against each other. All problems are reported
-//! together.
+//! The `sources` module passes each source to the `config` crate, which merges them by precedence. The `values` module
+//! then expands variables in each option declared in [`options`] and parses it. Finally, the `settings` module checks
+//! the options against each other. All problems are reported together.
 //!
 //! The caller reads the files. A relative path is resolved against the directory of the file that contains it.
 //!

@@ -8,15 +8,15 @@ use super::nearest::{all_nearest, nearest};
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};
 
-/// A misspelt header in the legacy sample file, which must keep working.
+/// The misspelling of `DEFAULT` in the legacy sample file. Configurations copied from that file must keep working.
 pub(super) const MISSPELT_DEFAULT: &str = "DEAFULT";
 
 /// Maximum length of a name that is quoted in a message. A longer one is probably a stray line, which may contain a
 /// secret.
 const NAME_CHARS_MAX: usize = 64;
 
-/// Maximum number of suggestions computed for one configuration. Further unknown names are reported without one; a file
-/// with so many is probably meant for another program.
+/// Maximum number of suggestions computed for one configuration. Additional unknown names are reported without a
+/// suggestion. A file with that many unknown names is probably meant for another program.
 const HINTS_MAX: usize = 200;
 
 /// Whether this section contains a supported option, under a current or deprecated name.
@@ -133,7 +133,8 @@ fn similar_names(group: &str, name: &str) -> Vec<&'static str> {
     all_nearest(name, here.chain(old).chain(foreign::options_in(group)))
 }
 
-/// Returns `name` if it looks like a name, or else only its length, because a stray line may contain a secret.
+/// Returns `name` if it looks like a valid name. Otherwise returns a placeholder that gives only its length, because a
+/// stray line may contain a secret.
 pub(super) fn shorten(name: &str) -> String {
     let count = name.chars().count();
     let plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/".contains(c);
@@ -155,7 +156,8 @@ pub(super) fn option_of_variable(variable: &str) -> Option<(String, String)> {
     Some((group, name.to_lowercase()))
 }
 
-/// The option that a credential named `<group>.<option>` sets. Without a group it is in `DEFAULT`.
+/// Returns the option that is set by a credential named `<group>.<option>`. A name without a group refers to
+/// `[DEFAULT]`.
 pub(super) fn option_of_credential(credential: &str) -> Option<&'static OptionSpec> {
     let (group, name) = credential.split_once('.').unwrap_or((DEFAULT, credential));
     find_by_any_name(group, name).map(|(spec, _)| spec)

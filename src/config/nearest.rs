@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// Maximum length of a name that gets a suggestion. The comparison takes quadratic time, and no option name is half as
-/// long.
+/// Maximum length of a name for which a suggestion is computed, because the comparison takes quadratic time. The limit
+/// is more than twice the length of any option name.
 const NAME_CHARS_MAX: usize = 64;
 
 /// Returns the candidate with the smallest edit distance to `name`. The distance may be at most a third of the name's

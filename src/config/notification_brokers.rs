@@ -10,12 +10,12 @@ use super::problem::{Problem, Severity};
 use super::transport::BrokerSettings;
 use super::values::Values;
 
-/// Maximum number of `messaging_urls`; further ones are ignored with a warning. Each URL costs a connection, and
-/// deployments list one per OpenStack service.
+/// Maximum number of `messaging_urls`; additional URLs are ignored with a warning. Each URL needs its own connection,
+/// and deployments typically list one per OpenStack service.
 const URLS_MAX: usize = 32;
 
-/// Returns the brokers in `messaging_urls`, preceded by the broker for samples if it is configured or the list is
-/// empty.
+/// Returns the brokers listed in `messaging_urls`. The main broker, which carries samples, is put first if it is
+/// configured or if the list is empty.
 pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
     let (mut brokers, _) = read(draft);
     if settings.broker.is_chosen || brokers.is_empty() {
@@ -45,8 +45,8 @@ pub(super) fn check(settings: &Settings, values: &mut Values<'_>) {
     values.problems.extend(read(draft).1);
 }
 
-/// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer that
-/// has other drivers.
+/// Parses `messaging_urls`. An unusable URL is only a warning, because the file may be shared with a Ceilometer
+/// installation that uses other messaging drivers.
 fn read(draft: &Draft) -> (Vec<BrokerSettings>, Vec<Problem>) {
     let option = &NotificationSettings::messaging_urls;
     let (mut brokers, mut problems) = (Vec::new(), Vec::new());

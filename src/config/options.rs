@@ -2,10 +2,12 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The structs in [`Settings`] are released with all fields public, so a new field would break struct literals in other
-//! crates. Declare a new option in a `#[non_exhaustive]` struct of its section, and expose it through `AllSettings`.
+//! The structs in [`Settings`] are part of the released API and all their fields are public, so adding a field would
+//! break struct literals in other crates. Declare a new option in a `#[non_exhaustive]` struct for its section instead,
+//! and expose it through `AllSettings`.
 
-// The help is plain text for the reference and the manual page, which add type, range and default.
+// The doc comments on options are plain text, not Markdown. They are copied to the option reference and the manual
+// page, which add each option's type, range and default.
 #![allow(rustdoc::all)]
 
 use std::net::{IpAddr, SocketAddr};
@@ -31,7 +33,7 @@ use crate::model::Secret;
 /// Maximum `ping_count`. At the shortest spacing, 100 pings take a second; more would flood the gateway.
 const PING_COUNT_MAX: i64 = 100;
 
-/// Maximum `batch_size`. Statements gain nothing beyond a few thousand rows (measured on SQLite, MariaDB and
+/// Maximum `batch_size`. Batches beyond a few thousand rows are no more efficient (measured on SQLite, MariaDB and
 /// PostgreSQL), and a crash loses the whole batch.
 const BATCH_SIZE_MAX: i64 = 10_000;
 
@@ -48,10 +50,10 @@ const SPOOL_MB_MAX: i64 = 1024;
 words! {
     /// A set of pollsters.
     Namespace {
-        /// Checks that a compute node runs on itself.
+        /// Pollsters with which a compute node checks itself.
         #[default]
         Compute = "compute",
-        /// Probes of the nodes from a controller.
+        /// Pollsters that probe the compute nodes from a controller.
         Central = "central",
         /// Sensors of the node's BMC.
         Ipmi = "ipmi",
@@ -62,7 +64,7 @@ words! {
         /// The database.
         #[default]
         Database = "database",
-        /// Gnocchi, exported from the database.
+        /// Gnocchi. Samples are written to the database first and exported from there.
         Gnocchi = "gnocchi",
     }
 
@@ -348,7 +350,7 @@ options! {
         reset_after: Duration = "300", range: 10.0..=86_400.0, reload: Restart;
     }
 
-    /// Receiving and batching.
+    /// The collector's settings for receiving and batching readings.
     CollectorSettings in "collector" {
         /// UDP listen address; :: includes IPv6, empty disables UDP.
         udp_address: Option<IpAddr> = "0.0.0.0", reload: Restart;
@@ -496,7 +498,7 @@ options! {
         cafile: Option<PathBuf>, reload: Restart, deprecated: &[("service_credentials", "os_cacert")];
     }
 
-    /// Which of Gnocchi's endpoints in Keystone's catalog is used.
+    /// Selects Gnocchi's endpoint in Keystone's catalog.
     #[non_exhaustive]
     CatalogSettings in "service_credentials" {
         /// Gnocchi's catalog interface: public, internal or admin, with or without the suffix URL.
@@ -524,7 +526,7 @@ options! {
         proxies: Vec<IpAddr>, reload: Restart;
     }
 
-    /// Fencing and evacuation by compute-ha decide.
+    /// Settings for fencing and evacuation, used by `compute-ha decide`.
     #[non_exhaustive]
     DeciderSettings in "decider" {
         /// observe: change nothing, and record what would have been done. approve: fence after an operator's
@@ -612,7 +614,7 @@ options! {
         journal_time_to_live: Option<Duration> = "34560000", range: 0.0..=i32::MAX as f64;
     }
 
-    /// Notifications of incidents, by compute-ha decide.
+    /// Settings for the incident notifications that `compute-ha decide` sends.
     #[non_exhaustive]
     NotifySettings in "decider" {
         /// Up to 20 addresses that are notified of incidents; each gets its own mail.

@@ -22,7 +22,7 @@ pub enum Origin {
 }
 
 impl Origin {
-    /// Encodes the origin for a value of the `config` crate.
+    /// Encodes the origin as a string, which is how the `config` crate stores a value's origin.
     pub(super) fn to_uri(&self) -> String {
         match self {
             Origin::File(path, line) => format!("file:{}:{line}", path.display()),

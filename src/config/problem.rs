@@ -68,7 +68,8 @@ impl Problem {
         prefixes.iter().any(|prefix| title.starts_with(prefix))
     }
 
-    /// Sets the option's title, and the location from the origin of its value.
+    /// Sets the option that the problem concerns. The location is taken from `origin`, the source of the option's
+    /// value.
     #[must_use]
     pub(super) fn set_at(self, origin: Option<&Origin>, title: String) -> Self {
         match origin {

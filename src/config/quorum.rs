@@ -31,7 +31,8 @@ impl fmt::Display for Quorum {
 }
 
 impl Quorum {
-    /// The quorum for a backend with this many configured members, which may be fewer than another backend has.
+    /// Caps a numeric quorum at `members`, the number of servers configured for one storage backend. One quorum applies
+    /// to all backends, and some may have fewer servers than it requires.
     #[cfg(feature = "agent")]
     pub(crate) fn among(self, members: usize) -> Self {
         match self {

@@ -20,7 +20,8 @@ pub struct Change {
 }
 
 impl Draft {
-    /// Returns the options of this reload class that the program uses and whose value differs in `new`.
+    /// Returns the options whose value differs in `new`. Only options that this program uses and whose reload behaviour
+    /// is `reload` are compared.
     fn differing(&self, new: &Draft, reload: Reload) -> Vec<&'static OptionSpec> {
         let differ = |spec: &&OptionSpec| {
             spec.reload == reload
@@ -32,7 +33,8 @@ impl Draft {
 }
 
 impl Loaded {
-    /// Applies this configuration as a reload of `running`. Options that need a restart keep their running values.
+    /// Compares this newly loaded configuration with `running`, and returns the effective configuration and the
+    /// changes. Options that need a restart keep their running values.
     pub fn after(self, running: &Draft) -> Result<(Self, Change), Problems> {
         let mut draft = self.texts;
         let pending = running.differing(&draft, Reload::Restart);

@@ -71,7 +71,7 @@ pub(super) fn keystone_url(text: &str, base: &Path) -> Result<String, InvalidVal
     let root = url.strip_suffix("/tokens");
     let root = root.map_or(&*url, |root| root.strip_suffix("/auth").unwrap_or(root));
     Ok(match root.rsplit_once('/') {
-        // A host may be named v3.
+        // In `http://v3`, the last segment is a host name and not an API version.
         Some((root, last)) if is_version(last) && !root.ends_with(":/") => {
             format!("{}/v3", root.trim_end_matches('/'))
         }

@@ -105,7 +105,7 @@ impl Scope {
         lists.iter().copied().flatten().copied()
     }
 
-    /// Whether a program reads this section, or the section of this option.
+    /// Whether this program uses the option or section with this title, such as `[compute] ping_count`.
     pub(super) fn uses(self, title: &str) -> bool {
         !self.unused().any(|prefix| title.starts_with(prefix))
     }

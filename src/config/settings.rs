@@ -28,8 +28,9 @@ use crate::model::storage_probe::{backend, is_ping};
 /// Minimum time to wait for a probe reply. With less, scheduling delays on either side would look like packet loss.
 pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
 
-/// A longer `storage_probe_interval` produces a warning, because a host still counts as a witness for a hung server
-/// until its next probe. This is a third of the default grace period.
+/// A `storage_probe_interval` above this value produces a warning. After a storage server hangs, each host reports it
+/// as reachable until its next probe, which makes the first host to notice look faulty. The value is a third of the
+/// default grace period.
 const SAFE_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The UDP receive buffer size that the collector requests, in bytes. At 200,000 datagrams per second it covers a
@@ -59,11 +60,11 @@ const PLUGINS_MAX: usize = 64;
 /// Metadata keys that the agent sets itself. A tag with such a key would override the agent's value.
 const RESERVED_TAGS: &[&str] = &["node", "cluster", "user_metadata"];
 
-/// Default interval between stored samples. It matches the original deployment, which fencing tools that count samples
-/// assume.
+/// Default interval between stored samples. It matches the original Ceilometer deployment, because fencing tools that
+/// count samples assume that interval.
 const HISTORY_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Default history retention, long enough to investigate a weekend's incident.
+/// Default history retention. It is long enough to investigate an incident that happened over a weekend.
 const HISTORY_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// Minimum recommended time to live; a shorter one produces a warning. It is twice the 240 s window that the documented
@@ -74,8 +75,8 @@ pub const RETENTION_CALM: Duration = Duration::from_secs(480);
 /// captured datagram.
 const SECRET_CHARS_MIN: usize = 16;
 
-/// A longer `batch_timeout` produces a warning. With more than a few hosts it does not make batches larger, and it
-/// costs an extra transaction because state updates are written earlier.
+/// A `batch_timeout` above this value produces a warning. With more than a few hosts, a longer timeout does not make
+/// batches larger. It also costs an extra transaction, because state updates are written without waiting for the batch.
 const BATCH_TIMEOUT_ADVISED: Duration = Duration::from_millis(100);
 
 /// A shorter grace period produces a warning, because link renegotiation and bond failover take several seconds.
@@ -147,8 +148,8 @@ impl DeciderSettings {
     }
 }
 
-/// The explicitly configured history interval and retention. The defaults depend on the database: one adopted from
-/// Ceilometer keeps every reading forever.
+/// The explicitly configured history interval and retention. The defaults depend on the database: a database adopted
+/// from Ceilometer keeps every reading forever.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct HistorySettings {
     /// The value of `history_interval`, if set.
@@ -455,7 +456,8 @@ fn check_secret(
     let count = secret.chars().count();
     let is_set = values.set.iter().any(|set| set.spec.key() == option.key());
     if let Some(weakness) = weakness(secret).filter(|_| is_set) {
-        // Installations that copied an example must still start after an upgrade.
+        // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
+        // start after an upgrade.
         let was_accepted = weakness == Weakness::Example && !values.draft.strict;
         let (severity, workaround) = match publisher.allow_weak_secret || was_accepted {
             true => (Warning, ""),

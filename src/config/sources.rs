@@ -2,9 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Every source resolves deprecated names, so that an old name in a later layer overrides the current
-//! name in an earlier one. The crate's own INI and environment sources can't do that, and they lose
-//! line numbers and variable names.
+//! Each source maps deprecated option names to current ones before the merge. A deprecated name in a later source
+//! therefore overrides the current name in an earlier source. The `config` crate's built-in INI and environment sources
+//! cannot do this, and they lose line numbers and variable names.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -26,7 +26,8 @@ use super::{ConfigText, foreign};
 pub(super) struct IniFile {
     pub(super) path: PathBuf,
     pub(super) document: Document,
-    /// Position among the files, which orders the values of repeatable options.
+    /// The index of this file in the list of configuration files. It determines the order of a repeatable option's
+    /// values.
     position: usize,
 }
 
@@ -35,7 +36,8 @@ pub(super) struct Assignment<'a> {
     pub(super) spec: &'static OptionSpec,
     pub(super) entry: &'a Entry,
     pub(super) is_deprecated: bool,
-    /// Whether the same file sets the option under a preferred name.
+    /// Whether this line is overridden because the same file also sets the option under a name of higher precedence,
+    /// such as its current name.
     pub(super) is_shadowed: bool,
 }
 
@@ -48,7 +50,8 @@ impl IniFile {
         }
     }
 
-    /// Splits the entries into our options, preferred names first, and all others.
+    /// Splits the entries into supported options and all other entries. Supported options are sorted so that current
+    /// names come before deprecated ones.
     pub(super) fn entries(&self) -> (Vec<Assignment<'_>>, Vec<&Entry>) {
         let (mut known, mut others) = (Vec::new(), Vec::new());
         for entry in &self.document.entries {
@@ -108,7 +111,8 @@ impl Source for IniFile {
     }
 }
 
-/// Single values that replace whatever lower layers set, even for repeatable options.
+/// A source for credentials or environment variables. Each value replaces all values from lower-precedence sources,
+/// even for a repeatable option.
 #[derive(Clone)]
 pub(super) struct Overrides(Map<String, Value>);
 

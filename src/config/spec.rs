@@ -9,7 +9,7 @@ use std::path::Path;
 /// The name of oslo.config's default section.
 pub const DEFAULT: &str = "DEFAULT";
 
-/// The type of an option whose values contain broker passwords.
+/// The type name of options that hold broker URLs, which contain passwords.
 pub(super) const TRANSPORT_URL: &str = "transport URL";
 
 /// The declaration of one configuration option.
@@ -132,7 +132,7 @@ pub(super) fn invalid_part(found: &str, expected: impl Into<String>) -> InvalidV
 
 /// A source of typed option values.
 pub(super) trait Reader {
-    /// An option's value.
+    /// Returns the value of an option.
     fn get<T: OptionType + Default>(&self, option: &TypedOption<T>) -> T;
 }
 
@@ -189,7 +189,7 @@ pub enum Reload {
     Restart,
 }
 
-/// Section and name.
+/// An option's section and name.
 pub(super) type Key = (&'static str, &'static str);
 
 impl OptionSpec {
@@ -244,7 +244,8 @@ impl OptionSpec {
 
     /// Whether a value may contain a secret.
     pub(super) fn is_secret(&self) -> bool {
-        // An option has only one `Form`, so a repeatable URL is `Multi` and must be recognised by its type name.
+        // A repeatable URL option has the form `Multi` and so cannot also have the form `Secret`. Recognise it by its
+        // type name instead.
         self.form.is_secret() || self.takes == TRANSPORT_URL
     }
 
@@ -254,9 +255,11 @@ impl OptionSpec {
     }
 }
 
-/// Declares options. Each entry generates a field in its section's struct, a row in [`OPTIONS`], and a constant named
-/// like the field, which checks use to report problems. Further [`OptionSpec`] fields follow the type and the default.
-/// Fields under `and` are not options; each is computed by a function from all values.
+/// Declares options. Each entry generates three things: a field in its section's struct, a row in [`OPTIONS`], and an
+/// associated constant with the field's name. Validation code uses the constant to report problems.
+///
+/// Additional [`OptionSpec`] fields may be given after the type and the default. Fields in an `and` block are not
+/// options; each is computed by a function that can read all option values.
 macro_rules! options {
     ($(
         $(#[$about:meta])*

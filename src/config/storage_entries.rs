@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Ceph's `mon_host` contains commas itself, so `ceph://` applies to every following address up to the next scheme.
-//! Its syntax is that of `parse_ip_port_vec` and `entity_addrvec_t::parse` in Ceph.
+//! Ceph's `mon_host` value itself contains commas, so `ceph://` applies to all following addresses up to the next
+//! scheme. The `mon_host` syntax is the one that Ceph's `parse_ip_port_vec` and `entity_addrvec_t::parse` accept.
 
 use std::net::IpAddr;
 use std::path::{Component, Path};
@@ -16,7 +16,7 @@ use crate::model::storage_probe::{ProbeKind, is_ping};
 const CEPH_V2_PORT: u16 = 3300;
 const CEPH_V1_PORT: u16 = 6789;
 
-/// Each scheme with its default port. `tcp://` has none, and 0 is rejected.
+/// The supported schemes and their default ports. `tcp://` has no default, which is expressed as the invalid port 0.
 const SCHEMES: [(ProbeKind, u16); 4] = [
     (ProbeKind::Tcp, 0),
     (ProbeKind::Ceph, CEPH_V2_PORT),
@@ -24,10 +24,12 @@ const SCHEMES: [(ProbeKind, u16); 4] = [
     (ProbeKind::Iscsi, 3260),
 ];
 
-/// Maximum length of a `storage_paths` entry. With the host name it must fit a resource ID of 255 characters.
+/// Maximum length of a `storage_paths` entry. The path and the host name together must fit in a resource ID of 255
+/// characters.
 const PATH_BYTES_MAX: usize = 160;
 
-/// Normalises `storage_server_address`. Gateways come first, so that the result parses to itself.
+/// Normalises `storage_server_address`. Pinged gateways are listed first, because a plain address after `ceph://` would
+/// be read as a Ceph monitor when the result is parsed again.
 pub(super) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut names = Vec::new();
     let mut in_mon_host = false;
@@ -128,7 +130,8 @@ fn name(kind: ProbeKind, address: &str, default_port: u16) -> Option<String> {
     Some(format!("{}{}", kind.prefix(), joined(&host, port)))
 }
 
-/// Whether an item starts a `mon_host`. Ceph's typed addresses need no scheme.
+/// Whether an item starts a Ceph `mon_host` list. Addresses with a `v1:` or `v2:` prefix are recognised without the
+/// `ceph://` scheme.
 fn is_ceph(item: &str) -> bool {
     let mut starts = [ProbeKind::Ceph.prefix(), "[v2:", "[v1:", "v2:", "v1:"].into_iter();
     starts.any(|start| without_prefix(item, start).is_some())
@@ -163,7 +166,7 @@ fn monitor(word: &str) -> Option<String> {
     names?.into_iter().next()
 }
 
-/// `[TYPE:]HOST[:PORT][/NONCE]`
+/// Parses one monitor address of the form `[TYPE:]HOST[:PORT][/NONCE]`.
 fn monitor_address(text: &str) -> Option<String> {
     let types = [
         ("v1:", CEPH_V1_PORT),
@@ -188,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn services_get_their_canonical_names() {
+    fn service_urls_are_normalised() {
         for (text, expected) in [
             ("NFS://Filer/", "nfs://Filer:2049"),
             ("iscsi://fd00::0:1", "iscsi://[fd00::1]:3260"),
@@ -205,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn mon_host_is_accepted_as_pasted() {
+    fn ceph_mon_host_values_are_accepted_verbatim() {
         let both = "ceph://10.0.0.1:3300, ceph://10.0.0.2:3300";
         for text in [
             "ceph://[v2:10.0.0.1:3300/0,v1:10.0.0.1:6789/0] [v2:10.0.0.2:3300/0,v1:10.0.0.2:6789/0]",
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_name_the_wrong_entry_but_no_password() {
+    fn errors_quote_the_invalid_entry_without_its_password() {
         for (text, found) in [
             ("gw, tcp://10.0.0.1", "tcp://10.0.0.1"),
             ("http://10.0.0.1", "http://10.0.0.1"),
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_absolute_and_distinct() {
+    fn storage_paths_must_be_absolute_and_are_deduplicated() {
         let parsed = |text: &str| paths(text, Path::new("/etc")).ok();
         assert_eq!(
             parsed("/mnt/a b,\n/dev/mapper/x, /mnt//a b").as_deref(),

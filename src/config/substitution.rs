@@ -8,8 +8,8 @@ use super::lookup::find;
 use super::origin::Origin;
 use super::spec::{DEFAULT, Form, OptionSpec};
 
-/// Maximum number of `$name` references expanded for one value; more are rejected as circular. Real files nest two or
-/// three.
+/// Maximum number of `$name` references expanded for one value. A value that needs more is rejected as circular. Real
+/// files nest only two or three references.
 const SUBSTITUTIONS_MAX: usize = 100;
 
 /// Substrings that mark a foreign option's name as secret. A value that refers to such an option is not displayed.

@@ -32,7 +32,7 @@ const FOREIGN_DRIVERS: &[&str] = &["amqp", "fake", "kafka", "kombu", "pika", "qp
 /// Connection and declaration settings for a broker cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct BrokerSettings {
-    /// Whether the configuration names any broker; otherwise the values are oslo's defaults.
+    /// Whether a broker is explicitly configured. If not, the other fields hold oslo.messaging's defaults.
     pub is_chosen: bool,
     /// Whether the broker options are free of errors.
     pub is_usable: bool,
@@ -101,7 +101,7 @@ pub(super) struct Transport {
     pub(super) virtual_host: Option<String>,
     /// The query parameters, which set driver options.
     pub(super) options: Vec<(String, String)>,
-    /// Some brokers have a user and a password, and others don't.
+    /// Whether only some of the brokers have a user and a password.
     pub(super) has_mixed_logins: bool,
     /// Whether the URL has a `#` fragment, which is ignored.
     pub(super) has_fragment: bool,

@@ -167,7 +167,7 @@ impl OptionType for Duration {
         Duration::try_from_secs_f64(seconds).map_err(|_| invalid(Self::TYPE_NAME))
     }
 
-    /// Formats from integers, because a float would show rounding errors.
+    /// Formats the duration from its integer seconds and nanoseconds, because a float would show rounding errors.
     fn text(&self) -> String {
         let text = format!("{}.{:09}", self.as_secs(), self.subsec_nanos());
         text.trim_end_matches('0').trim_end_matches('.').to_owned()
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn gateways_are_addresses_or_names() {
+    fn gateways_must_be_ip_addresses_or_host_names() {
         let option = &ComputeSettings::storage_server_address;
         assert_eq!(
             ok(

@@ -70,7 +70,8 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// Overrides `spec` with a value embedded in the option `other`. The error describes the expected value.
+    /// Overrides the option `spec` with `text`, which comes from inside the value of the option `other`, for example a
+    /// URL parameter. The error describes the expected value.
     pub(super) fn set_by(
         &mut self,
         other: &OptionSpec,
@@ -112,8 +113,9 @@ impl Reader for Values<'_> {
 }
 
 impl Draft {
-    /// Expands and normalises each value of an option, or its default. An unset option fails without a problem of its
-    /// own, because a default can be invalid only through a reference to another invalid option.
+    /// Expands and normalises each value of an option, or its default if the option is unset. If the default is
+    /// invalid, the error list is empty. A default can be invalid only because it refers to another invalid option, and
+    /// that option is reported separately.
     pub(super) fn normalised(&self, spec: &OptionSpec) -> Result<Vec<Normalised>, Vec<Problem>> {
         let setting = self.setting(spec);
         if setting.is_empty() {
@@ -202,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_default_fits_its_type() {
+    fn every_default_value_is_valid_for_its_type() {
         for spec in OPTIONS.iter().filter(|spec| spec.form != Form::Multi) {
             let normalised = Draft::default().normalised(spec);
             assert!(

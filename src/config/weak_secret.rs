@@ -4,7 +4,7 @@
 
 use sha2::{Digest, Sha256};
 
-/// Hex SHA-256 digests of lower-cased secrets found in public configurations, operators and guides.
+/// Hex SHA-256 digests of lower-cased secrets that appear in public configurations, deployment tools and guides.
 const PUBLISHED: &[&str] = &[
     "6cc0a1e09d2877ffe07e4c39cf437395f62fe5e2a0d8ebea190262cc99237533",
     "7d7ae9d74a6c65d364098e009aa996a2fc54b7ee7790d45c059b21853e9c0be8",
@@ -19,13 +19,14 @@ const PUBLISHED: &[&str] = &[
     "e3dd42356c2c7054ddf62d566b318093c05a7d49a301333f14baebdbd03d1a69",
 ];
 
-/// Examples printed in the manual of release 0.2, which accepted them as real secrets.
+/// Example secrets printed in the manual of release 0.2. That release accepted them as real secrets.
 const EXAMPLES: &[&str] = &[
     "0d5cbb1d3f0e4a5d9b6a2f4c8e71d602",
     "8a1f6c0e27d94b53a1f0cc27de5b9640",
 ];
 
-/// Words that occur in default and placeholder secrets, which contain only these words, digits and punctuation.
+/// Words that occur in default and placeholder secrets. A secret counts as a placeholder if it consists only of these
+/// words, digits and punctuation.
 const WORDS: &str = "
     admin agent authentication be ceilometer change changeit changeme cloud compute config controller dark
     default demo digits enter every example fixme for generate generated guide hacked here hex host in insert
@@ -50,7 +51,8 @@ pub(crate) enum Weakness {
     Example,
 }
 
-/// Finds a secret's weakness, ignoring case and surrounding quotes or spaces as an attacker would.
+/// Returns the weakness of a secret, if any. Case and surrounding quotes or spaces are ignored, because an attacker
+/// would try those variations.
 pub(crate) fn weakness(secret: &str) -> Option<Weakness> {
     let around = |c: char| c.is_whitespace() || c == '"' || c == '\'';
     let plain = secret.trim_matches(around).to_lowercase();
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn original_secrets_are_not_weak() {
+    fn unpublished_custom_secrets_are_not_weak() {
         for text in [
             "b6f2a87f5e9c41d6ac0b3d27",
             "correct horse battery staple",

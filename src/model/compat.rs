@@ -1,4 +1,5 @@
-//! The released types of `model` that cannot grow, and their conversions to the code's own types.
+//! Public `model` types from earlier releases, and their conversions to and from the internal types. Adding a field or
+//! variant to these types would break the API.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,7 +8,7 @@ use super::reading::{Authentication, Proof};
 pub use super::state::ReadingStatus as Verdict;
 use super::{UtcTime, closed_list};
 
-/// The key number by which [`Proof`] represents a release 0.1 agent. It is never issued.
+/// The key number that stands for a release 0.1 agent in [`Proof::HostKey`]. No real key is issued with this number.
 const LEGACY_KEY: u32 = 0;
 
 impl From<Proof> for Authentication {
@@ -39,7 +40,7 @@ closed_list! {
         LiveMigrated = "instance.live_migration_post_dest.start";
         /// An instance was cold-migrated or resized to another host.
         Migrated = "instance.resize.end";
-        /// An instance was evacuated: rebuilt on another host because its own was down.
+        /// An instance was evacuated: rebuilt on another host because its original host was down.
         Evacuated = "instance.rebuild.end";
         /// An instance was deleted.
         Deleted = "instance.delete.end";
@@ -82,11 +83,13 @@ pub struct NovaNotification {
     pub instance_id: Option<String>,
     /// The instance's display name.
     pub display_name: Option<String>,
-    /// Why a host was disabled, or Nova's event type if `event` is only the nearest match.
+    /// The reason for which a host was disabled. If `event` only approximates Nova's event, this field holds the exact
+    /// event type instead.
     pub reason: Option<String>,
 }
 
-/// The stored `event` of a kind and, if several kinds share that, the stored `reason` that identifies this one.
+/// Returns the `event` under which a kind of change is stored. Some kinds share an `event` with another kind. For
+/// those, also returns the marker that is stored in `reason` to tell them apart.
 fn stored(kind: NovaChangeKind) -> (NovaEvent, Option<&'static str>) {
     use NovaChangeKind as Kind;
     let name = Some(kind.as_str());
@@ -132,7 +135,8 @@ impl From<NovaChange> for NovaNotification {
 }
 
 impl NovaNotification {
-    /// Converts the stored form back. Every [`NovaEvent`] has a kind, so this always succeeds.
+    /// Converts the stored notification back to a [`NovaChange`]. Every [`NovaEvent`] has a matching kind, so this
+    /// always succeeds.
     pub(crate) fn into_change(self) -> Option<NovaChange> {
         let find = |marker| {
             NovaChangeKind::ALL
@@ -171,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_nova_change_survives_its_stored_form() {
+    fn every_nova_change_round_trips_through_its_stored_form() {
         let all = NovaChangeKind::ALL.map(|kind| change(kind, None));
         for change in all
             .into_iter()
@@ -185,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn later_nova_events_are_stored_as_release_0_3_stored_them() {
+    fn newer_nova_event_kinds_are_stored_in_the_release_0_3_format() {
         use NovaChangeKind as Kind;
         for (kind, event, reason) in [
             (
@@ -209,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_key_number_zero_is_a_legacy_agent() {
+    fn only_key_number_zero_denotes_a_legacy_agent() {
         assert_eq!(Proof::from(Authentication::Legacy), Proof::HostKey(0));
         assert_eq!(
             Authentication::from(Proof::HostKey(0)),

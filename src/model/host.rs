@@ -5,7 +5,8 @@
 /// Maximum length of a host name in characters, which is the width of the database columns.
 const CHARS_MAX: usize = 255;
 
-/// First labels of the default names of unconfigured machines, which identify no particular host.
+/// Default host names of unconfigured machines, which identify no particular host. They are compared with the first
+/// label of a name.
 const GENERIC_NAMES: [&str; 7] = [
     "localhost",
     "localhost4",
@@ -17,16 +18,16 @@ const GENERIC_NAMES: [&str; 7] = [
 ];
 
 /// Whether `name` is a valid host name for readings. It must be printable ASCII without leading or trailing spaces, so
-/// that database collations can conflate two names only by letter case. It must not contain a slash, which separates
-/// the host from the rest of a resource ID.
+/// that a database collation treats two names as equal only if they differ in letter case alone. It must not contain a
+/// slash, which separates the host from the rest of a resource ID. Generic names such as `localhost` are invalid.
 pub fn is_host_name(name: &str) -> bool {
     let is_fit = |byte: u8| matches!(byte, b' '..=b'~') && byte != b'/';
     let is_whole = (1..=CHARS_MAX).contains(&name.len()) && name.trim() == name;
     is_whole && name.bytes().all(is_fit) && !is_generic(name)
 }
 
-/// Whether an observer name can belong to a real host. `compute-ha send-sample` reports under a name with an `@`, which
-/// no host has.
+/// Whether a reporting host's name can be that of a real host. `compute-ha send-sample` reports under a name that
+/// contains `@`, which no real host name does.
 pub fn may_be_host(observer: &str) -> bool {
     !observer.contains('@')
 }

@@ -1,7 +1,7 @@
-//! Matches host names from probe lists, Nova and operators to the names that agents report.
+//! Maps the host names used by probe lists, Nova and operators to the host names that agents report.
 //!
-//! Two spellings may name one host if they differ only in letter case, a trailing dot or a domain
-//! suffix. A name that fits several hosts is ambiguous and is never resolved.
+//! Two names may refer to the same host if they differ only in letter case, a trailing dot or a domain suffix. A name
+//! that matches several hosts is ambiguous and is never resolved.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,7 +15,7 @@ pub(crate) struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Resolved<'a> {
-    /// Exactly one agent, under the agent's spelling.
+    /// The name matches exactly one agent. Holds the name that the agent reports.
     Host(&'a str),
     /// The name could refer to any of these agents.
     Ambiguous(Vec<&'a str>),
@@ -44,8 +44,9 @@ impl<'a> HostNames<'a> {
         }
     }
 
-    /// Resolves the names of one source together, which also reveals `a.east` and `a.west` both
-    /// fitting the agent `a`. Names that are unknown or match exactly are left out.
+    /// Resolves all names from one source together. This also detects distinct names, such as `a.east` and `a.west`,
+    /// that both match the agent `a`; they are marked as ambiguous. Names that are unknown or match exactly are omitted
+    /// from the result.
     pub(crate) fn resolve_all<'n>(
         &self,
         names: impl IntoIterator<Item = &'n str>,
@@ -90,7 +91,7 @@ fn is_address(name: &str) -> bool {
     name.parse::<IpAddr>().is_ok()
 }
 
-/// The first label in lower case, or the whole of an IP address.
+/// Returns the first label of a name in lower case. An IP address is not split into labels.
 fn short_name(name: &str) -> String {
     let label = name.split('.').next().filter(|_| !is_address(name));
     label.unwrap_or(name).to_ascii_lowercase()
@@ -111,7 +112,7 @@ mod tests {
     ];
 
     #[test]
-    fn only_case_and_domain_may_differ() {
+    fn names_match_if_they_differ_only_in_case_or_domain_suffix() {
         let names = HostNames::from_iter(AGENTS);
         for (name, expected) in [
             ("a.cloud.example", Host("a.cloud.example")),
@@ -132,14 +133,14 @@ mod tests {
     }
 
     #[test]
-    fn an_exact_match_wins() {
+    fn exact_name_match_takes_precedence_over_similar_names() {
         let names = HostNames::from_iter(["a", "A", "a.example"]);
         assert_eq!(names.resolve("A"), Host("A"));
         assert_eq!(names.similar("A"), ["a", "A", "a.example"]);
     }
 
     #[test]
-    fn two_hosts_that_fit_one_agent_are_both_ambiguous() {
+    fn distinct_names_that_match_the_same_agent_are_both_ambiguous() {
         let names = HostNames::from_iter(AGENTS);
         let resolved = names.resolve_all(["b.east", "b.west", "a", "A.cloud", "a-1", "router"]);
         let expected = [

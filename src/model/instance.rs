@@ -1,4 +1,4 @@
-//! Maps libvirt's domain state numbers, the values of `instance.state` and `power.state`, to names.
+//! Maps libvirt's domain state numbers to names. The meters `instance.state` and `power.state` report these numbers.
 //!
 //! Pure: no I/O and no clock.
 

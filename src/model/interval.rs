@@ -13,16 +13,17 @@ pub const INTERVAL: &str = "interval";
 /// batching, but three missing in a row indicate a fault.
 const INTERVALS_UNTIL_STALE: f64 = 3.0;
 
-/// Minimum time for which a reading stays fresh, in seconds. Three sub-second intervals can be shorter than the delay
-/// from batching and a busy database, which would make a live host flap.
+/// Minimum time for which a reading stays fresh, in seconds. With sub-second polling, batching and a busy database can
+/// delay a reading by more than three intervals. Without this minimum, a live host's state would flap.
 const FRESH_SECONDS_MIN: f64 = 3.0;
 
-/// The interval assumed for a reading that declares none, in seconds. It matches the original deployment, whose healthy
-/// hosts would become unknown between readings with a shorter value.
+/// The interval assumed for a reading that declares none, in seconds. It matches the original Ceilometer deployment.
+/// With a shorter value, healthy hosts that report at that rate would become unknown between readings.
 const UNDECLARED_INTERVAL_SECONDS: f64 = 30.0;
 
-/// Maximum interval used to compute freshness, in seconds: twice that of the original deployment. It caps freshness at
-/// three minutes; otherwise a dead host that declared a day would look alive for three days.
+/// Maximum interval used to compute freshness, in seconds. It is twice the interval of the original Ceilometer
+/// deployment, and caps freshness at three minutes. Without the cap, a dead host that declared a one-day interval would
+/// look alive for three days.
 pub const INTERVAL_SECONDS_MAX: f64 = 60.0;
 
 /// Parses a declared interval in seconds from a number or text. Returns `None` unless it is finite and positive.

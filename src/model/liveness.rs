@@ -41,7 +41,7 @@ pub(crate) enum Shutdown {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub(crate) struct Maintenance {
-    /// When it expires, by the database clock (ISO 8601, UTC, no zone suffix).
+    /// The time at which the maintenance expires, by the database clock (ISO 8601, UTC, no zone suffix).
     #[serde(serialize_with = "crate::model::as_text")]
     #[cfg_attr(feature = "decider", schema(value_type = String))]
     pub(crate) until: UtcTime,
@@ -55,11 +55,11 @@ pub(crate) struct Maintenance {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct LivenessRow {
     pub(crate) state: Liveness,
-    /// The time since which all conditions of `silent` or `dead` have held.
+    /// The time at which all conditions for the `silent` or `dead` state became true.
     pub(crate) since: Option<UtcTime>,
-    /// Why the readings that do arrive are not used: a rejection reason, or `delayed`.
+    /// If the host's readings arrive but are not used, the reason: either a rejection reason or `delayed`.
     pub(crate) unusable: Option<String>,
-    /// The host kept reporting while it failed external probes.
+    /// Whether the host kept reporting while it did not answer external probes.
     pub(crate) ignores_pings: bool,
     pub(crate) shutdown: Option<Shutdown>,
     /// Whether maintenance or an announced shutdown explains the host's silence.
@@ -67,5 +67,5 @@ pub(crate) struct LivenessRow {
     pub(crate) maintenance: Option<Maintenance>,
 }
 
-/// The rows of `ha_host` by host. A host that is up and unremarkable has none.
+/// The rows of `ha_host`, keyed by host name. A host that is up and has no special condition has no row.
 pub(crate) type LivenessRows = BTreeMap<String, LivenessRow>;

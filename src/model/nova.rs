@@ -13,7 +13,7 @@ closed_list! {
         LiveMigrated = "instance.live_migration_post_dest.start";
         /// An instance was cold-migrated or resized to another host.
         Migrated = "instance.resize.end";
-        /// An instance was evacuated: rebuilt on another host because its own was down.
+        /// An instance was evacuated: rebuilt on another host because its original host was down.
         Evacuated = "instance.rebuild.end";
         /// An instance was deleted.
         Deleted = "instance.delete.end";

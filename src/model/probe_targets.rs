@@ -1,4 +1,5 @@
-//! The file in which a collector lists the hosts' reported addresses for the agent that probes them.
+//! Defines the file through which a collector passes the hosts' reported addresses to the agent that probes those
+//! hosts.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,6 +18,6 @@ pub(crate) struct ProbeTargets {
 impl ProbeTargets {
     /// The file's name in `state_path`.
     pub(crate) const FILE: &str = "probe_targets.json";
-    /// Changes only when older agents would misread the file.
+    /// The file format version. It changes only when older agents would misread the file.
     pub(crate) const VERSION: u32 = 1;
 }

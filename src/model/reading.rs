@@ -24,8 +24,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// The reading's message ID, a UUID (RFC 9562, version 8). It is the same on every path, and
-    /// compact frames leave it to the receiver to compute.
+    /// Returns the reading's message ID, a UUID (RFC 9562, version 8). The ID is the same on every delivery path.
+    /// Compact frames omit it, and the receiver computes it.
     pub(crate) fn message_id(&self) -> String {
         let digest = Sha256::new_with_prefix(&self.observer)
             .chain_update([0])
@@ -58,8 +58,8 @@ pub struct Received {
     pub path: Option<String>,
     /// How the message was authenticated, and whether it is current.
     pub evidence: Evidence,
-    /// The time at which the kernel received the datagram or the message was consumed from the broker, by this
-    /// machine's clock, minus any known queueing delay. `None` means now.
+    /// The arrival time by this machine's clock, minus any known queueing delay. A datagram arrives when the kernel
+    /// receives it, and a broker message when it is consumed. `None` means now.
     pub arrived_at: Option<super::UtcTime>,
     /// The message ID.
     pub message_id: String,
@@ -79,8 +79,8 @@ pub struct Received {
     pub project_id: Option<String>,
     /// The sample's time by the sender's clock, or `None` if it was null.
     pub timestamp: Option<super::UtcTime>,
-    /// The resource's metadata. Real senders use a map, kept in the order sent, but the original Ceilometer also stored
-    /// null, text and lists. Messages that arrive together usually have identical metadata and share it.
+    /// The resource's metadata. It is normally a map, kept in the order sent, but the original Ceilometer also stored
+    /// null, text and lists. Messages that arrive together usually have identical metadata and share one allocation.
     pub metadata: Arc<Value>,
 }
 
@@ -105,14 +105,14 @@ pub enum Proof {
     HostKey(u32),
 }
 
-/// How a message was authenticated. The code matches on this type; [`Proof`] is its released representation.
+/// How a message was authenticated. This type is used internally; [`Proof`] is its equivalent in the public API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Authentication {
-    /// By the weaker MAC of a release 0.1 agent. Such a reading is unfit for fencing.
+    /// The message has the weaker MAC of a release 0.1 agent. Such a reading must not be used for fencing.
     Legacy,
-    /// By the secret that all hosts share.
+    /// The message was authenticated with the secret that all hosts share.
     SharedSecret,
-    /// By the observer's own key with this number.
+    /// The message was authenticated with the reporting host's own key, which has this number.
     HostKey(u32),
 }
 

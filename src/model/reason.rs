@@ -58,7 +58,7 @@ reasons! {
         /// Any other ICMP error from the path.
         PathError = 6, "path_error", "ICMP error on the path",
             "run `ping -v GATEWAY` to see which router rejects the packets and why";
-        /// Replies arrive, but through another network than the earlier, more direct route.
+        /// Replies arrive, but through a different network than before, because the more direct route is gone.
         CameAround = 7, "came_around", "answers only through another network",
             "the direct route to the storage is gone: check the storage link, its address and `ip \
              route get GATEWAY`. If the storage was moved on purpose, delete `agent.json` in \
@@ -162,7 +162,7 @@ reasons! {
             "check the command's path and permissions (`hardware.ipmi` needs ipmitool). `setsid`, \
              `setpriv`, `prlimit` and `[plugins] user` must exist, and a root agent must be \
              allowed to change user. The log shows the error";
-        /// No host on a network answers, so the fault may be the observer's.
+        /// No host on a network answers, so the fault may lie with the probing host.
         NoWitness = 24, "no_witness", "too few hosts on this network answer to rule out a local fault",
             "a host counts as unreachable only while another address on its network \
              replies. Check the probing host's link, switch port and cable. On a small \

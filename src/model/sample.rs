@@ -67,15 +67,15 @@ pub mod meters {
     pub const GATEWAY_RTT: Meter = gauge("storage_gateway.rtt", "us");
     /// The code of a [`GatewayStatus`](crate::model::GatewayStatus). Resource: host/gateway.
     pub const GATEWAY_STATUS: Meter = gauge("storage_gateway.status", "");
-    /// Always 1: the instance exists. Resource: the instance's UUID. Ceilometer's.
+    /// Always 1, meaning that the instance exists. Resource: the instance's UUID. Ceilometer has the same meter.
     pub const INSTANCE: Meter = gauge("instance", "instance");
-    /// libvirt's state of the domain (`virDomainState`). Resource: the instance's UUID. Ceilometer's.
+    /// libvirt's state of the domain (`virDomainState`). Resource: the instance's UUID. Ceilometer has the same meter.
     pub const POWER_STATE: Meter = gauge("power.state", "");
     /// libvirt's state of the domain (`virDomainState`), with its reason in the metadata. Resource:
     /// the instance's UUID.
     pub const INSTANCE_STATE: Meter = gauge("instance.state", "");
-    /// The number of instances in a complete poll. That many `instance.state` readings directly precede it in sequence.
-    /// Resource: the host.
+    /// The number of instances found by a complete poll. The poll's `instance.state` readings, one per instance, have
+    /// the sequence numbers directly before this reading. Resource: the host.
     pub const INSTANCE_ROUND: Meter = gauge("instance.round", "instance");
     /// 1 if libvirt responds, 0 if not. Resource: the host.
     pub const HYPERVISOR_CONNECTIVITY: Meter = gauge("hypervisor.connectivity", "");
@@ -99,11 +99,12 @@ pub mod meters {
     /// A power sensor.
     pub const IPMI_POWER: Meter = gauge("hardware.ipmi.power", "W");
 
-    /// The agent's heartbeat; the value is its `ha_seq`. Resource: the host.
+    /// The agent's heartbeat. The value is the reading's own sequence number (`ha_seq`). Resource: the host.
     pub const HEARTBEAT: Meter = Meter::new("compute.heartbeat", MeterType::Cumulative, "");
     /// Always 1; the metadata has the boot ID, system UUID and addresses. Resource: the host.
     pub const HOST: Meter = gauge("compute.host", "");
-    /// The agent's last reading: 1 agent stop, 2 reboot, 3 power-off. Resource: the host.
+    /// Sent as the agent's last reading: 1 if only the agent stops, 2 for a reboot, 3 for a power-off. Resource: the
+    /// host.
     pub const SHUTDOWN: Meter = gauge("compute.shutdown", "");
     /// 1 if the gateway answers full-size pings, 0 if it answers only small ones. Resource: host/gateway.
     pub const GATEWAY_MTU: Meter = gauge("storage_gateway.mtu", "");
@@ -145,8 +146,9 @@ impl Volume {
         Volume::Float((value * 1e6).round() / 1e6)
     }
 
-    /// Rounds an externally measured number so that every verifier formats it identically: at most six decimal places
-    /// and, for old verifiers, twelve significant digits. Returns `None` if it is not finite.
+    /// Rounds a number from an external source so that every signature verifier formats it identically. The result has
+    /// at most six decimal places. It also has at most twelve significant digits, for the sake of old verifiers.
+    /// Returns `None` if the number is not finite.
     pub fn measured(value: f64) -> Option<Self> {
         if !value.is_finite() {
             return None;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Metadata, UtcTime};
 
-/// The newest reading of one meter about one resource by one observer.
+/// The newest reading for one combination of reporting host, meter and resource.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StateRow {
     /// The reporting host.
@@ -25,7 +25,7 @@ pub struct StateRow {
     pub seq: u64,
     /// The reading's value.
     pub volume: f64,
-    /// The time since which the state has had this value, by the database clock.
+    /// The time at which the state changed to this value, by the database clock.
     pub since: UtcTime,
     /// A lower bound on the number of consecutive readings with this value.
     pub rounds: u64,
@@ -99,7 +99,7 @@ pub enum Place {
 }
 
 impl Place {
-    /// Parses the name used in the database. Rejects `unknown`, which a reading cannot have.
+    /// Parses the name used in the database. Rejects `unknown`, which is not a valid place for an individual reading.
     pub fn read(name: &str) -> Option<Self> {
         named(name).filter(|place| *place != Place::Unknown)
     }
@@ -169,8 +169,8 @@ pub struct CollectorRow {
     pub collector: String,
     /// Seconds since the collector's latest heartbeat was sent.
     pub age_seconds: f64,
-    /// The number of hosts that the collector receives from. If it receives nothing, the number just before reception
-    /// stopped.
+    /// The number of hosts from which the collector receives readings. If it currently receives none, this is the
+    /// number just before reception stopped.
     pub hosts: u64,
     /// Seconds that the latest heartbeat took to pass through the socket, queue and database.
     pub lag_seconds: f64,
@@ -191,7 +191,8 @@ pub struct PathRow {
     pub is_fresh: bool,
 }
 
-/// An observer's poll of its instances: the latest poll, or the latest whose readings have all arrived.
+/// One poll of a host's instances. It is either the host's latest poll, or its latest poll from which all readings have
+/// arrived.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RoundRow {
     /// The polling host.
@@ -228,7 +229,7 @@ pub struct ObserverRow {
     pub collector: String,
 }
 
-/// Another agent that uses an observer's name.
+/// A second agent that reports under the same host name as an observer.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Rival {
     /// The other agent's epoch, which is older than the observer's latest.
@@ -237,7 +238,7 @@ pub struct Rival {
     pub age_seconds: f64,
 }
 
-/// A change of a state's value, or the state's reappearance after a period of being unknown.
+/// A change in a state's value. A row is also recorded when a state becomes known again after being unknown.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ChangeRow {
     /// The time at which the new value was first seen, by the database clock.

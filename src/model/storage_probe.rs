@@ -1,22 +1,24 @@
 //! Interprets the names of storage probes, and matches lost storage against the disks of instances.
 //!
-//! Pings, services and paths are all reported as `storage_gateway.status` of `HOST/NAME`. A name is
-//! `SCHEME://HOST:PORT` for a service, `path:/ABSOLUTE/PATH` for a path, and anything else for a ping.
+//! Pings, services and paths are all reported with the meter `storage_gateway.status` and the resource ID `HOST/NAME`.
+//! `NAME` is `SCHEME://HOST:PORT` for a service, `path:/ABSOLUTE/PATH` for a path, and anything else for a ping.
 //!
 //! Pure: no I/O and no clock.
 
 use std::net::IpAddr;
 
-/// The metadata key of `storage_connectivity` that lists the storage made unavailable by a failed service or path.
+/// A metadata key of the `storage_connectivity` meter. Its value lists the storage that is unavailable because a
+/// service or path probe failed.
 pub(crate) const LOST_STORAGE: &str = "lost_storage";
 
-/// The entry of [`LOST_STORAGE`] for unidentified storage. A loss detected only by pings has the same meaning.
+/// The [`LOST_STORAGE`] entry that stands for unidentified storage. A loss detected only by pings is treated in the
+/// same way.
 pub(crate) const ANY_STORAGE: &str = "*";
 
-/// The prefixes of the disks that other hosts can attach.
+/// The name prefixes of disks on shared storage, which other hosts can attach.
 pub(crate) const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
 
-/// The prefix of a disk of the host itself.
+/// The name prefix of a disk on the host's local storage.
 pub(crate) const LOCAL_DISK: &str = "local:";
 
 /// The prefix of a disk whose storage the agent cannot identify.
@@ -54,7 +56,8 @@ impl ProbeKind {
         }
     }
 
-    /// The prefix of the disks that such a service provides, if its protocol shows that.
+    /// Returns the name prefix of the disks that this kind of service provides. `None` if the probe's protocol does not
+    /// identify a disk type.
     pub(crate) fn disk_prefix(self) -> Option<&'static str> {
         match self {
             ProbeKind::Ceph => Some("rbd:"),
@@ -70,7 +73,8 @@ pub(crate) fn is_ping(name: &str) -> bool {
     ProbeKind::of(name) == ProbeKind::Ping
 }
 
-/// The group within which `storage_quorum` applies: all pings, all services of one scheme, or one path.
+/// Returns the name of the probe's backend. `storage_quorum` is evaluated separately for each backend. All pings form
+/// one backend, as do all services with the same scheme; each path is a backend of its own.
 pub(crate) fn backend(name: &str) -> &str {
     match ProbeKind::of(name) {
         ProbeKind::Ping => "ping",
@@ -79,7 +83,7 @@ pub(crate) fn backend(name: &str) -> &str {
     }
 }
 
-/// The machine that a probe addresses, as its name spells it. A path has none.
+/// Returns the host name or address of the probed server, as written in the probe's name. `None` for a path probe.
 pub(crate) fn server(name: &str) -> Option<&str> {
     match ProbeKind::of(name) {
         ProbeKind::Ping => Some(name),
@@ -98,7 +102,7 @@ pub(crate) fn is_shared(disk: &str) -> bool {
     SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
 }
 
-/// Whether an entry of an instance's `disks` depends on an entry of [`LOST_STORAGE`].
+/// Whether `disk`, an entry of an instance's `disks`, is on the storage `lost`, an entry of [`LOST_STORAGE`].
 pub(crate) fn depends_on(disk: &str, lost: &str) -> bool {
     match lost {
         ANY_STORAGE => is_shared(disk),
@@ -112,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_give_their_backend_server_and_address() {
+    fn backend_server_and_address_are_parsed_from_the_probe_name() {
         #[rustfmt::skip]
         let table = [
             ("10.0.0.1", "ping", Some("10.0.0.1"), Some("10.0.0.1")),
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn disks_match_by_prefix_only_after_a_colon() {
+    fn lost_storage_matches_disks_by_prefix_only_if_it_ends_with_a_colon() {
         for (disk, lost, depends) in [
             ("rbd:vms", "rbd:", true),
             ("rbd:vms", "nfs:", false),

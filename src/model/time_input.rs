@@ -1,4 +1,5 @@
-//! Parses the times that operators type: ISO 8601, systemd.time(7) and our own output.
+//! Parses times entered by operators, in ISO 8601 format, systemd.time(7) format or the format that this project
+//! prints.
 //!
 //! Pure: no I/O and no clock.
 
@@ -115,7 +116,7 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
     if text.len() > INPUT_BYTES_MAX {
         return Err(TimeError::Syntax);
     }
-    // Typeset manuals have a minus sign where the shell has a hyphen.
+    // Accept the Unicode minus sign, which replaces the hyphen in text copied from a typeset manual.
     let text = text.trim().replace('\u{2212}', "-");
     let now = now.ok_or(TimeError::Relative).and_then(|now| {
         Timestamp::from_microsecond(now.unix_micros()).map_err(|_| TimeError::OutOfRange)
@@ -140,7 +141,7 @@ fn parse(text: &str, now: Option<UtcTime>, direction: Direction) -> Result<UtcTi
 
 fn shifted(time: Timestamp, seconds: f64) -> Result<Timestamp, TimeError> {
     let shift = SignedDuration::try_from_secs_f64(seconds).ok();
-    // Rounding removes the error of the binary fraction.
+    // Round to microseconds to remove floating-point error.
     let shift = shift.and_then(|shift| shift.round(jiff::Unit::Microsecond).ok());
     let time = shift.and_then(|shift| time.checked_add(shift).ok());
     time.ok_or(TimeError::OutOfRange)
@@ -175,7 +176,7 @@ fn seconds_from_now(text: &str, direction: Direction) -> Option<Result<f64, Time
         let is_duration = unit.len() < duration.len()
             && duration.chars().all(is_plain)
             && unit.trim_start().starts_with(char::is_alphabetic)
-            // The basic format of ISO 8601, as in 20260301T0200Z.
+            // A `T` after the digits indicates an ISO 8601 basic-format time such as 20260301T0200Z, not a duration.
             && !unit.starts_with(['T', 't']);
         is_duration.then(|| systemd_duration(duration))?
     };
@@ -190,7 +191,8 @@ fn iso_duration(text: &str) -> Result<f64, TimeError> {
     Ok(duration.as_secs_f64())
 }
 
-/// Sums pairs of number and unit. Unlike jiff's parser, this accepts systemd's `M` and fractions of days.
+/// Parses a duration made of number and unit pairs, such as `1h 30min`, into seconds. Unlike jiff's parser, this
+/// accepts fractions of days and systemd's `M` unit for months.
 fn systemd_duration(mut text: &str) -> Result<f64, TimeError> {
     let mut total = 0.0;
     while !text.is_empty() {
@@ -331,13 +333,13 @@ mod tests {
 
     use super::*;
 
-    /// A Sunday.
+    /// Returns the fixed current time for these tests, which is on a Sunday.
     fn now() -> UtcTime {
         UtcTime::parse("2026-03-01T12:00:00").unwrap()
     }
 
     #[test]
-    fn parses_iso_8601_systemd_and_our_own_output() {
+    fn parses_iso_8601_systemd_and_displayed_time_formats() {
         let two = "2026-03-01T02:00";
         for (text, expected) in [
             ("now", "2026-03-01T12:00"),
@@ -389,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn the_direction_applies_only_to_unsigned_durations() {
+    fn default_direction_applies_only_to_unsigned_durations() {
         for (text, hours) in [("2h", 2.0), ("+2h", 2.0), ("-2h", -2.0), ("tomorrow", 12.0)] {
             let found = parse_time(text, now(), Direction::Future).unwrap();
             assert_eq!(found.seconds_since(now()), hours * 3600.0, "{text}");

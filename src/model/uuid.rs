@@ -2,11 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// UUIDs that vendors ship on many boards, besides those made of one repeated byte.
+/// Placeholder UUIDs that vendors ship on many mainboards. UUIDs made of one repeated byte are detected separately.
 const PLACEHOLDERS: [u128; 3] = [
     0x03000200_0400_0500_0006_000700080009,
     0x12345678_1234_5678_90ab_cddeefaabbcc,
-    // Dell, without a service tag.
+    // The UUID of Dell machines that have no service tag.
     0x4c4c4544_0000_2010_8020_80c04f202020,
 ];
 
@@ -16,7 +16,7 @@ pub fn uuid(bits: u128, version: u8) -> String {
     hyphenated((bits & !(0xf << 76) & !(0x3 << 62)) | version | (0x2 << 62))
 }
 
-/// 128 bits in the text form of a UUID, unchanged.
+/// Formats 128 bits as a hyphenated UUID, without setting the version and variant bits.
 pub(crate) fn hyphenated(bits: u128) -> String {
     let mut digits = [0; 32];
     let digits = base16ct::lower::encode_str(&bits.to_be_bytes(), &mut digits).unwrap_or_default();
@@ -28,7 +28,8 @@ pub(crate) fn hyphenated(bits: u128) -> String {
     text
 }
 
-/// Whether a system UUID identifies no machine. Compares sorted bytes, which covers every byte order.
+/// Whether a system UUID is a vendor placeholder that does not identify a machine. The bytes are sorted before
+/// comparison, so that a placeholder is recognised in any byte order.
 pub(crate) fn is_placeholder(bits: u128) -> bool {
     let sorted = |bits: u128| {
         let mut bytes = bits.to_be_bytes();

@@ -87,7 +87,8 @@ impl From<f64> for Value {
 
 /// Converts a double to `u32` if that is exact. Returns `None` for -0.0.
 pub fn as_count(number: f64) -> Option<u32> {
-    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)] // checked below
+    #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+    // The next lines verify that the cast was exact.
     let count = number as u32;
     f64::from(count).total_cmp(&number).is_eq().then_some(count)
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 use crate::model::UtcTime;
 
 /// Reads the monotonic clock, which measures intervals, timeouts and lateness.
-#[allow(clippy::disallowed_methods)] // the only permitted caller
+#[allow(clippy::disallowed_methods)] // This is the only permitted call to `Instant::now`.
 pub fn now() -> Instant {
     Instant::now()
 }
@@ -18,8 +18,9 @@ pub fn monotonic() -> Duration {
         .unwrap_or_default()
 }
 
-/// The time since boot, including any suspend, which the monotonic clock omits. A lease that expired while the
-/// machine slept must not look valid. `Duration::MAX` if it cannot be read, so that every deadline has passed.
+/// Returns the time since boot. Unlike the monotonic clock, this includes time spent suspended, so a lease that expired
+/// during a suspend does not look valid. If the clock cannot be read, returns `Duration::MAX`, which makes every
+/// deadline count as passed.
 #[cfg(feature = "decider")]
 #[doc(hidden)]
 pub fn uptime() -> Duration {
@@ -36,7 +37,7 @@ pub fn utc() -> UtcTime {
 
 /// Reads the wall clock as time since the Unix epoch, like the kernel's packet timestamps. Zero if the clock is set
 /// before 1970.
-#[allow(clippy::disallowed_methods)] // the only permitted caller
+#[allow(clippy::disallowed_methods)] // This is the only permitted call to `SystemTime::now`.
 pub fn wall() -> Duration {
     SystemTime::now()
         .duration_since(SystemTime::UNIX_EPOCH)

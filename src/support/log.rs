@@ -9,12 +9,12 @@ use parking_lot::Mutex;
 /// Minimum interval between log lines of the same kind and subject.
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// For each kind and subject, when a line was last logged and how many were suppressed since. Keys come from enums or
-/// the configuration, so the map stays small.
+/// Maps each kind and subject to the time of its last log line and the number of lines suppressed since then. Keys come
+/// from enums or the configuration, so the map stays small.
 type LastLogged = HashMap<(&'static str, String), (Instant, u64)>;
 
-/// Rate-limits log lines of this `kind` about `subject`. Returns the number of lines suppressed since the last one if
-/// this line should be logged, or `None` to suppress it.
+/// Rate-limits log lines of this `kind` about `subject`. Returns `None` if the line should be suppressed. Otherwise
+/// returns the number of lines suppressed since the last logged line.
 pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u64> {
     static LAST_LOGGED: LazyLock<Mutex<LastLogged>> = LazyLock::new(Mutex::default);
     let mut last_logged = LAST_LOGGED.lock();
@@ -34,8 +34,8 @@ pub fn now_and_then(kind: &'static str, subject: &str, now: Instant) -> Option<u
     }
 }
 
-/// Displays an error and its causes on one line. A cause is skipped if the preceding error's text already ends with it,
-/// as in some libraries.
+/// Displays an error and its causes on one line. Some libraries include the cause in the error's own message, so a
+/// cause is skipped if the preceding message already ends with it.
 pub struct Chain<'a>(pub &'a dyn std::error::Error);
 
 impl std::fmt::Display for Chain<'_> {

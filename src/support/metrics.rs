@@ -1,7 +1,8 @@
 //! Declares and renders Prometheus metrics.
 //!
-//! Each metric is declared with [`metrics!`] in the file that measures it, and each daemon lists those it serves.
-//! Label values come from enums or the configuration; only the fleet metrics use values received from the network.
+//! Each metric is declared with [`metrics!`] in the file that measures it, and each daemon lists the metrics that it
+//! serves. Label values come from enums or the configuration; only the fleet metrics use values received from the
+//! network.
 
 use std::collections::HashMap;
 use std::sync::{LazyLock, OnceLock};
@@ -20,7 +21,8 @@ pub type Gauge = Family<GaugeVec>;
 /// A histogram of durations or sizes.
 pub type Histogram = Family<HistogramVec>;
 
-/// A gauge of the seconds since an event last occurred, or since the series was initialised if it never did.
+/// A gauge that reports the seconds since an event last occurred. If the event has never occurred, it counts from the
+/// initialisation of the series.
 pub struct Age(Gauge);
 
 /// The metrics that a file declares.
@@ -106,7 +108,8 @@ impl Gauge {
         }
     }
 
-    /// Replaces all series whose first label is `first` with `series`, given as pairs of last label and value.
+    /// Replaces all series whose first label has the value `first`. Each entry of `series` gives the value of the last
+    /// label and the value of the gauge.
     pub fn show_all(&self, first: &str, series: &[(&str, f64)]) {
         for (last, value) in series {
             self.set(&[first, last], *value);
@@ -197,8 +200,9 @@ amounts! {
 pub trait Metric: Sync {
     /// Returns the metric's declaration.
     fn declaration(&self) -> &Declaration;
-    /// Initialises the series with these labels to 0. If one label remains and its values are declared, initialises one
-    /// series per value. Without this, an alert on a rate would miss the first event.
+    /// Initialises the series with these labels to 0, so that an alert on a rate does not miss the first event. If
+    /// `labels` omits only the last label and that label's possible values are declared, initialises one series for
+    /// each value.
     fn begin(&self, labels: &[(&str, &str)]);
     /// Removes every series that has all of these labels.
     fn forget(&self, labels: &[(&str, &str)]);
@@ -369,7 +373,8 @@ pub fn forget(lists: &[Metrics], labels: &[(&str, &str)]) {
     all.for_each(|metric| metric.forget(labels));
 }
 
-/// Held while metrics are rendered or updated as a group. Two daemons in one process share their common metrics.
+/// This lock is held while metrics are rendered or updated as a group. It is global because two daemons in one process
+/// share some metrics.
 static RENDER_LOCK: Mutex<()> = Mutex::new(());
 
 /// Runs `change` under the rendering lock, so that no scrape sees a partial update.
@@ -413,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_start_at_zero_gauges_when_set_and_forget_removes_both() {
+    fn begin_zeroes_counters_but_not_gauges_and_forget_removes_matching_series() {
         let took = [
             "took_seconds_bucket{le=\"1\"} 0",
             "took_seconds_bucket{le=\"+Inf\"} 0",

@@ -28,7 +28,7 @@ pub(crate) fn sanitize(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
 
-/// Maximum displayed age, in days. Longer ages are capped at these 27 years, so that they fit their column.
+/// Maximum displayed age, in days (about 27 years). Longer ages are capped so that they fit their column.
 const AGE_DAYS_MAX: f64 = 9999.0;
 
 /// Pads the text with spaces to `width` columns.
@@ -51,8 +51,8 @@ pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, serde_json::
     Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
 }
 
-/// Escapes the unprintable characters in JSON text. Outside its strings, JSON contains none but newlines, which are
-/// kept.
+/// Escapes the unprintable characters in JSON text. Newlines are kept, because they are the only unprintable characters
+/// that occur outside JSON strings.
 pub(crate) fn escaped(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
@@ -81,7 +81,7 @@ pub(crate) fn age(seconds: f64) -> String {
     let sign = if seconds <= -0.05 { "-" } else { "" };
     let seconds = seconds.abs();
     let (minutes, hours, days) = (seconds / 60.0, seconds / 3600.0, seconds / 86_400.0);
-    // Each threshold is the value at which rounding would reach the next format.
+    // Each threshold is just below a round number, so that a value that would round up to it uses the next format.
     let amount = if seconds < 9.95 {
         format!("{seconds:.1} s")
     } else if seconds < 119.5 {
@@ -114,8 +114,8 @@ pub(crate) fn is_unprintable(character: char) -> bool {
         )
 }
 
-/// Returns a hint to append to a parse error if the file contains copy-and-paste artefacts from a web page, or else an
-/// empty string.
+/// Returns a hint to append to a parse error if the file contains artefacts of copying from a web page. Otherwise
+/// returns an empty string.
 pub(crate) fn paste_hint(file: &str) -> String {
     let found = (1..)
         .zip(file.lines())
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_measures_terminal_display_width() {
+    fn text_width_is_measured_in_terminal_columns() {
         for (text, expected) in [
             ("node", 4),
             ("żółw", 4),

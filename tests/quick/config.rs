@@ -1,5 +1,5 @@
-//! Tests configuration loading with the shipped samples, the original deployment's files, and invalid or questionable
-//! files with their exact expected messages.
+//! Tests configuration loading with the shipped sample files and the files of the original Ceilometer deployment.
+//! Invalid and questionable files are checked against their exact expected messages.
 
 use std::fs;
 use std::net::IpAddr;
@@ -105,7 +105,7 @@ fn is_hidden(spec: &OptionSpec) -> bool {
         || matches!(spec.group, "dispatcher_gnocchi" | "service_credentials")
 }
 
-/// Returns the sample with a missing option appended to its section.
+/// Returns the text of the sample file with the option `spec` appended to its section.
 fn with_option(sample: &str, spec: &OptionSpec) -> String {
     let header = format!("\n[{}]\n", spec.group);
     let start = sample.find(&header).expect("a section") + header.len();
@@ -219,7 +219,8 @@ fn paths(pipeline: &Pipeline) -> Vec<&str> {
 
 // ------------------------------------------------------------------ the original deployment
 
-/// Loads a published file of the original deployment. Its secret is an error unless `allow_weak_secret` is set.
+/// Loads a configuration file that was published with the original Ceilometer deployment. Its secret is publicly known,
+/// so the file loads only if `allow_weak_secret` is set.
 fn load_original(name: &str) -> Loaded {
     let original = fixture(name);
     let problems = load_one(&original).unwrap_err().to_string();
@@ -283,7 +284,7 @@ fn original_collector_config_loads_once_its_weak_secret_is_allowed() {
     assert_eq!(mysql.database, "ceilometer");
 }
 
-/// Each case is an invalid value in a shared `ceilometer.conf`, with the programs that do not use the option.
+/// Each case gives an invalid setting in a shared `ceilometer.conf`, and the programs that do not use that option.
 #[test]
 fn errors_in_unused_options_do_not_prevent_startup() {
     let both = [Purpose::Agent, Purpose::Collector];
@@ -326,7 +327,7 @@ fn errors_in_unused_options_do_not_prevent_startup() {
 }
 
 #[test]
-fn ceilometer_options_behave_as_in_ceilometer() {
+fn inherited_options_have_the_same_effect_as_in_ceilometer() {
     let database = |lines: &str| settings(lines).database.connection;
     let own = "[database]\nconnection = mysql://c:p@a/x\n";
     let metering = "metering_connection = mysql://c:p@b/x\n";
@@ -370,7 +371,7 @@ fn ceilometer_options_behave_as_in_ceilometer() {
 }
 
 #[test]
-fn the_original_pipeline_works_unchanged() {
+fn original_deployment_pipeline_loads_without_changes() {
     let yaml = fixture("original_pipeline.yaml");
     let (pipeline, warnings) = parse(Path::new("pipeline_ha.yaml"), &yaml, true).unwrap();
     assert_eq!(lines(&warnings), "");
@@ -519,7 +520,7 @@ fn defaults_apply_without_any_file() {
 }
 
 #[test]
-fn every_setting_can_be_set() {
+fn non_default_option_values_are_parsed_into_settings() {
     let settings = settings(
         "[DEFAULT]\nhost = a\nsample_source = b\npolling_namespaces = central,compute,central\n\
          debug = on\nverbose = 0\nuse_stderr = no\nlog_file = x.log\nlog_dir = /var/log\n\
@@ -716,7 +717,7 @@ fn relative_paths_are_resolved_against_their_config_file() {
 // ------------------------------------------------------------------ layers and substitution
 
 #[test]
-fn later_files_override_earlier_ones_and_variables_override_all() {
+fn later_files_override_earlier_ones_and_environment_overrides_files() {
     let files = [
         text(
             "a",
@@ -748,7 +749,7 @@ fn deprecated_name_in_a_later_file_overrides_the_current_name() {
 }
 
 #[test]
-fn messages_name_the_environment_variable() {
+fn problems_in_environment_variables_are_reported_with_the_variable_name() {
     let environment = |name: &str, value: &str| [(name.to_owned(), value.to_owned())];
     let problems = load(
         Purpose::Everything,

@@ -235,7 +235,8 @@ fn files_rejected_by_oslo_config_are_also_rejected() {
     }
 }
 
-/// Checks each intended difference against both parsers, and that `docs/reference/configuration.md` lists it.
+/// Checks that both parsers behave as each intended difference states, and that `docs/reference/configuration.md` lists
+/// the difference.
 #[test]
 fn differences_from_oslo_config_are_documented() {
     let cases: Vec<Case> = DIFFERENCES
@@ -406,7 +407,8 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
     };
     let (minimum, maximum) = (*spec.range.start(), *spec.range.end());
     match (spec.name, spec.form) {
-        // Options that others refer to contain no references, to avoid cycles. `user` must not be empty.
+        // Other options refer to these options, so their values contain no `$` references, which avoids cycles. `user`
+        // is here because it must not be empty.
         ("host" | "sample_source" | "cluster" | "user", _) => word.boxed(),
         ("rabbit_host", _) => "[a-z]{1,6}".boxed(),
         ("syslog_log_facility", _) => one_of(&["LOG_USER", "local6", "Daemon"]),
@@ -479,8 +481,9 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
 
 /// Generates an assignment under an option's current or deprecated name, with its section.
 fn an_assignment() -> impl Strategy<Value = (String, String)> {
-    // Skip options that random values would make invalid: plug-in names must be unique across files, `require_proof`
-    // needs keys, oslo.config has no type for the address list in `proxies`, and Gnocchi needs its URLs.
+    // Skip the options for which random values would be invalid. Plug-in names must be unique across files,
+    // `require_proof` needs host keys, and Gnocchi needs valid URLs. oslo.config also has no type for the address list
+    // in `proxies`.
     let settable: Vec<&'static OptionSpec> = OPTIONS
         .iter()
         .filter(|spec| {

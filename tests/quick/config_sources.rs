@@ -23,8 +23,8 @@ fn secret_text(path: &str, text: &[u8]) -> SecretText {
     }
 }
 
-/// Loads one file with credentials and variables. `secret` stands in for every secret file that the configuration
-/// names.
+/// Loads one configuration file together with credentials and environment variables. `secret` is used as the contents
+/// of every secret file that the configuration names.
 fn load_with(
     text: &str,
     credentials: &[SecretText],
@@ -80,7 +80,7 @@ fn repeated_options_keep_their_order_and_origin_across_many_files() {
         files.push(ConfigText { path, text });
     }
     let values = |environment: &[(String, String)]| {
-        // A collector tolerates more plug-ins than an agent may run.
+        // Load as a collector, because an agent would reject this many plug-ins.
         let loaded = load(Purpose::Collector, &files, environment, "n", false).unwrap();
         Vec::from_iter(loaded.options.into_iter().map(|it| (it.shown, it.origin)))
     };
@@ -93,7 +93,7 @@ fn repeated_options_keep_their_order_and_origin_across_many_files() {
 }
 
 #[test]
-fn dots_and_subscripts_in_names_are_not_paths() {
+fn dots_and_subscripts_in_option_names_are_not_parsed_as_nested_keys() {
     let text = "[DEFAULT]\nhost = $cors.subdomain\n[cors]\nsubdomain = a\nsubdomain[3] = b\n\
                 [cors.subdomain]\nallowed_origin = c\n";
     let loaded = load_with(text, &[], &[], &secret_text("", b"")).unwrap();
@@ -154,7 +154,7 @@ fn sqlite_path_in_a_secret_file_is_relative_to_that_file() {
 }
 
 #[test]
-fn secret_file_errors_are_reported_at_the_file_option() {
+fn secret_file_errors_are_reported_at_the_option_that_names_the_file() {
     let broken = |found| SecretText {
         path: PathBuf::new(),
         found,
@@ -589,7 +589,7 @@ fn check_config_reports_when_all_options_are_default() {
 }
 
 #[test]
-fn a_program_reads_directories_credentials_and_secrets() {
+fn agent_reads_config_directories_credentials_and_secret_files() {
     let site = Site::new("[compute]\nping_count = 1\ncluster = a\n");
     site.write(
         "conf.d/10.conf",

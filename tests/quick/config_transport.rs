@@ -56,7 +56,8 @@ const URLS: &[&str] = &[
 /// URLs that oslo.messaging accepts but this project rejects, because they can never reach a broker.
 const ACCEPTED_ONLY_BY_OSLO: &[&str] = &["rabbit://u:p@h:0/v", "rabbit://u:p@a b/v"];
 
-/// A valid URL that fails in oslo.messaging, which does not re-escape the password's `/` for its RabbitMQ client.
+/// A valid URL that only oslo.messaging fails on, because it does not re-escape the `/` in the password before passing
+/// it to its RabbitMQ client.
 const REJECTED_ONLY_BY_OSLO: &str = "rabbit://u:p%2Fq@h/v";
 
 fn read(url: &str, more: &str) -> Result<Loaded, Problems> {
@@ -104,7 +105,8 @@ fn urls_resolve_to_the_same_brokers_as_in_oslo_messaging() {
         .chain(ACCEPTED_ONLY_BY_OSLO)
         .chain([&REJECTED_ONLY_BY_OSLO])
         .map(|url| (*url).to_owned())
-        // Remove `%`, because kombu decodes a virtual host once more than oslo.messaging encodes it.
+        // Remove `%` from generated URLs, because oslo.messaging and kombu together percent-decode the virtual host one
+        // time too many.
         .chain((0..GENERATED).map(|_| {
             strategy
                 .new_tree(&mut runner)

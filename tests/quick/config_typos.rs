@@ -119,7 +119,8 @@ fn assert_found(problems: &[Problem], line: usize, word: &str, typed: &str) {
     );
 }
 
-/// `host_key_file` is a typo of `host_keys_file`, but also a real option, so the message suggests its section instead.
+/// Whether the typo is itself an option of another section. `host_key_file` is such a typo of `host_keys_file`, so the
+/// message suggests the other section and not a corrected name.
 fn is_of_another_section(typo: &str) -> bool {
     typo == "host_key_file"
 }
@@ -228,7 +229,7 @@ fn malformed_header_gets_the_correct_suggestion() {
 }
 
 #[test]
-fn options_after_a_malformed_header_do_not_join_the_previous_section() {
+fn options_after_a_malformed_header_are_not_added_to_the_previous_section() {
     for header in ["[database", "database]"] {
         let text = format!("[publisher]\n{header}\ntelemetry_secret = 1\n");
         let file = ConfigText {

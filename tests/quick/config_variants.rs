@@ -50,7 +50,7 @@ fn run(program: &str, args: &[&str], text: &str, pipeline: &str) -> Output {
 }
 
 #[test]
-fn example_secrets_warn_at_start_and_fail_when_strict() {
+fn example_secret_is_a_warning_by_default_and_an_error_in_strict_mode() {
     for secret in EXAMPLE_SECRETS {
         let text = format!("[publisher]\ntelemetry_secret = {secret}\n");
         for message in [
@@ -69,7 +69,7 @@ fn example_secrets_warn_at_start_and_fail_when_strict() {
 }
 
 #[test]
-fn doctor_fails_an_example_secret_unless_it_is_allowed() {
+fn doctor_reports_an_example_secret_as_a_failure_unless_it_is_allowed() {
     for (secret, allow, expected) in [
         (EXAMPLE_SECRETS[0], "no", Some("fail")),
         (EXAMPLE_SECRETS[1], "Yes", Some("warn")),
@@ -89,7 +89,7 @@ fn doctor_fails_an_example_secret_unless_it_is_allowed() {
 }
 
 #[test]
-fn an_inline_comment_warns_and_stays_in_the_value() {
+fn inline_comment_causes_a_warning_and_remains_part_of_the_value() {
     for text in [
         "[DEFAULT]\nhost = a  # note",
         "[DEFAULT]\nhost = a#note",

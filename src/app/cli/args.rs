@@ -38,8 +38,8 @@ pub struct ConfigArgs {
 }
 
 impl ConfigArgs {
-    /// Uses the built-in defaults instead of the system-wide file. Files named on the command line override them.
-    /// `Program` is the parser that these options came from.
+    /// Replaces the system-wide configuration file with the built-in defaults. Files named on the command line still
+    /// override the defaults. `Program` is the clap parser that produced these options.
     pub fn use_defaults<Program: CommandFactory>(&mut self) {
         if !names_a_file::<Program>() {
             self.config_file.clear();

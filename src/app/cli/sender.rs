@@ -95,8 +95,8 @@ impl CommandPublishers {
         &self.path
     }
 
-    /// Simulates another host from here on: signs with `signing`, and sends datagrams for loopback destinations from
-    /// `source`.
+    /// Makes all later sends appear to come from another host. Readings are signed with `signing`, and datagrams to a
+    /// loopback destination use `source` as their source address.
     pub(crate) fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
         self.signing.set(signing.clone());
         for transport in &mut self.transports {
@@ -111,7 +111,7 @@ impl CommandPublishers {
         self.send_together(std::slice::from_ref(batch), stop);
     }
 
-    /// Sends polls that an agent would have finished at the same time.
+    /// Sends several polls together, as an agent does when they finish at the same time.
     pub(crate) fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
         for transport in &mut self.transports {
             self.sent.lock().given += polls.iter().map(|poll| poll.len()).sum::<usize>();
@@ -133,7 +133,8 @@ impl CommandPublishers {
         }
     }
 
-    /// Returns the compact frame for these polls, if they fit in exactly one and the only publisher is UDP.
+    /// Encodes the polls as one compact frame. Returns `None` unless they fit in exactly one frame and the only
+    /// publisher is UDP.
     pub(crate) fn single_frame(&self, polls: &[Batch]) -> Option<Datagram> {
         match self.transports.as_slice() {
             [Transport::Udp(publisher)] => publisher.single_frame(polls),

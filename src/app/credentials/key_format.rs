@@ -2,7 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! The version is a comment, so that releases which predate it can read the file. A file without it has format 1.
+//! The version is written as a comment line, so that older releases can still read the file. A file without a version
+//! line has format 1.
 
 use crate::transport::wire::keys::KeysError;
 
@@ -24,7 +25,7 @@ pub(super) fn check_version(text: &str) -> Result<(), KeysError> {
     Ok(())
 }
 
-/// Prepends the version line unless there is one.
+/// Prepends the version line unless the text already has one.
 pub(super) fn with_version(text: &str) -> String {
     match versions(text).next() {
         Some(_) => text.to_owned(),

@@ -30,8 +30,8 @@ pub(crate) struct Keys {
 }
 
 impl Keys {
-    /// Loads the configured keys that this program uses. For an agent, also checks that the host name is valid and not
-    /// generic.
+    /// Loads the configured keys that this program uses. For an agent, also checks that the host name is valid and is
+    /// not a generic name such as `localhost`.
     pub(crate) fn load(settings: &Settings, scope: Scope) -> Result<Self, DaemonError> {
         let mut keys = Keys::default();
         let observes = matches!(scope, Scope::Agent | Scope::Everything);

@@ -1,7 +1,7 @@
 //! Provides the telemetry secret, generating a local one if none is configured.
 //!
-//! There is no default secret. A generated one works for an agent and a collector that share a state directory.
-//! Between hosts it fails closed: the collector rejects what it cannot verify.
+//! There is no default secret. A generated secret works only if the agent and the collector share a state directory. On
+//! separate hosts their secrets differ, so the collector rejects the agent's readings.
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Read, Write};
@@ -34,7 +34,8 @@ pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonErro
     known_secret(settings)
 }
 
-/// Returns the configured secret, or else an existing locally generated one. For commands, which must not create one.
+/// Returns the configured secret, or else the locally generated secret if it exists. One-shot commands use this
+/// function because they must not generate a secret.
 pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if let Some(secret) = &settings.publisher.telemetry_secret {
         return Ok(secret.clone());

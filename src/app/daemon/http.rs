@@ -21,8 +21,8 @@ use crate::app::health::{self, Health};
 /// Maximum number of concurrent connections, far more than scrapers, monitors and operators need. At the limit, a new
 /// connection closes the oldest, which is probably idle.
 const CONNECTIONS_MAX: usize = 32;
-/// Maximum lifetime of a connection. A response takes milliseconds and closes it, so this disconnects only clients that
-/// send or read too slowly.
+/// Maximum lifetime of a connection. A request is normally answered and its connection closed within milliseconds, so
+/// this limit affects only clients that send or read too slowly.
 const CONNECTION_LIMIT: Duration = Duration::from_secs(10);
 /// Delay after a failed `accept`, for example when out of file descriptors.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -16,9 +16,9 @@ use crate::app::{DaemonError, Stop};
 use crate::model::closed_list;
 use crate::support::clock;
 
-/// Timeout for taking the lock. If the disk is slower, startup continues without it.
+/// Timeout for taking the lock. If the disk does not respond in time, startup continues without the lock.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
-/// How long to wait for an exiting predecessor to release the lock, as during a quick restart.
+/// How long to wait for the previous daemon process to exit and release the lock, for example during a quick restart.
 const PREDECESSOR_LIMIT: Duration = Duration::from_secs(1);
 const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -87,8 +87,9 @@ pub(crate) fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
     Ok(holder_in(&locks, inode, &recorded_pid))
 }
 
-/// Finds the holder of an inode's lock in the text of `/proc/locks`. Some file systems report different inode numbers
-/// there, so it falls back to the PID in the lock file if that process holds any `flock`.
+/// Finds the PID that holds the lock on `inode`, given the text of `/proc/locks`. On some file systems, that file shows
+/// a different inode number than `stat`. The fallback is therefore the PID recorded in the lock file, provided that
+/// this process holds any `flock`.
 fn holder_in(locks: &str, inode: u64, recorded_pid: &str) -> Option<u32> {
     let held: Vec<(u32, u64)> = locks
         .lines()
@@ -130,7 +131,8 @@ fn try_lock(path: &Path) -> Result<Flock<File>, LockError> {
     }
 }
 
-/// Opens the lock file, read-only if it exists. That suffices for `flock` and works on a read-only disk.
+/// Opens or creates the lock file. An existing file is opened read-only, which suffices for `flock` and works on a
+/// read-only disk.
 fn open(path: &Path) -> io::Result<File> {
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn uncreatable_lock_file_gives_an_unknown_result() {
+    fn lock_state_is_unknown_if_the_lock_file_cannot_be_created() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("file");
         fs::write(&file, "").unwrap();

@@ -43,8 +43,8 @@ pub(crate) fn keep_files_private() {
     umask(Mode::S_IWGRP | Mode::S_IRWXO);
 }
 
-/// Unless allowed, disables core dumps and inspection by other processes of the same user, because memory holds
-/// secrets. A failure is only a warning, so that monitoring continues.
+/// Unless `is_allowed` is set, disables core dumps and prevents other processes of the same user from inspecting this
+/// process. The reason is that its memory holds secrets. A failure is only a warning, so that monitoring continues.
 fn allow_dumps(is_allowed: bool) {
     let limited = if is_allowed {
         Ok(())
@@ -58,8 +58,9 @@ fn allow_dumps(is_allowed: bool) {
     }
 }
 
-/// Locks current and future pages as they are faulted in. Without `MCL_ONFAULT`, every thread stack and reserved arena
-/// would be committed at once. Skipped under a finite limit, which could make later allocations fail.
+/// Locks current and future memory pages as they are faulted in. Without `MCL_ONFAULT`, every thread stack and reserved
+/// arena would be committed at once. Locking is skipped if a finite `RLIMIT_MEMLOCK` applies, because later allocations
+/// could then fail.
 fn lock_memory() {
     if !may_lock() {
         tracing::info!(

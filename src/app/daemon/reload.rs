@@ -94,7 +94,7 @@ impl Reloads {
     ) -> Result<Self, DaemonError> {
         accepted(0);
         let failure = Arc::default();
-        // A capacity of one coalesces all requests made during a reload into one further reload.
+        // With a capacity of one, all requests that arrive during a reload are coalesced into one additional reload.
         let (requests, queue) = sync_channel(1);
         let reloader = Reloader {
             requests: requests.clone(),
@@ -123,7 +123,7 @@ impl Reloads {
         }
     }
 
-    /// Wraps a daemon's health so that a failed reload also makes it not ready.
+    /// Wraps a daemon's health so that the daemon also reports "not ready" after a failed reload.
     pub(crate) fn watch(&self, daemon: Arc<dyn Health>) -> Arc<dyn Health> {
         Arc::new(HealthWithReloads {
             daemon,
@@ -136,13 +136,14 @@ impl Reloads {
 struct Reloader {
     queue: Receiver<Request>,
     requests: SyncSender<Request>,
-    /// A token whose reference count is the number of file-reading threads, plus one for the reloader.
+    /// Counts the file-reading threads. Each thread holds a clone, so the reference count is their number plus one.
     alive: Arc<()>,
     reader: Reader,
     configuration: Configuration,
     /// The digest of the pipeline file at the last load.
     digest: PipelineDigest,
-    /// A weak reference, because the log is flushed when the daemon drops the last strong one at exit.
+    /// The log guard. The reference is weak because the log is flushed at exit, when the daemon drops the last strong
+    /// reference.
     log: Weak<LogGuard>,
     service: Arc<Service>,
     parts: Vec<Arc<dyn Part>>,
@@ -251,15 +252,16 @@ impl Reloader {
         Ok(change)
     }
 
-    /// Whether the pipeline file's digest differs from that of the last load. A failed or timed-out read yields no
-    /// digest, and a read that completes late requests a reload.
+    /// Whether the pipeline file's digest has changed since the last load. A read that fails or times out counts as
+    /// having no digest. If a timed-out read completes later, it requests a reload.
     fn pipeline_changed(&self) -> bool {
         let running = self.configuration.clone();
         let digest = self.within_limit(move || pipeline_digest(&running.settings));
         digest.ok().flatten() != self.digest
     }
 
-    /// Runs `work` in a thread and waits at most `LOAD_LIMIT`. Work that finishes later requests a reload.
+    /// Runs `work` in a thread and waits at most `LOAD_LIMIT` for the result. If `work` finishes after that timeout,
+    /// its thread requests another reload.
     fn within_limit<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
@@ -273,7 +275,7 @@ impl Reloader {
         let begun = clock::now();
         let answer = within("config-load", LOAD_LIMIT, move || {
             let done = work();
-            // Release the count before returning the result, so that a finished thread does not count as blocked while
+            // Drop the `alive` token before returning the result, so that this thread is not counted as blocked while
             // it exits.
             drop(alive);
             if clock::now() - begun >= LOAD_LIMIT {

@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn a_status_is_one_line() {
+    fn status_message_is_joined_into_one_line() {
         assert_eq!(status(&["a\nb".into(), "c".into()]), "stuck: a; b; c");
         assert_eq!(status(&[]), "running");
     }

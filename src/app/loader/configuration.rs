@@ -1,6 +1,7 @@
-//! Loads the settings, the keys and the components' own files together, at startup and on each reload.
+//! Loads the settings, the host keys and any component-specific files together, at startup and on each reload.
 //!
-//! A program tells its [`Reader`] which files it has, so this module depends on none of the programs.
+//! Each program gives its [`Reader`] the functions that load its own files, so this module depends on none of the
+//! programs.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -16,17 +17,18 @@ use crate::config::pipeline::{self, Pipeline};
 use crate::config::{AllSettings, Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
 use crate::model::Secret;
 
-/// Loads the pipeline and appends its warnings. The flag is `--strict`.
+/// A function that loads the pipeline and appends its warnings to the list. The `bool` argument is the `--strict` flag.
 #[cfg(feature = "agent")]
 type PipelineLoader = fn(&AllSettings, bool, &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
 
-/// Loads a component's files and appends their warnings.
+/// A function that loads a component's files and appends their warnings to the list.
 type FilesLoader =
     fn(&AllSettings, &Draft, &mut Vec<Problem>) -> Result<Arc<dyn ComponentFiles>, DaemonError>;
 
-/// The contents of files that only one component understands. An error in them rejects the whole configuration.
+/// The parsed contents of files that only one component uses. An error in these files invalidates the whole
+/// configuration.
 pub(crate) trait ComponentFiles: Any + Send + Sync {
-    /// Names what differs from the previous load.
+    /// Lists the changes in these files since the previous load.
     fn changes_since(&self, previous: &Configuration) -> Vec<String>;
 }
 
@@ -63,7 +65,7 @@ pub(crate) struct Configuration {
 }
 
 impl Configuration {
-    /// The files that [`Reader::with_files`] loaded, if they have this type.
+    /// Returns the files loaded by the [`Reader::with_files`] function, if they are of type `F`.
     pub(crate) fn files<F: ComponentFiles>(&self) -> Option<&F> {
         let files: &dyn Any = self.files.as_deref()?;
         files.downcast_ref()
@@ -86,7 +88,7 @@ impl Reader {
         }
     }
 
-    /// A reader of this file that ignores the environment.
+    /// Creates a reader that loads only `file` and ignores environment variables.
     pub(crate) fn for_file_only(file: PathBuf, scope: Scope) -> Self {
         let args = ConfigArgs {
             config_file: vec![file],
@@ -100,7 +102,7 @@ impl Reader {
         }
     }
 
-    /// Also loads the agent's pipeline.
+    /// Sets the function that loads the agent's pipeline.
     #[cfg(feature = "agent")]
     pub(crate) fn with_pipeline(self, load_pipeline: PipelineLoader) -> Self {
         Reader {
@@ -109,7 +111,7 @@ impl Reader {
         }
     }
 
-    /// Also loads a component's own files.
+    /// Sets the function that loads a component's own files.
     pub(crate) fn with_files(self, load: FilesLoader) -> Self {
         Reader {
             load_files: Some(load),
@@ -162,7 +164,7 @@ impl Reader {
         Ok((new, change))
     }
 
-    /// Loads the files that the settings refer to: keys, pipeline and a component's own.
+    /// Loads the files that the settings refer to: the host keys, the pipeline and any component-specific files.
     fn complete(&self, loaded: Loaded) -> Result<Configuration, DaemonError> {
         let Loaded {
             mut settings,

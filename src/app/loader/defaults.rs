@@ -41,7 +41,8 @@ pub(crate) fn user_state_path() -> io::Result<String> {
     }
 }
 
-/// The HTTP endpoints and the publisher use loopback by default; the UDP socket has to be restricted to it.
+/// Returns the text of the built-in configuration. It restricts the collector's UDP socket to loopback; the HTTP
+/// endpoints and the publisher already use loopback by default.
 fn configuration() -> io::Result<String> {
     Ok(format!(
         "[DEFAULT]\n\

@@ -33,8 +33,8 @@ pub fn load_settings(args: &ConfigArgs, scope: impl Into<Scope>) -> Result<Loade
     Ok(loaded)
 }
 
-/// Loads and validates the configuration without printing anything. In increasing precedence: files in the order given,
-/// files in directories, systemd credentials, and the environment.
+/// Loads and validates the configuration without printing anything. The sources, in increasing order of precedence, are
+/// the `--config-file` files, the `--config-dir` files, systemd credentials and environment variables.
 pub(super) fn load(
     args: &ConfigArgs,
     scope: Scope,
@@ -79,8 +79,8 @@ pub(crate) fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
     paths.iter().map(|path| read(path)).collect()
 }
 
-/// Returns the broker settings, or an error if they are invalid. Their problems were only warnings at load time, before
-/// it was known that the broker is needed.
+/// Returns the broker settings, or an error if they are invalid. Invalid broker settings cause only warnings at load
+/// time, when it is not yet known whether the program needs the broker.
 pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, DaemonError> {
     if settings.broker.is_usable {
         return Ok(Arc::new(settings.broker.clone()));
@@ -121,7 +121,8 @@ pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
         return Ok(ConfigText { path, text });
     }
     let bytes = read_bounded(path, FILE_BYTES_MAX).map_err(|error| read_error(path, error))?;
-    // Decode lossily: an invalid byte in a comment must not prevent monitoring. One in a value is reported later.
+    // Decode lossily, because an invalid byte in a comment must not prevent monitoring. An invalid byte in a value is
+    // reported later.
     let text = decode_text(bytes);
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     Ok(ConfigText { path, text })
@@ -137,7 +138,7 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>>
     Ok(bytes)
 }
 
-/// Decodes a text file as any editor may have saved it: UTF-8 or UTF-16, with any line ending.
+/// Decodes a text file from UTF-8 or UTF-16, and converts all line endings to LF.
 pub(crate) fn decode_text(bytes: Vec<u8>) -> String {
     String::from_utf8_lossy(&as_utf8(bytes))
         .replace("\r\n", "\n")

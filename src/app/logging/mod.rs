@@ -37,7 +37,7 @@ use super::{DaemonError, output};
 use crate::config::LogSettings;
 use crate::support::clock;
 
-/// Timeout for opening the log file at startup. After it, startup continues and the file is opened once the disk
+/// Timeout for opening the log file at startup. On timeout, startup continues and the file is opened once the disk
 /// responds.
 const OPEN_LIMIT: Duration = Duration::from_secs(1);
 /// Total time allowed at exit for all destinations to write their queued lines.
@@ -165,8 +165,8 @@ struct Recorder {
 
 impl<S: Subscriber> Layer<S> for Recorder {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
-        // Drop lapin's events. It also returns its connection errors, which the caller logs once, and it would log the
-        // entire body of a returned message.
+        // Drop the events of lapin, the AMQP client. Its connection errors are also returned to the caller, which logs
+        // them once. In addition, lapin would log the entire body of any message that the broker returns.
         if event.metadata().target().starts_with(BROKER_CLIENT) {
             return;
         }
@@ -185,8 +185,8 @@ fn level_of(settings: &LogSettings) -> LevelFilter {
     }
 }
 
-/// Returns the error if the log file cannot be opened. This is not fatal: the writer thread keeps retrying, and lines
-/// are queued while there is room.
+/// Tries to open the log file, and returns the error if that fails. A failure is not fatal: the writer thread keeps
+/// retrying, and lines are queued while there is room.
 fn try_open(path: &Path) -> Option<String> {
     let path = path.to_owned();
     let opened = within("log file", OPEN_LIMIT, move || file::open(&path));
@@ -233,7 +233,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn log_level_follows_the_latest_settings() {
+    fn log_level_can_be_changed_at_runtime() {
         let mut settings = LogSettings::default();
         let queue = Arc::new(Queue::default());
         let (filter, level) = reload::Layer::new(level_of(&settings));

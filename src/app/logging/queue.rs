@@ -10,8 +10,8 @@ use super::record::Record;
 use crate::support::clock;
 use crate::support::metrics::metrics;
 
-/// Maximum number of lines (a few megabytes) queued for a slow disk or a full pipe. Further lines are dropped, so that
-/// logging never delays a probe.
+/// Maximum number of lines queued for a slow disk or a full pipe; this amounts to a few megabytes. Additional lines are
+/// dropped, so that logging never delays a probe.
 pub(super) const LINES_MAX: usize = 16_384;
 
 metrics! {
@@ -26,7 +26,7 @@ metrics! {
 pub(super) enum Entry {
     /// A record to write.
     Line(Arc<Record>),
-    /// A marker for this many lines that were dropped at this position.
+    /// A marker that holds the number of lines dropped at this position.
     Lost(u64),
 }
 
@@ -71,7 +71,8 @@ impl Queue {
         LOST.inc(&[self.destination]);
     }
 
-    /// Waits for the next entry, at most until `until`. Calling it marks the previous entry as written.
+    /// Waits for the next entry, or returns `None` at the deadline `until`. Each call also marks the previous entry as
+    /// written.
     pub(super) fn next(&self, until: Instant) -> Option<Entry> {
         let mut inner = self.inner.lock();
         if std::mem::take(&mut inner.is_writing) {
@@ -133,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn flush_times_out_on_a_hung_writer_and_skips_a_failing_one() {
+    fn flush_times_out_if_the_writer_hangs_and_returns_at_once_if_it_fails() {
         let queue = Queue::default();
         queue.push(Arc::new(Record::lost(0, UtcTime::from_unix_micros(0))));
         let soon = clock::now() + Duration::from_millis(20);

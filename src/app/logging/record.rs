@@ -10,8 +10,8 @@ use tracing::{Event, Level};
 
 use crate::model::UtcTime;
 
-/// Maximum size of a message or field value; longer text is truncated. With the queue length, it bounds the memory that
-/// a stalled destination uses.
+/// Maximum size of a message or field value; longer text is truncated. Together with the queue length limit, this
+/// bounds the memory that a stalled destination uses.
 const TEXT_BYTES_MAX: usize = 4096;
 
 /// The format of log lines.

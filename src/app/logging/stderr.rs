@@ -9,8 +9,8 @@ use nix::sys::stat::fstat;
 use super::record::{Form, Record};
 use super::stream::Stream;
 
-/// Writes to a duplicate of the stderr descriptor. The standard library's handle has a lock, which a blocked write
-/// would hold against all other threads.
+/// Writes log records to a duplicate of the stderr descriptor. The standard library's stderr handle is avoided because
+/// it has a lock: one blocked write would block every other thread that prints.
 pub(super) struct Stderr {
     to: Option<File>,
     form: Form,

@@ -9,7 +9,8 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    /// Writes a line. After an error, the next call resumes at the same position, so it must be for the same line.
+    /// Writes a line. After an error, the next call resumes where this one stopped, so the caller must retry with the
+    /// same line.
     pub(super) fn write(
         &mut self,
         to: &mut impl Write,

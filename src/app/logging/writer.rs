@@ -28,7 +28,8 @@ pub(super) fn start(
                 None => continue,
             };
             while let Err(error) = write(&record) {
-                // Log the first failure. It reaches the other destinations, and this one once it recovers.
+                // Log only the first failure. The message goes to the other destinations, and also to the failed
+                // destination once it recovers.
                 if queue.mark_failing() {
                     tracing::error!(destination = name, %error, "failed to write to log destination; queueing lines");
                 }

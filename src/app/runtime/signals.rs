@@ -39,7 +39,8 @@ impl ShutdownSignals {
     }
 }
 
-/// Returns a [`Stop`] that SIGTERM or SIGINT sets, for programs that work on threads.
+/// Returns a [`Stop`] flag that is set on SIGTERM or SIGINT. Intended for programs that use threads instead of async
+/// tasks.
 pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
     let (end, stop) = (ShutdownSignals::listen(runtime)?, Stop::default());
     let on_signal = stop.clone();
@@ -50,8 +51,8 @@ pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
     Ok(stop)
 }
 
-/// The SIGHUP handler, installed at the very start because the default action terminates the process. Signals that
-/// arrive before the next wait are kept and coalesced.
+/// The SIGHUP handler. It is installed early in startup, because SIGHUP would otherwise terminate the process. Signals
+/// that arrive between waits are coalesced into one and delivered to the next wait.
 pub(crate) struct Hangups(Signal);
 
 impl Hangups {

@@ -1,4 +1,4 @@
-//! The shutdown flag that all threads share, with sleeps that it interrupts.
+//! The shutdown flag that all threads share, and sleep functions that return early on shutdown.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -69,8 +69,9 @@ impl Stop {
         self.inner.changed.notify_all();
     }
 
-    /// Sleeps until `when`, shutdown, or the wake-up flag `rung`, which it then clears. Shutdown takes priority over
-    /// the deadline, and the deadline over the flag.
+    /// Sleeps until the deadline `when` passes, shutdown is requested, or the wake-up flag `rung` is set. The flag is
+    /// cleared when it ends the sleep. If several apply, shutdown has the highest priority, then the deadline, then the
+    /// flag.
     pub fn wait_until_or(&self, when: Instant, rung: &AtomicBool) -> Woken {
         let mut guard = self.inner.lock.lock();
         loop {
@@ -97,7 +98,7 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
 
     #[test]
-    fn wake_up_fires_once_and_is_kept_until_the_next_wait() {
+    fn wake_up_is_remembered_until_the_next_wait_and_delivered_once() {
         let (stop, rung) = (Stop::default(), Arc::new(AtomicBool::new(false)));
         stop.ring(&rung);
         assert_eq!(stop.wait_until_or(clock::now() + HOUR, &rung), Woken::Rung);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::app::DaemonError;
 use crate::support::clock;
 
-/// Runs `work` in a named thread and waits at most `limit`. For operations that can hang forever, such as disk or
-/// resolver calls: only that thread stays blocked.
+/// Runs `work` in a named thread and waits at most `limit` for the result. Use it for operations that can hang forever,
+/// such as disk or resolver calls, so that a hang blocks only the spawned thread.
 pub(crate) fn within<T: Send + 'static>(
     name: &str,
     limit: Duration,

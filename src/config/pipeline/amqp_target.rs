@@ -62,7 +62,7 @@ impl NotifierTarget {
         if !url_path.is_empty() {
             warnings.push(UrlWarning::Ignored("unexpected text".to_owned()));
         }
-        // The last value of each option. One without a value counts as absent, as it does in Ceilometer.
+        // Keep the last value of each option. An option with an empty value is treated as absent, as in Ceilometer.
         let mut options = BTreeMap::new();
         let given = form_urlencoded::parse(query.as_bytes());
         for (name, value) in given.filter(|(_, value)| !value.is_empty()) {
@@ -94,7 +94,7 @@ impl NotifierTarget {
         let expected = "an integer from 1 to 65536 (unbounded queues are not supported)";
         let rounds = number(options, "max_queue_length", 1..=QUEUE_LENGTH_MAX, expected)?;
         let per_meter = number(options, "per_meter_topic", 0..=1, "0 or 1")?;
-        // `max_retry` counts attempts, so even 0 makes one attempt.
+        // `max_retry` is the total number of attempts. A value of 0 is treated as 1.
         let retry = DeliveryPolicy::Retry(tries.unwrap_or(RETRIES).max(1));
         let policy = match options.get("policy").map(String::as_str) {
             None | Some("default") => retry,

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use crate::config::ComputeSettings;
 use crate::model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters};
 
-/// The metadata key under which tags are duplicated, because an existing fencing tool looks for them there.
+/// The metadata key that holds a second copy of the host tags, because an existing fencing tool looks for them there.
 const USER_METADATA: &str = "user_metadata";
 /// The metadata key that holds a heartbeat's epoch.
 const EPOCH: &str = "epoch";
@@ -31,7 +31,7 @@ struct State {
 }
 
 impl Emitter {
-    /// An emitter for one epoch. `tags` go into every reading's metadata.
+    /// Creates an emitter that starts in `epoch`. `tags` are added to every reading's metadata.
     pub fn new(observer: &str, epoch: u64, tags: Metadata) -> Self {
         Emitter {
             observer: observer.to_owned(),
@@ -61,8 +61,8 @@ impl Emitter {
         state.last_seq = 0;
     }
 
-    /// Numbers the samples of one poll, which repeats every `interval`. Calls `publish` while holding the lock, so that
-    /// readings are published in sequence order.
+    /// Turns the samples of one poll into numbered readings. `interval` is the polling interval. Calls `publish` while
+    /// holding the lock, so that readings are published in sequence order.
     pub fn emit(
         &self,
         interval: Duration,
@@ -89,7 +89,8 @@ impl Emitter {
         state.last_seq - count + 1
     }
 
-    /// Numbers the agent's last sample. Later ones are discarded.
+    /// Turns the agent's final sample into a numbered reading. Samples passed to [`Self::emit`] afterwards are
+    /// discarded.
     #[cfg(feature = "agent")]
     pub(crate) fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
         let mut state = self.state.lock();
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn sequence_is_consecutive_and_is_the_heartbeat_value() {
+    fn sequence_numbers_are_consecutive_and_used_as_the_heartbeat_value() {
         let emitter = Emitter::new("n", 7, Metadata::new());
         let first = emit(
             &emitter,
@@ -220,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn message_ids_are_uuids_and_differ() {
+    fn message_ids_are_deterministic_uuids_that_differ_between_readings() {
         let of = |epoch, seq| {
             Identity::message_id(&Identity {
                 observer: "n".into(),

@@ -17,8 +17,8 @@ pub struct KnownMeters {
 }
 
 impl KnownMeters {
-    /// Creates the set from exact meter names and from families. A family covers its own name and every name that
-    /// starts with it and a dot.
+    /// Creates the set from exact meter names and from meter families. The family `raid`, for example, covers the meter
+    /// `raid` and every meter whose name starts with `raid.`.
     pub fn new<'n>(
         names: impl IntoIterator<Item = &'n str>,
         families: impl IntoIterator<Item = &'n str>,
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn suggestion_is_a_name_or_wildcard_like_the_input() {
+    fn misspelt_names_get_a_name_suggestion_and_wildcards_get_a_wildcard() {
         for (pattern, intended) in [
             ("cpuu", Some("cpu")),
             ("rad", Some("raid")),

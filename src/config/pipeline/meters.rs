@@ -14,7 +14,7 @@ pub struct MeterFilter {
     excluded: Vec<String>,
 }
 
-/// A list of meters that contradicts itself. The wording is Ceilometer's.
+/// An error in a source's list of meters. The messages use Ceilometer's wording.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum FilterError {
     #[error("No meter specified, expected at least one under meters")]
@@ -79,9 +79,10 @@ impl MeterFilter {
         self.excluded.iter().any(|name| matches(name, meter))
     }
 
-    /// Whether the source may select this meter or any meter named `name.*`. The actual meter names need not be known.
+    /// Whether the source may select the meter `name` or any meter that matches `name.*`. The caller does not need to
+    /// know which of those meters exist.
     pub fn may_want(&self, name: &str) -> bool {
-        // No real meter has this name, so only a wildcard that covers all of `name.*` excludes it.
+        // Build a dummy name that no real meter has. Only an exclusion that covers all of `name.*` matches it.
         let below = format!("{name}.\u{1}");
         self.wants(name)
             || (!self.excludes_by_name(&below)
@@ -168,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn exclusions_take_precedence_and_alone_select_all_other_meters() {
+    fn exclusions_take_precedence_and_exclusion_only_lists_select_the_rest() {
         for (meters, meter, wanted, excluded) in [
             (&["a", "b.*"][..], "a", true, false),
             (&["a", "b.*"], "b.c", true, false),

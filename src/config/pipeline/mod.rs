@@ -79,14 +79,14 @@ pub struct Sink {
     pub publishers: Vec<Publisher>,
 }
 
-/// The context from the configuration against which a pipeline file is validated.
+/// The values from the main configuration that are needed to validate a pipeline file.
 #[derive(Debug, Clone, Default)]
 pub struct Against {
     /// The available meters. Other names are reported as unknown.
     pub meters: KnownMeters,
     /// The default topic of `notifier://` publishers.
     pub topic: String,
-    /// The collectors, as `host:port`, to which a `udp://` without a host expands.
+    /// The collector addresses, as `host:port`. A `udp://` URL without a host expands to one publisher per address.
     pub collectors: Vec<String>,
     /// Whether unknown names are errors instead of warnings.
     pub strict: bool,

@@ -64,14 +64,14 @@ pub(super) struct Reader<'a> {
     problems: Vec<Problem>,
 }
 
-/// The line and title under which a problem is reported, such as `source a: interval`.
+/// The location of a problem: a line number, and a title such as `source a: interval`.
 #[derive(Clone)]
 struct Subject {
     line: Option<usize>,
     title: String,
 }
 
-/// A YAML map, and the subject under which its problems are reported.
+/// The entries of a YAML map, with the location used to report problems with the map itself.
 struct Fields<'n> {
     itself: Subject,
     entries: &'n [(Spanned<String>, Node)],
@@ -95,7 +95,7 @@ impl<'n> Fields<'n> {
             .is_none_or(|node| matches!(&node.value, Kind::List(items) if items.is_empty()))
     }
 
-    /// Returns the subject for a field, at the line of its key.
+    /// Returns the location for a problem with a field. The line is that of the field's key.
     fn field(&self, name: &str) -> Subject {
         let key = self.entries.iter().find(|(key, _)| key.value == name);
         Subject {
@@ -104,7 +104,7 @@ impl<'n> Fields<'n> {
         }
     }
 
-    /// Returns the subject for a value within a field, at the line of that value.
+    /// Returns the location for a problem with one value inside a field. The line is that of the value.
     fn inside(&self, name: &str, node: &Node) -> Subject {
         Subject {
             line: line_of(node),
@@ -251,7 +251,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reports a name that no pollster provides. All namespaces count, because one file may serve every kind of node.
+    /// Reports a meter name that no pollster provides. Pollsters of all namespaces are considered, because the same
+    /// file may be deployed to every kind of node.
     fn check_meter(&mut self, subject: Subject, meter: &str) {
         let name = meter.strip_prefix('!').unwrap_or(meter);
         let known = &self.against.meters;
@@ -339,7 +340,7 @@ impl<'a> Reader<'a> {
                 let Some(publisher) = self.publisher(&subject, &url) else {
                     continue;
                 };
-                // Readings identify their delivery path by this name, so it must be unique.
+                // Readings identify their publisher by its path, so the paths within a sink must be unique.
                 let path = publisher.path();
                 if publishers.iter().any(|known| known.path() == path) {
                     let message = format!("duplicate publisher {path} is used once");
@@ -384,8 +385,8 @@ impl<'a> Reader<'a> {
         Some(publisher)
     }
 
-    /// Returns a map's fields, titled with its name if it has one. Reports an error and returns `None` if the node is
-    /// not a map.
+    /// Returns the fields of a YAML map. If the map has a `name` field, that name is used in the title of its problems.
+    /// Reports an error and returns `None` if the node is not a map.
     fn fields<'n>(&mut self, node: &'n Node, what: &str, known: &[&str]) -> Option<Fields<'n>> {
         let mut itself = Subject {
             line: line_of(node),

@@ -29,12 +29,12 @@ pub struct UdpTarget {
     pub host: String,
     /// The port.
     pub port: u16,
-    /// `udp://host:port`, an IPv6 address in brackets, followed by `?format=compact` if that is
-    /// selected. [`Publisher::path`] returns it without the option.
+    /// The canonical URL, `udp://host:port`, with an IPv6 address in brackets. It ends in `?format=compact` if the
+    /// compact format is selected. [`Publisher::path`] returns the URL without that suffix.
     pub path: String,
 }
 
-/// Ceilometer's other publishers, each with a hint at the alternative if there is one.
+/// Ceilometer's publisher schemes that are not supported, each with a hint that names the alternative, if any.
 const FOREIGN: &[(&str, &str)] = &[
     ("rpc", "; notifier:// replaces rpc://"),
     ("kafka", "; RabbitMQ is the only supported message broker"),
@@ -200,7 +200,8 @@ fn udp_options(surplus: &str) -> Result<(bool, Option<UrlWarning>), PublisherErr
     ))
 }
 
-/// The options of a `udp://` URL without a host, which stands for all collectors; None for any other URL.
+/// A `udp://` URL without a host stands for all configured collectors. Returns the query string of such a URL, or
+/// `None` for any other URL.
 pub(super) fn options_for_all_collectors(url: &str) -> Option<&str> {
     let (scheme, rest) = url.split_once("://")?;
     let has_no_host = rest.is_empty() || rest.starts_with('?');
@@ -317,7 +318,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn path_parses_to_the_same_publisher(url in "udp://([a-z]{1,5}|10\\.0\\.0\\.[0-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?") {
+        fn publisher_path_round_trips_through_the_parser(url in "udp://([a-z]{1,5}|10\\.0\\.0\\.[0-9]|\\[fd00::[1-9]\\])(:[1-9][0-9]{0,3})?") {
             let found = Publisher::parse(&url, "").unwrap();
             prop_assert_eq!(Publisher::parse(found.publisher.path(), ""), Ok(found));
         }
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn the_format_is_part_of_the_url_but_not_of_the_path() {
+    fn format_parameter_appears_in_the_url_but_not_in_the_delivery_path() {
         let read = |options: &str| Publisher::parse(&format!("udp://h:1{options}"), "topic");
         for (options, url, warning_count) in [
             ("", "udp://h:1", 0),

@@ -2,7 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-/// Maximum length of a URL parameter name that a message quotes. Ceilometer's longest is half as long.
+/// Maximum length of a URL parameter name that is quoted in a message. This is twice the length of Ceilometer's longest
+/// parameter name.
 const OPTION_CHARS_MAX: usize = 32;
 
 /// An invalid or unsupported publisher URL. Messages quote only parts that cannot be a password.

@@ -118,12 +118,12 @@ impl<'de> Visitor<'de> for KindVisitor {
         Ok(Kind::Bool)
     }
 
-    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is rejected anyway
+    #[allow(clippy::cast_precision_loss)] // Precision is lost only above 2^53, and such an interval is rejected anyway.
     fn visit_i64<E>(self, number: i64) -> Result<Kind, E> {
         Ok(Kind::Number(number as f64))
     }
 
-    #[allow(clippy::cast_precision_loss)] // an interval beyond 2^53 s is rejected anyway
+    #[allow(clippy::cast_precision_loss)] // Precision is lost only above 2^53, and such an interval is rejected anyway.
     fn visit_u64<E>(self, number: u64) -> Result<Kind, E> {
         Ok(Kind::Number(number as f64))
     }

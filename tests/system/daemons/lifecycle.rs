@@ -101,7 +101,7 @@ fn host_with_a_skewed_clock_is_not_reported_as_silent() {
     wait_for_storage("reason", "silent");
 }
 
-/// Overrides the site's secret, which is a published one and makes every daemon log a warning.
+/// Overrides the test site's secret, which is publicly known and would make every daemon log a warning.
 fn with_strong_secret(command: &mut Command) -> &mut Command {
     command.env(
         "OS_PUBLISHER__TELEMETRY_SECRET",
@@ -116,7 +116,7 @@ fn assert_polling_continues(site: &Site) {
     let url = site.url();
     let series = format!("{sent}{{publisher=\"{url}\",result=\"sent\"}}");
     let before = site.metric(Daemon::Agent, &series);
-    // Five readings per poll: eight polls take four seconds.
+    // Each poll yields five readings, so 40 readings are eight polls and take four seconds.
     wait_until("eight rounds more", || {
         match site.metric(Daemon::Agent, &series) {
             now if now >= before + 40 => Ok(()),
@@ -148,7 +148,7 @@ fn assert_shuts_down(process: Process) {
 mod log {
     use super::*;
 
-    /// Adds sources that log thousands of lines per second, next to the source under test.
+    /// Adds pipeline sources that log thousands of lines per second, in addition to the source under test.
     fn flood(site: &Site) {
         let path = site.path("pipeline_ha.yaml");
         let text = fs::read_to_string(&path).unwrap();
@@ -173,7 +173,7 @@ mod log {
     }
 
     #[test]
-    fn full_stderr_pipe_delays_no_poll_and_dropped_lines_are_reported() {
+    fn full_stderr_pipe_does_not_delay_polling_and_dropped_lines_are_reported() {
         let site = Site::new();
         let _collector = site.collector();
         let mut command = agent(&site);
@@ -407,7 +407,7 @@ mod log {
     }
 
     #[test]
-    fn syslog_stall_or_restart_delays_no_poll_and_loses_no_lines() {
+    fn syslog_stall_or_restart_does_not_delay_polling_or_lose_lines() {
         let site = Site::new();
         let _collector = site.collector();
         let syslog = listen(&site.path("syslog"));
@@ -488,7 +488,8 @@ mod disk {
         disk.freeze();
         assert_polling_continues(&site);
 
-        // Threads blocked in the kernel cannot be killed, so expect a zombie whose other threads have exited.
+        // Threads that are blocked in the kernel cannot be killed. The process therefore remains as a zombie after its
+        // other threads have exited.
         let since = clock::now();
         first.signal(Signal::SIGTERM);
         wait_for("the process to exit", || {
@@ -497,7 +498,7 @@ mod disk {
         let took = clock::now().saturating_duration_since(since);
         assert!(took < SHUTDOWN_LIMIT, "shutdown took {took:?}");
 
-        // Start a second agent next to the zombie, which still holds the HTTP port.
+        // Start a second agent on a different HTTP port, because the zombie still holds the original port.
         let mut second = command("second.log");
         second.env("OS_AGENT__HTTP_LISTEN", format!("{}:19182", site.ip));
         let second = Process::start(&mut second, &site.path("second"));
@@ -521,7 +522,7 @@ mod disk {
     }
 
     #[test]
-    fn frozen_collector_disk_loses_no_received_readings() {
+    fn collector_loses_no_received_readings_while_its_disk_is_frozen() {
         let site = Site::new();
         let mut disk = Disk::at(&site.path("collector"));
         let log = site.path("collector/collector.log");
@@ -582,8 +583,8 @@ mod systemd {
             String::from_utf8(text[..length].to_vec()).unwrap()
         }
 
-        /// Waits for a socket sent to the file descriptor store, and keeps it open. The test's child processes inherit
-        /// it under the same number.
+        /// Waits until the daemon sends a socket to the file descriptor store, and keeps that socket open. Child
+        /// processes of the test inherit it under the same descriptor number.
         fn keep_socket(&self) -> RawFd {
             for _ in 0..20 {
                 let mut text = [0; 4096];
@@ -625,7 +626,7 @@ mod systemd {
     }
 
     #[test]
-    fn collector_notifies_readiness_and_pings_the_watchdog_while_db_is_locked() {
+    fn collector_reports_ready_and_keeps_pinging_watchdog_while_database_is_locked() {
         let site = Site::new();
         let manager = Manager::new(&site);
         let collector = manager.start(&site, collector(&site));
@@ -649,7 +650,7 @@ mod systemd {
     /// The manager keeps the socket, as systemd does across a restart, so the port stays bound and incoming datagrams
     /// are buffered.
     #[test]
-    fn stored_socket_keeps_port_and_datagrams_across_a_restart() {
+    fn socket_in_systemd_fd_store_keeps_port_and_datagrams_across_a_restart() {
         let site = Site::new();
         let manager = Manager::new(&site);
         let first = manager.start(&site, collector(&site));
@@ -764,7 +765,7 @@ mod process {
     }
 
     #[test]
-    fn created_files_are_closed_to_others_regardless_of_umask() {
+    fn created_files_are_inaccessible_to_other_users_regardless_of_umask() {
         let site = Site::new();
         let _ = (site.agent_config(), site.collector_config(""));
         let state = site.path("state/both");
@@ -833,7 +834,8 @@ mod process {
         );
     }
 
-    /// Wraps the command to run as `nobody`, with only the capabilities to ping and to read the test's files.
+    /// Wraps the command so that it runs as the user `nobody`. It keeps only the capabilities needed to ping and to
+    /// read the test's files.
     fn as_nobody(site: &Site, limit: &str, command: &Command) -> Command {
         let state = site.path("agent");
         fs::create_dir_all(&state).unwrap();
@@ -869,8 +871,8 @@ mod process {
         assert_shuts_down(agent);
     }
 
-    /// A non-dumpable process is closed to other processes of its user, which shows as root owning its `/proc` files. A
-    /// core dump would appear in its working directory.
+    /// Other processes of the same user cannot inspect a non-dumpable process. The test detects this state by checking
+    /// that root owns the process's `/proc` files. It also looks for a core dump in the working directory.
     #[test]
     fn core_dumps_and_process_inspection_are_disabled_by_default() {
         let pattern = fs::read_to_string("/proc/sys/kernel/core_pattern").unwrap();

@@ -271,13 +271,13 @@ fn poll_probe_and_reading_counters_are_consistent() {
     let not_lost = probes("answered") + probes("spared");
     assert_eq!(not_lost, succeeded * 2 * PROBES);
     assert_eq!(probes("void"), failed * 2 * PROBES);
-    // A successful poll yields one verdict and three readings per gateway.
+    // A successful poll yields seven samples: one overall storage verdict, and three for each of the two gateways.
     assert_eq!(
         sum(&scrape, "samples_total", storage),
         succeeded * 7 + failed
     );
-    // Four pollsters (one of which counts probes), one publisher, one verdict and two gateways.
-    // `docs/reference/metrics.md` gives the formula.
+    // The expected number of series follows from the formula in `docs/reference/metrics.md`. This agent has four
+    // pollsters (one of which counts probes), one publisher, one storage verdict and two gateways.
     let steady = series(&scrape)
         .into_iter()
         .filter(|name| !name.contains("pollster_failed"));
@@ -396,7 +396,7 @@ fn received_messages_cannot_create_metric_series() {
 }
 
 #[test]
-fn thousand_idle_clients_exhaust_no_descriptors_and_delay_no_poll() {
+fn many_idle_http_clients_do_not_exhaust_descriptors_or_delay_polling() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
@@ -531,7 +531,8 @@ fn collector_is_not_ready_if_writes_fail_or_it_has_no_input() {
     site.wait_for_unready(Daemon::Collector, "nothing is received");
 }
 
-/// Stores the readings of a host whose only gateway is reachable or silent.
+/// Sends and stores the storage readings of a host that has one gateway. `is_reached` sets whether that gateway
+/// answers.
 fn send_storage(site: &Site, host: &str, seq: u64, is_reached: bool) {
     let (storage, status) = (i64::from(is_reached), i64::from(!is_reached));
     let gateway = format!("{host}/10.0.0.1");

@@ -54,7 +54,7 @@ struct Node<'a> {
 }
 
 impl<'a> Node<'a> {
-    /// Starts an agent with these lines and sources, publishing to the site's collector.
+    /// Starts an agent with these configuration lines and pipeline sources. It publishes to the site's collector.
     fn start(site: &'a Site, lines: &Lines, sources: &str) -> Self {
         write_config(site, lines);
         write_pipeline(site, sources, &sink("ha_sink", &[&site.url()]));
@@ -323,7 +323,7 @@ fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
     wait_for("the last readings to arrive", || {
         (site.messages("accepted") >= site.number(&newest)).then_some(())
     });
-    // The shutdown announcement is repeated four times.
+    // Allow four duplicates, because the agent repeats its shutdown announcement four times.
     assert!(
         site.readings("duplicate") <= 4,
         "sequence numbers were reused"
@@ -365,7 +365,7 @@ fn thousand_reloads_leak_no_memory_threads_or_descriptors() {
     let node = Node::start(&site, &lines, &heartbeat_source());
     let baseline = resource_usage(&node.process);
     let once = |round: usize| {
-        // Use unique names, so that any state retained per name accumulates.
+        // Use new source and sink names for each reload, so that a leak of per-name state becomes visible.
         let (port, name) = (20_000 + round, format!("extra{round}"));
         let meters = "instance, instance.*, hypervisor.connectivity, storage_connectivity, cpu";
         let sources = heartbeat_source() + &source_to(&name, "0.02", meters, &name);
@@ -523,7 +523,7 @@ fn blocked_config_read_delays_neither_polling_nor_shutdown() {
     let missed = site.metric(Daemon::Agent, rounds);
     assert!(missed < 10, "{missed} rounds missed");
 
-    // A replacement file is read although the first reader is still blocked.
+    // A new reload must read the replacement file, although the first reader is still blocked on the FIFO.
     let pipe = site.path("pipe");
     fs::rename(&config, &pipe).unwrap();
     node.reload(&compute("cluster = red"), &sources, "applied");
@@ -685,7 +685,8 @@ fn reload_applies_agent_options() {
                 && metadata["user_metadata"]["rack"] == "r7"
         });
     }
-    // Only one of the twelve configured probes is sent; the others count as spared.
+    // Only one of the twelve configured pings is sent, because it is answered. The other eleven are counted under
+    // `result="spared"`.
     let spared = || {
         let series =
             "probes_total{pollster=\"storage_connectivity\",result=\"spared\",source=\"gates\"}";
@@ -712,7 +713,8 @@ fn reload_applies_agent_options() {
     });
     let status = "SELECT count(*) FROM sample s JOIN meter m ON m.id = s.meter_id WHERE m.name = 'storage_gateway.status'";
     let stored = site.number(status);
-    // A longer interval takes effect after the poll that was already due, and a shorter one immediately.
+    // A longer interval takes effect only after the poll that was already scheduled. A shorter interval takes effect
+    // immediately.
     node.wait_for_newest("compute.heartbeat", "the interval", |metadata| {
         metadata["interval"] == 30.0
     });
@@ -775,8 +777,8 @@ fn reload_applies_agent_options() {
     wait_for("a round", || has_state(&site, "instance.round", HOST));
 }
 
-/// Runs in a network namespace with all interfaces down, so that no packet leaves. External probes cannot target this
-/// machine itself.
+/// External probes cannot target this machine itself, so the test uses foreign addresses. It runs in a network
+/// namespace with all interfaces down, so that no packet leaves the machine.
 #[test]
 fn reload_applies_polling_namespaces_and_hosts_file() {
     let site = Site::new();
