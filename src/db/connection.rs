@@ -48,9 +48,9 @@ impl ManagedConnection {
         Ok((session, false))
     }
 
-    /// Returns the session after an operation with this result. A transient error rolls the transaction back. Any other
-    /// error, or a failed rollback, discards the session: SQLite, for example, never writes on a connection that was
-    /// opened while its file was read-only.
+    /// Hands the session back after an operation and passes its result through. After a transient error, the
+    /// transaction is rolled back. After any other error, or a failed rollback, the session is discarded because it may
+    /// be unusable. For example, SQLite never writes on a connection that was opened while its file was read-only.
     pub(crate) async fn put_back<T>(
         &mut self,
         mut session: DbSession,

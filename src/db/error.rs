@@ -136,8 +136,8 @@ pub(crate) fn during(operation: &'static str) -> impl Fn(sqlx::Error) -> StoreEr
     move |source| StoreError::Engine { operation, source }
 }
 
-/// Whether the values of individual rows caused an error, so that the rest of the batch can be stored. Foreign key
-/// violations count, although a stale cached ID may be their cause.
+/// Whether an error was caused by the values of individual rows, in which case the rest of the batch can be stored.
+/// Foreign key violations are included, although a stale cached ID can also cause them.
 pub(crate) fn is_data_error(error: &StoreError) -> bool {
     let StoreError::Engine {
         source: sqlx::Error::Database(refused),

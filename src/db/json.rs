@@ -220,7 +220,7 @@ mod tests {
                 r#"{"\u017c": "\u65e5\ud83d\ude00"}"#,
             ),
             (
-                // By code point: in UTF-16 order the emoji would come first.
+                // Keys are sorted by code point. In UTF-16 order the emoji would come first.
                 map(&[("😀", Value::Int(2)), ("\u{ffee}", Value::Int(1))]),
                 r#"{"\uffee": 1, "\ud83d\ude00": 2}"#,
             ),

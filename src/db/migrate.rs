@@ -22,13 +22,13 @@ impl Database {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
-    /// The hosts of a database migrated from release 0.1 that have not authenticated since.
+    /// Lists the hosts that were migrated from release 0.1 and have not authenticated since the migration.
     pub(crate) async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
         with_reader!(self, |session| schema::legacy::hosts(session))
     }
 
-    /// Widens `sample.id` of an adopted database to 64 bits, reporting progress. This can take
-    /// hours, during which no readings are stored.
+    /// Converts `sample.id` of an adopted database to 64 bits, reporting progress. This can take hours, during which no
+    /// readings are stored.
     pub async fn widen(
         connection: &Secret,
         progress: &(dyn Fn(String) + Send + Sync),

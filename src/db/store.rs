@@ -24,8 +24,8 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Like [`Database::store`], for frames that repeat earlier ones. Also returns the readings that had to be
-    /// decoded, to which the report's indexes refer.
+    /// Like [`Database::store`], for frames that repeat earlier ones. Also returns the readings that had to be decoded.
+    /// The indexes in the report refer to those readings.
     pub(crate) async fn store_repeats(
         &self,
         frames: &Arc<[RepeatedFrame]>,
@@ -33,8 +33,7 @@ impl Database {
         self.writer()?.await.store_repeats(frames).await
     }
 
-    /// Updates current state from these readings ahead of their history; returns the number of
-    /// states updated.
+    /// Updates current state from these readings before their history is stored. Returns the number of states updated.
     ///
     /// History and deduplication records are untouched, so each reading can still be stored once
     /// with [`Database::store`]. Older readings of a state establish how long its value has held.
@@ -69,7 +68,7 @@ impl Database {
         })
     }
 
-    /// Compares external probe results with what the agents report, and stores what changed.
+    /// Compares external probe results with the agents' own reports, and stores the resulting corrections.
     #[cfg(feature = "collector")]
     pub(crate) async fn cross_check(&self) -> Result<(), StoreError> {
         let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;

@@ -14,12 +14,13 @@ use crate::db::session::{OnConflict, SqlTable, table, values};
 use crate::db::write::transaction::{RETIRED, Transaction, seen_of};
 use crate::model::{UtcTime, meters};
 
-/// A host seen within this many seconds counts as active, and its next reading would recreate it: four polls at 15 s,
-/// Ceilometer's shortest usual interval. Two epochs that were both seen within this time belong to two agents.
+/// A host seen within this many seconds counts as active: if it were removed, its next reading would recreate it. The
+/// value equals four polls at 15 s, Ceilometer's shortest usual interval. If two epochs of a host were both seen within
+/// this time, two agents are running under the same name.
 const RECENTLY_SEEN_SECONDS: f64 = 60.0;
 
-/// Stores the sequence number up to which each epoch no longer updates current state. The deduplication records are
-/// kept.
+/// The upsert that retires an epoch: readings up to the stored sequence number no longer update current state. The
+/// deduplication records are kept.
 const RETIRED_EPOCHS: SqlTable = table(
     "ha_seen",
     "failed to retire the host's agent epochs",
@@ -113,7 +114,7 @@ pub struct Reset {
     pub states: u64,
 }
 
-/// What the database records about one epoch of an observer.
+/// The stored progress of one epoch of an observer.
 #[derive(Debug, Clone, Copy, Default)]
 struct KnownEpoch {
     /// The highest sequence number in the deduplication records or in current state.
@@ -143,7 +144,8 @@ impl Transaction {
             .session
             .fetch_all("failed to look up the host", text, meters);
         let probes: Vec<(String, String, String, i64, Option<i64>)> = fetch.await?;
-        // Observers stop probing the addresses that an agent reported once it is removed.
+        // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore count
+        // as activity only if the host has no agent.
         let text = "SELECT count(*) FROM ha_state WHERE observer = ? AND meter = ?";
         let values = values![host, &*meters::HOST.name];
         let fetch = self
@@ -176,7 +178,7 @@ impl Transaction {
                 age_seconds,
             });
         }
-        // Record the silence, so that timelines still show it afterwards.
+        // Record the host's silent period as a change, so that timelines still show it after the removal.
         let text = "INSERT INTO ha_change \
              (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
              SELECT ?, state.observer, meter, resource_id, heartbeat.epoch, first_seq + round_place, volume, volume, \
@@ -188,14 +190,15 @@ impl Transaction {
         self.session
             .run("failed to delete the host's current state", text, values)
             .await?;
-        // Retire the known readings, so that no replay restores the host, through `store` or `store_states`.
+        // Retire the known readings, so that replaying them through `store` or `store_states` cannot restore the host.
         self.retire(host, |_, last| last).await?;
         self.delete_from("ha_host_key", host).await?;
         let mut forgotten = Forgotten {
             last_heard_seconds: age_seconds,
             ..Forgotten::default()
         };
-        // These include the host's probes of itself, which are deleted and counted only here.
+        // `of_others` also contains the host's probes of itself. Those are deleted and counted here, and not again
+        // below.
         for (observer, meter, resource_id) in of_others {
             let count = match observer == host {
                 true => &mut forgotten.states,
@@ -262,7 +265,8 @@ impl Transaction {
         }))
     }
 
-    /// Lists the observers that have a state, path or agent record, each with its last arrival time per table.
+    /// Lists the observers that have a state, path or agent record. An observer appears once per table, with its latest
+    /// arrival time in that table.
     async fn known_observers(&mut self) -> Result<Vec<(String, i64)>, StoreError> {
         let text = "SELECT observer, max(received_at) FROM ha_state GROUP BY observer \
              UNION ALL SELECT observer, max(received_at) FROM ha_path GROUP BY observer \

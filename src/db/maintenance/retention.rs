@@ -74,9 +74,10 @@ const WITHOUT_CURRENT_STATE: &str = "NOT EXISTS (SELECT 1 FROM ha_observer WHERE
 /// How much of the history a retention pass scans.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reach {
-    /// Samples from the lowest ID up to the first chunk without an expired sample. IDs grow with the recording time.
+    /// Scans samples from the lowest ID and stops at the first chunk without an expired sample. This suffices because
+    /// IDs grow with the recording time.
     Front,
-    /// Like `Front`, followed by the rows that no sample refers to any more.
+    /// Like `Front`, but also deletes the rows that no sample refers to any more.
     FrontAndOrphans,
     /// Like `FrontAndOrphans`, but scans every sample, because the database's clock may have been wrong for a while.
     Whole,
@@ -280,8 +281,9 @@ async fn scan_samples(
     Ok(())
 }
 
-/// Scans the next chunk of `table` for rows that no unexpired sample refers to through `column`, and returns their
-/// number. If there are too many for one step, the chunk ends at the last row taken.
+/// Scans the next chunk of `table` for unused rows and returns their number. A row is unused if no unexpired sample
+/// refers to it through `column`. If there are too many for one step, the next step continues after the last row that
+/// was selected.
 async fn scan_unused(
     session: &mut DbSession,
     step: &mut Step,

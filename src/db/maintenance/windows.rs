@@ -15,7 +15,7 @@ const WINDOWS: SqlTable = table(
 /// The result of starting or ending maintenance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum MaintenanceChange {
-    /// The change was made for the host whose agent has this name.
+    /// The change was made. Contains the host's name as its agent reports it.
     Done(String),
     /// There was no maintenance to end on this host.
     NotActive(String),

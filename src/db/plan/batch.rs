@@ -31,7 +31,7 @@ use super::value_run::ValueRun;
 use crate::model::meters;
 
 /// The maximum number of paths recorded per reading and per observer. A deployment has two or three networks. Beyond
-/// the limit, only the names of further paths are lost.
+/// the limit, readings are still stored, but the additional paths are not recorded.
 pub(crate) const MAX_PATHS: usize = 16;
 
 /// The deduplication record of one epoch of an observer.
@@ -63,8 +63,8 @@ pub(crate) struct Deduplicated<'a> {
 /// Separates new rows from duplicates, and marks them as seen in `windows`. Readings that an operator has retired are
 /// marked as history only.
 ///
-/// A plain Ceilometer sender's message is new the first time that its ID is found in `fresh`. A message without an ID
-/// is always new.
+/// A message from a plain Ceilometer sender is new if its ID is in `fresh`. The ID is then removed, so a second copy is
+/// a duplicate. A message without an ID is always new.
 pub(crate) fn deduplicate<'a>(
     rows: Vec<Row<'a>>,
     windows: &mut Windows<'a>,
@@ -98,7 +98,7 @@ pub(crate) fn deduplicate<'a>(
     sorted
 }
 
-/// Closes the oldest gaps of each window; returns how many.
+/// Closes the oldest sequence number gaps of each record that has more than `MAX_GAPS`. Returns the number closed.
 pub(crate) fn close_gaps(windows: &mut Windows<'_>) -> usize {
     let windows = windows.values_mut().flatten();
     windows.map(|window| window.seen.close_gaps(MAX_GAPS)).sum()
@@ -140,9 +140,9 @@ pub(crate) struct RoundPlace {
     pub(crate) round: i64,
     /// The sequence number of the state's reading minus the round's base sequence number.
     pub(crate) place: i64,
-    /// The round's poll count before the state took its current value.
+    /// The number of polls that the round had counted before the state took its current value.
     pub(crate) before: i64,
-    /// The first reading with the value stored in the state's own row.
+    /// The order of the first reading that had the value now stored in the state's own row.
     pub(crate) began: ReadingOrder,
 }
 
@@ -189,8 +189,8 @@ enum Role {
     New,
     /// A duplicate, which may only add a path.
     Duplicate,
-    /// A delayed reading for history only; the state was updated separately. Like any late reading, it may show that
-    /// the value has held for less time than recorded.
+    /// A delayed reading that is stored only as history, because the state was updated separately. Like any late
+    /// reading, it can reveal that the current value began later than recorded.
     Backlog,
 }
 
@@ -231,11 +231,12 @@ impl<'r, 'a> ByState<'r, 'a> {
     }
 }
 
-/// The budget of deferrable history samples per transaction. A sample is deferrable if the state's next reading can
-/// replace it. After an outage every state is due, and writing all samples would delay current state by seconds.
+/// The maximum number of deferrable history samples per transaction. A sample is deferrable if the state's next reading
+/// can be stored in its place. After an outage, every state is due for a sample, and writing them all at once would
+/// delay current state by seconds.
 ///
-/// The budget shrinks for transactions with more readings than this, but is always at least twice the long-run demand,
-/// so that deferred states get their turn.
+/// The budget shrinks for transactions with more readings than this number. It never falls below twice the average
+/// demand for samples, so every deferred sample is eventually written.
 const HISTORY_BUDGET: usize = 1000;
 
 /// The readings of a batch that are selected for history, and the remaining sample budgets.
@@ -247,12 +248,13 @@ pub(crate) struct HistoryPart {
     budget: usize,
     /// The remaining budget for the first samples of states.
     first_sample_budget: usize,
-    /// How much of each budget is reserved for whole instance polls.
+    /// The parts of the first-sample budget and the deferrable budget that are reserved for complete instance polls.
     reserved: [usize; 2],
 }
 
 impl HistoryPart {
-    /// Computes the budgets for a transaction with these readings, allowing `firsts` first samples.
+    /// Computes the budgets for a transaction with these readings. `firsts` is the number of states that may write
+    /// their first history sample.
     pub(crate) fn of(readings: &[Row<'_>], downsampling: Downsampling, firsts: usize) -> Self {
         let share = |row: &Row<'_>| {
             let interval = row.reading.as_ref()?.interval;
@@ -262,7 +264,8 @@ impl HistoryPart {
         HistoryPart::new(readings.len(), thousandths, firsts)
     }
 
-    /// Computes the budgets from the number of readings and their long-run demand, in thousandths of a sample.
+    /// Computes the budgets from the number of readings and the samples that they need on average. `thousandths` is
+    /// that average, in thousandths of a sample.
     pub(crate) fn new(readings: usize, thousandths: usize, firsts: usize) -> Self {
         let needed = thousandths / 1000;
         let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.max(HISTORY_BUDGET);
@@ -279,7 +282,7 @@ impl HistoryPart {
         self.first_sample_budget
     }
 
-    /// The budget for a state's first sample, or the one for later samples.
+    /// Returns the budget for first samples if `is_first` is set, and otherwise the budget for later samples.
     pub(crate) fn budget_mut(&mut self, is_first: bool) -> &mut usize {
         match is_first {
             true => &mut self.first_sample_budget,
@@ -287,7 +290,8 @@ impl HistoryPart {
         }
     }
 
-    /// Reserves budget for `samples` first or later samples. Returns whether any of that budget was still unreserved.
+    /// Reserves `samples` from the budget for first samples if `are_firsts` is set, and otherwise from the budget for
+    /// later samples. Returns whether any of that budget was still unreserved.
     pub(crate) fn reserve(&mut self, are_firsts: bool, samples: usize) -> bool {
         let (budget, reserved) = match (are_firsts, &mut self.reserved) {
             (true, [reserved, _]) => (self.first_sample_budget, reserved),
@@ -304,14 +308,15 @@ impl HistoryPart {
 pub(crate) struct StateChange<'r, 'a> {
     /// The state after the batch.
     pub(crate) state: KnownState,
-    /// The message from which the state's row is rewritten. None if the current reading stays, and only the duration of
-    /// its value was shortened or a history sample was added.
+    /// The message from which the state's row is rewritten. None if the current reading is unchanged, and the batch
+    /// only shortened the duration of the value or added a history sample.
     pub(crate) shown: Option<(&'r Row<'a>, &'r AgentReading<'a>)>,
     /// Whether the state advanced to a newer reading.
     pub(crate) is_moved: bool,
-    /// Whether the state's value run is unchanged.
+    /// Whether the state's [`ValueRun`] is unchanged.
     pub(crate) is_same_run: bool,
-    /// The readings that changed the value or followed a period without valid readings, each with the preceding run.
+    /// The readings that changed the value, or that ended a period without valid readings. Each is paired with the
+    /// [`ValueRun`] that preceded it.
     pub(crate) changes: Vec<(AgentReading<'a>, Option<ValueRun>)>,
 }
 
@@ -383,7 +388,8 @@ impl<'r, 'a> Readings<'_, 'r, 'a> {
                 Role::Duplicate => continue,
                 Role::New if is_instance && is_change => &mut unlimited,
                 Role::New => history.budget_mut(is_first),
-                // Not deferrable: the next backlog reading may belong to another interval.
+                // This sample cannot be deferred, because the next backlog reading may belong to a different
+                // downsampling interval.
                 Role::Backlog => &mut unlimited,
             };
             let is_selected = match &mut state {

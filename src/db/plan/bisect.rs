@@ -9,7 +9,8 @@ use std::ops::Range;
 pub(crate) struct BatchPart {
     /// The part's index range in the batch.
     pub(crate) range: Range<usize>,
-    /// The engine's error message, if the part's only message must be quarantined instead of stored.
+    /// The database's error message. It is set if the part is a single message that must be quarantined instead of
+    /// stored.
     pub(crate) rejection: Option<String>,
     /// Whether the part was already retried with an empty cache.
     is_second_try: bool,

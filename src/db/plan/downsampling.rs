@@ -39,11 +39,12 @@ pub(crate) struct NewestSample {
 }
 
 impl Downsampling {
-    /// Decides whether a new reading is stored in history, and if so updates `newest`, its state's newest sample.
-    /// `newest` is not tracked for meters that are not downsampled.
+    /// Decides whether a new reading is stored in history. `newest` is the newest sample of the reading's state, and is
+    /// updated if the reading is stored. It is not tracked for meters that are not downsampled.
     ///
-    /// An instance state is always stored if it differs from `newest`, or is older, since the value at that time is
-    /// unknown. A sample that the next reading could replace is stored only if `budget` remains, which it decrements.
+    /// An instance state is always stored if its value differs from `newest`. It is also stored if it is older than
+    /// `newest`, because the value at that time is unknown. Any other sample can be deferred to the next reading, so it
+    /// is stored only while `budget` is above zero. Storing such a sample decrements `budget`.
     pub(crate) fn selects(
         self,
         meter: &str,
@@ -85,7 +86,7 @@ impl Downsampling {
         }))
     }
 
-    /// Like [`Self::selects`], but by timestamp alone, for a reading whose state's newest sample is unknown.
+    /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
     pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
         let is_instance = meter == meters::INSTANCE_STATE.name;
         let period = self.for_meter(meter).period(reading.interval);
@@ -106,7 +107,7 @@ impl Downsampling {
         usize::try_from(share).unwrap_or_default()
     }
 
-    /// Instances are sampled less often.
+    /// The period for a meter. Instance states use a longer period than other meters.
     fn for_meter(self, meter: &str) -> Self {
         match self.0 != 0 && meter == meters::INSTANCE_STATE.name {
             true => Downsampling(self.0.max(INSTANCE_STATE_MICROS)),

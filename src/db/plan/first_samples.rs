@@ -1,8 +1,9 @@
-//! Paces the first history samples of a large fleet by the writer's idle time.
+//! Limits the rate at which new states write their first history sample, based on the writer's idle time. The limit
+//! applies only to large fleets.
 //!
 //! A state's first sample usually needs a new resource with its metadata, which costs as much as fifty unchanged
-//! readings, and a new fleet has up to half a million. Deferred states appear in current state and `ha_change` at once,
-//! and reach history with a later poll.
+//! readings. A newly deployed fleet has up to half a million such states. If a first sample is deferred, the state
+//! still appears in current state and `ha_change` at once, and a later poll writes the sample.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,17 +12,17 @@ use std::time::Duration;
 /// Up to this many hosts, first samples are not limited.
 pub(crate) const SMALL_FLEET: usize = 500;
 
-/// The idle time that one sample uses up: about its cost on SQLite.
+/// The idle time that is charged for one first sample, which is roughly the time to write it on SQLite.
 const COST: Duration = Duration::from_micros(200);
 
-/// The busy time divided by this number is deducted from the idle time, so a writer that is busy two thirds of the time
-/// earns no allowance.
+/// The writer's busy time is divided by this number and deducted from its idle time. A writer that is busy two thirds
+/// of the time therefore accumulates no allowance for first samples.
 const RESERVE_SHARE: u32 = 2;
 
 /// The number of first samples that every transaction may store, so that history always starts eventually.
 const PER_TRANSACTION: usize = 8;
-/// A large transaction may instead store one first sample per this many decoded readings, which adds about a tenth to
-/// its cost.
+/// A large transaction may exceed `PER_TRANSACTION` and store one first sample per this many decoded readings. That
+/// adds about a tenth to the transaction's cost.
 const READINGS_PER_SAMPLE: usize = 100;
 
 /// The maximum allowance that can accumulate. It bounds the delay that first samples add to one transaction.
@@ -49,7 +50,7 @@ impl FirstSamples {
         }
     }
 
-    /// The allowance when `left` samples of [`Self::limit`] remain unused.
+    /// The allowance that remains after a transaction left `left` samples of its [`Self::limit`] unused.
     pub(crate) fn reduced_to(self, left: usize) -> Self {
         let left = COST.saturating_mul(u32::try_from(left).unwrap_or(u32::MAX));
         FirstSamples(self.0.min(left))

@@ -1,4 +1,5 @@
-//! Binds a frame's layout to a host's cached states, so that its repeats need no decoding.
+//! Maps the readings of a frame to a host's cached states, so that later frames with the same layout can be stored
+//! without decoding them.
 //!
 //! Pure: no I/O and no clock.
 
@@ -33,8 +34,8 @@ pub(crate) struct Slot {
 }
 
 impl FrameLayout {
-    /// Binds decoded readings. `find` returns the index of a cached state. None if one is not cached,
-    /// occurs twice, or needs more than an update of its state.
+    /// Builds the layout from a frame's decoded readings. `find` returns the index of a cached state. Returns None if
+    /// any state is not cached or occurs twice, or if any reading needs more processing than a state update.
     pub(crate) fn bind(
         readings: &[Received],
         find: impl Fn(StateKey<'_>) -> Option<usize>,
@@ -73,7 +74,8 @@ impl FrameLayout {
         })
     }
 
-    /// The frame's readings, dated by `received_at`; None if one of them cannot be stored as it is.
+    /// Returns the frame's readings, with arrival times converted by `received_at`. Returns None if any reading cannot
+    /// be stored unchanged.
     pub(crate) fn readings<'f>(
         &self,
         frame: &'f RepeatedFrame,
@@ -117,7 +119,7 @@ impl FrameLayout {
 }
 
 impl Slot {
-    /// Whether a reading continues its state without anything that `ha_change` would record.
+    /// Whether a reading only refreshes its state, so that there is nothing to record in `ha_change`.
     pub(crate) fn continues(&self, state: &KnownState, reading: &AgentReading<'_>) -> bool {
         let run = &state.run;
         state.tags == self.tags

@@ -1,7 +1,7 @@
 //! Tracks each agent's current epoch and detects two agents that use the same host name.
 //!
-//! A conflict shows as an older epoch that keeps reporting. Only arrival times are used, because
-//! either agent's clock may be wrong.
+//! A conflict is detected when an older epoch keeps reporting after a newer one has begun. Only arrival times are used,
+//! because either agent's clock may be wrong.
 //!
 //! Pure: no I/O and no clock.
 
@@ -13,7 +13,8 @@ use super::rows::{AgentReading, Row};
 /// are recognised by their timestamps, and their arrival time is backdated by the delay.
 pub(crate) const RIVAL_SLACK_MICROS: i64 = 2_000_000;
 
-/// The `meter` of an `ha_change` row that spans a conflict, from `since` to `before_until`.
+/// The value of the `meter` column in an `ha_change` row that records a conflict. The conflict lasted from `since` to
+/// `before_until`.
 pub(crate) const CONFLICT: &str = "identity conflict";
 
 /// Two agents that use one name.
@@ -43,13 +44,13 @@ pub(crate) struct ObserverEpoch {
 pub(crate) struct ObserverChange<'a> {
     /// The observer's newest epoch.
     pub(crate) current_epoch: ObserverEpoch,
-    /// The newest of the new readings. Another batch may already have stored a newer one.
+    /// The newest reading in this batch. Another batch may already have stored a newer one.
     pub(crate) newest: AgentReading<'a>,
-    /// The newest older epoch that is still reporting, and when it was last seen.
+    /// The highest superseded epoch that is still reporting, and when it was last seen.
     pub(crate) rival: Option<(i64, i64)>,
 }
 
-/// Groups by observer the new readings of a batch that may update states.
+/// Groups a batch's new readings by observer, omitting those that cannot update states.
 pub(crate) fn by_observer<'a>(sorted: &Deduplicated<'a>) -> Vec<(&'a str, Vec<AgentReading<'a>>)> {
     grouped(sorted.new.iter().filter_map(Row::live), |reading| {
         reading.observer
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn an_epoch_keeps_the_arrival_time_of_its_first_reading() {
+    fn epoch_start_time_is_the_arrival_of_its_first_reading() {
         let current_epoch =
             |stored, new: &[AgentReading<'_>]| after_readings(stored, new).unwrap().current_epoch;
         let new = [seen(8, 3, 1053), seen(8, 2, 1051), seen(7, 99, 1049)];

@@ -1,8 +1,8 @@
 //! Recognises instance polls that repeat the stored one, so that no instance's row is rewritten.
 //!
-//! A repeat is recorded in the host's `instance.round` row alone. That row keeps the sequence number
-//! of the stored poll, takes the new times, and notes how far the numbers have advanced and how many
-//! repeats there were. `ha_present` adds both to the instances of the stored poll.
+//! A repeated poll is recorded only in the host's `instance.round` row. That row keeps the sequence number of the
+//! stored poll, and its times are updated. It also records how far the sequence numbers have advanced and how many
+//! repeats there were. The `ha_present` view adds these two numbers to each instance of the stored poll.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,7 +14,8 @@ use super::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
 use crate::model::{as_count, meters};
 
-/// A host's newest instance poll, which was complete and updated the state of all its readings.
+/// A summary of a host's newest instance poll. It exists only if the poll was complete and each of its readings updated
+/// its state.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct InstanceList {
     /// A hash of the instances, their states and their metadata, in order.
@@ -28,12 +29,13 @@ pub(crate) struct InstanceList {
     order: ReadingOrder,
     observed_at: i64,
     received_at: i64,
-    /// The oldest of the instances' latest history samples; None if an instance has none.
+    /// The latest history sample of the instance that was sampled least recently; None if an instance has no sample
+    /// yet.
     instance_sample: Option<NewestSample>,
     round_sample: Option<NewestSample>,
 }
 
-/// What the `instance.round` row records of a repeat.
+/// The values that are written to the `instance.round` row for a repeated poll.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Repeat {
     pub(crate) advance: i64,
@@ -52,16 +54,16 @@ pub(crate) struct InstancePoll<'r, 'a> {
     paths: ReceivePaths,
 }
 
-/// Whether a state's row is part of its host's instance list, or overrides it.
+/// Whether a state belongs to its host's instance list, or reports that polling the instances failed.
 pub(crate) fn concerns_list(meter: &str, resource_id: &str) -> bool {
     let (state, round) = (&meters::INSTANCE_STATE.name, &meters::INSTANCE_ROUND.name);
     let has_failed = || meter == meters::POLLSTER_FAILED.name && resource_id.ends_with(&**round);
     meter == state || meter == round || has_failed()
 }
 
-/// The hosts whose instance states a batch can change. A host comes with its poll if the batch holds
-/// exactly one for it, complete and new, and nothing else about its instances. Only `deduplicated`
-/// readings are known to be new.
+/// Lists the hosts whose instance states the batch may change. A host's poll is included only if the batch contains
+/// exactly one new, complete poll and no other reading about that host's instances. Unless `deduplicated` is set, no
+/// reading is known to be new, so no poll is included.
 pub(crate) fn polls<'r, 'a>(
     sorted: &'r Deduplicated<'a>,
     deduplicated: bool,
@@ -125,7 +127,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         self.rows.len()
     }
 
-    /// The list after this poll has been stored in full. `state` returns a state that the batch changed.
+    /// Builds the list after every row of this poll has been written. `state` looks up a state that the batch changed.
     pub(crate) fn stored<'s>(
         &self,
         state: impl Fn(StateKey<'a>) -> Option<&'s KnownState>,
@@ -159,7 +161,7 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
 }
 
 impl InstanceList {
-    /// Whether a poll has the same content and follows without interruption.
+    /// Whether a poll has the same content as this list and arrived before the list expired.
     pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>) -> bool {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
@@ -172,8 +174,8 @@ impl InstanceList {
             && (self.received_at..=expires_at).contains(&round.received_at)
     }
 
-    /// Records a poll that repeats this list. Returns None if a history sample is due that the states' rows would have
-    /// to record. Readings of meters that are not downsampled are added to `history`.
+    /// Records a poll that repeats this list. Returns None if a history sample is due, because the rows of the states
+    /// must then be rewritten. Readings of meters that are not downsampled are added to `history`.
     pub(crate) fn repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,

@@ -1,7 +1,7 @@
 //! Tracks which instance polling rounds have been received completely.
 //!
-//! A round that found N instances and whose `instance.round` reading has sequence number R is
-//! complete once readings R − N to R − 1 of the same agent run are stored, in any order.
+//! A round ends with an `instance.round` reading. If that reading has sequence number R and reports N instances, the
+//! round is complete once readings R − N to R − 1 of the same epoch are stored. They may arrive in any order.
 //!
 //! Pure: no I/O and no clock.
 
@@ -12,8 +12,8 @@ use super::rows::{ReadingOrder, Row};
 use super::seq_set::SeqSet;
 use crate::model::{as_count, meters};
 
-/// The maximum number of incomplete rounds kept per observer. A reading that is still missing after four further rounds
-/// was lost on all paths. A dropped round can no longer confirm when a since deleted instance was last seen.
+/// The maximum number of incomplete rounds kept per observer. A reading that is still missing four rounds later was
+/// lost on all paths. Once a round is dropped, it can no longer confirm when a deleted instance was last seen.
 const ROUNDS_WAITING_MAX: usize = 4;
 
 /// One instance polling round of an observer.
@@ -109,8 +109,8 @@ fn missing(seen: &SeqSet, round: &InstanceRound) -> i64 {
             .min(round.instances)
 }
 
-/// The round that an `instance.round` row ends; None if the row concerns another host or its volume is not a valid
-/// count.
+/// Parses an `instance.round` row into the round that it ends. Returns None if the row concerns another host or its
+/// volume is not a valid count.
 fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
     let reading = row.reading?;
     let instances = i64::from(as_count(reading.volume)?);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn closed_gaps_and_other_epochs_complete_no_round() {
+    fn closed_gaps_and_readings_of_other_epochs_do_not_complete_a_round() {
         let mut set = SeqSet::default();
         for seq in [1, 3, 5] {
             set.insert(seq);

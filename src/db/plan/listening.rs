@@ -18,21 +18,23 @@ use foldhash::{HashMap, HashSet};
 use super::rows::AgentReading;
 use crate::model::{is_same_host, may_be_host};
 
-/// If this many hosts stop reporting on a path and none continues, the path is suspect.
+/// If at least this many hosts stop reporting on a path and no host still reports on it, the path itself is suspected
+/// of having failed.
 const HOSTS_TOGETHER: i64 = 2;
 
-/// How long before the last reading on a path a host still counts as using it: twice the interval
-/// of Ceilometer's shipped pipelines.
+/// A host counts as a user of a path if it reported within this time before the path's latest reading. The value is
+/// twice the interval of Ceilometer's default pipelines.
 const TOGETHER_MICROS: i64 = 60_000_000;
 
 /// The longest gap between two collector heartbeats, which are sent every 0.75 s.
 pub(crate) const HEARTBEAT_GAP_MICROS: i64 = 3_000_000;
 
-/// The maximum number of tracked paths; a collector normally has one per address and topic. Hosts that use only further
-/// paths are never reported as silent.
+/// The maximum number of tracked paths. A collector normally has one per address and topic. Hosts that use only paths
+/// beyond this limit are never reported as silent.
 const PATHS_MAX: usize = 64;
 
-/// The maximum number of hosts recorded per path, far above any fleet. Further hosts are never reported as silent.
+/// The maximum number of hosts recorded per path, far above any fleet. Hosts beyond this limit are never reported as
+/// silent.
 const SERVED_MAX: usize = 65_536;
 
 /// How long a refused or delayed message is remembered: longer than any host's timeout.
@@ -46,7 +48,8 @@ pub(crate) struct Period {
 }
 
 impl Period {
-    /// The collector's own period after a heartbeat. `lost_at` is when it last dropped a message.
+    /// The collector's uninterrupted listening period after a new heartbeat. `lost_at` is when the collector last
+    /// dropped a message.
     pub(crate) fn after_heartbeat(
         before: Option<Period>,
         sent_at: i64,
@@ -72,8 +75,8 @@ pub(crate) struct Listener {
     pub(crate) timeout: i64,
     /// How many hosts use the path, or used it until it was interrupted.
     pub(crate) hosts: i64,
-    /// Whether the path has delivered readings from outside the collector's machine. If not, the same URL may lead
-    /// elsewhere from other hosts, as a loopback address does.
+    /// Whether the path has delivered readings from outside the collector's machine. If it has not, the same URL may
+    /// reach a different collector from other hosts, as a loopback address would.
     pub(crate) is_remote: bool,
 }
 
@@ -83,7 +86,7 @@ impl Listener {
         sent_at - self.received_at > self.timeout
     }
 
-    /// For how long none of several hosts has reported on the path, once that exceeds their timeout.
+    /// The time since the last report on a path that several hosts use. None until that time exceeds their timeout.
     pub(crate) fn interrupted_for(&self, sent_at: i64) -> Option<i64> {
         let lasted = sent_at - self.period.until;
         (self.hosts >= HOSTS_TOGETHER && lasted > self.timeout).then_some(lasted)
@@ -116,7 +119,7 @@ impl Listener {
                 until: before.map_or(own.until, |it| it.period.until.min(own.until)),
             },
         };
-        // After an interruption, all earlier hosts are expected until each has had time to report.
+        // After an interruption, keep the earlier host count until every host has had time to report again.
         let is_settled = period.until - period.since >= timeout;
         Some(Listener {
             period,
@@ -128,7 +131,7 @@ impl Listener {
     }
 }
 
-/// What arrived on one path since the collector started.
+/// Statistics of the readings that arrived on one path since the collector started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Traffic {
     /// The latest arrival from any sender.
@@ -141,10 +144,10 @@ pub(crate) struct Traffic {
     timeout: i64,
 }
 
-/// A collector's record of the readings it received, including those that another one stored first.
+/// A collector's record of the readings it received, including those that another collector stored first.
 #[derive(Debug, Default)]
 pub(crate) struct Receptions {
-    /// The collector's machine. Nothing is recorded until it is set.
+    /// The host name of the collector's machine. Nothing is recorded until it is set.
     own_host: Option<String>,
     paths: BTreeMap<String, PathLog>,
     /// When each host last sent a message that was refused or delayed, and why.
@@ -200,7 +203,7 @@ impl Receptions {
         }
     }
 
-    /// Records that a host announced its shutdown, so that its absence casts no doubt on any path.
+    /// Records that a host announced its shutdown, so that its silence is not taken as a sign of a failed path.
     pub(crate) fn record_shutdown(&mut self, host: &str) {
         for log in self.paths.values_mut() {
             log.hosts.remove(host);
@@ -217,8 +220,8 @@ impl Receptions {
         self.unusable.get(host).copied()
     }
 
-    /// Whether a host's delivery over a UDP path at time `at` went to another collector, although this collector was
-    /// receiving on that path. DNS or a load balancer can spread one URL over several collectors.
+    /// Whether a reading that a host sent over a UDP path at time `at` reached another collector, even though this
+    /// collector was receiving on that path. DNS or a load balancer can spread one URL over several collectors.
     pub(crate) fn went_elsewhere(&self, host: &str, path: &str, at: i64) -> bool {
         let is_own = |own: &String| is_same_host(host, own);
         let log = self.paths.get(path).filter(|_| !is_broker(path));
@@ -264,7 +267,7 @@ impl PathLog {
     fn record_witness(&mut self, host: &str, at: i64, timeout: i64) {
         let traffic = &mut self.traffic;
         traffic.timeout = traffic.timeout.min(timeout);
-        // A timeout is three intervals. An outage of under two cannot make a host overdue.
+        // A timeout equals three polling intervals, so an outage shorter than two intervals cannot make a host overdue.
         let is_unbroken = |it: &Period| at - it.until <= traffic.timeout * 3 / 5;
         let before = traffic.witnessed.filter(is_unbroken);
         traffic.witnessed = Some(Period {

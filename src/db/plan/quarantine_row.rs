@@ -117,8 +117,8 @@ fn object(entries: Vec<(&str, Value)>) -> String {
     json::write_map(&entries, NonFinite::Quoted)
 }
 
-/// Replaces an oversized message by an object with its length and its beginning as a string. The JSON is ASCII, so
-/// quoting it again at most doubles its size.
+/// Replaces an oversized message by a JSON object that holds the original length and the start of the message as a
+/// string. The JSON is ASCII, so quoting it again at most doubles its size.
 fn bounded(whole: String) -> String {
     if whole.len() <= QUARANTINE_MESSAGE_BYTES_MAX {
         return whole;
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_digest_identifies_messages_like_deduplication() {
+    fn digest_uses_the_same_message_identity_as_deduplication() {
         let one = message(1.0, Value::Null);
         let digest = |received: &Received| line(received, "")["digest"].clone();
         let by_another_path = Received {

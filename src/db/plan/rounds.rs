@@ -31,12 +31,13 @@ pub(crate) struct SharedRound {
     pub(crate) count: i64,
     /// The paths over which the poll was received.
     pub(crate) paths: ReceivePaths,
-    /// The values of measurements that changed, by offset.
+    /// The values of the measurements that changed, keyed by the state's offset in the round.
     pub(crate) volumes: BTreeMap<i64, f64>,
 }
 
 impl SharedRound {
-    /// The state as updated by this round; None unless the round is newer than the state's own row.
+    /// Applies this round to a state that was read from its own row. Returns None unless the round is newer than that
+    /// row.
     pub(crate) fn shows(&self, own: &KnownState) -> Option<KnownState> {
         let at = own.place?;
         let order = self.order(at.place);
@@ -64,8 +65,8 @@ impl SharedRound {
         })
     }
 
-    /// Whether this row can represent a state that was at `at` in the previous poll, so that its own row need not be
-    /// written. A new measurement is stored in `volumes`.
+    /// Returns whether this round's row can represent the state, so that the state's own row need not be written. `at`
+    /// is the state's position in the previous poll. A changed measurement is stored in `volumes`.
     fn absorb(&mut self, state: &Moved<'_>, before: &KnownState, at: RoundPlace) -> bool {
         let run = state.after.run;
         let is_unchanged = run.began == at.began
@@ -104,7 +105,7 @@ impl SharedRound {
     }
 }
 
-/// A state that a batch updates with a reading from a group polled together.
+/// A state that a batch updates, as one of a group of states that were polled together.
 #[derive(Debug)]
 pub(crate) struct Moved<'s> {
     /// The state before the batch.
@@ -120,7 +121,7 @@ pub(crate) struct Moved<'s> {
 /// How a state of a polled group is stored.
 #[derive(Debug)]
 pub(crate) enum InRound {
-    /// The round's row fully represents the state, which now has this content.
+    /// The round's row fully represents the state, so the state's own row is not written. Contains the updated state.
     Carried(KnownState),
     /// The state's own row must be written, with this position in the round.
     Placed(RoundPlace),
@@ -141,17 +142,17 @@ pub(crate) struct RoundWrite {
 /// checks can rely on it.
 pub(crate) const HEARTBEAT_ROUND: i64 = 0;
 
-/// The offset of a new round's first reading. Readings that later precede it get lower offsets, which must not be
-/// negative: MariaDB cannot look up a JSON key that begins with a minus sign.
+/// The offset of a new round's first reading. It is large because later polls may add readings before the first, and
+/// their offsets must not be negative. MariaDB cannot look up a JSON key that begins with a minus sign.
 const FIRST_PLACE: i64 = 1_000_000;
 
 /// The maximum distance between the sequence numbers of readings that share a row. An agent numbers a poll's readings
-/// consecutively; a sender that does not could produce offsets that overflow their column.
+/// consecutively, but other senders could produce offsets that overflow their column.
 const SPAN_MAX: i64 = 100_000;
 /// The maximum sequence number in a shared row, which also prevents overflow.
 const SEQ_MAX: i64 = i64::MAX / 2;
 
-/// Meters whose states never share a round, so that readers find everything in their own rows. They are polled rarely
+/// Meters whose states never share a round, so each state's own row is always complete. These meters are polled rarely
 /// and make up most of a fleet's states, so the writer looks them up on demand instead of caching them.
 pub(crate) static UNSHARED_METERS: [Meter; 5] = [
     meters::INSTANCE_STATE,
@@ -195,7 +196,8 @@ pub(crate) fn write_round(
     let round = match (is_heartbeat, whole) {
         (true, _) => HEARTBEAT_ROUND,
         (false, Some((round, _))) => round,
-        // An unused round's stale row must not be newer than the states that are assigned to it.
+        // An unused round may still have a stale row. Reuse its number only if that row is older than the states in
+        // this group.
         (false, None) => free.find(|round| {
             let stored = rounds.get(round);
             stored.is_none_or(|stored| stored.order(FIRST_PLACE) < earliest.reading.order)

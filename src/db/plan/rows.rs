@@ -86,7 +86,7 @@ pub(crate) struct Row<'a> {
     pub(crate) received: &'a Received,
     /// The agent's reading; None for a message from a plain Ceilometer sender.
     pub(crate) reading: Option<AgentReading<'a>>,
-    /// Why the agent's reading must not update current state, if that is so.
+    /// The reason why the reading must not update current state; None if it may.
     pub(crate) held_back: Option<HeldBack>,
 }
 
@@ -256,7 +256,8 @@ fn row_of(index: usize, received: &Received) -> Result<Row<'_>, RowRefusal> {
     })
 }
 
-/// The key of a message's `resource` row, and its `resource_metadata`, which is None if the sender's metadata was null.
+/// Returns the key of a message's `resource` row and the text for its `resource_metadata` column. The text is None if
+/// the sender's metadata was null.
 pub(crate) fn resource_of(received: &Received) -> (ResourceKey, Option<Arc<str>>) {
     let metadata = json::write(&received.metadata, NonFinite::AsPython);
     let key = ResourceKey {
@@ -403,8 +404,8 @@ fn check_value(
     }
 }
 
-/// Hashes a message's authentication method and metadata, to detect changes to a state's row other than its value,
-/// sequence number and times.
+/// Hashes a message's authentication method and metadata. The hash detects changes to a state's row that do not affect
+/// its value, sequence number or times.
 pub(crate) fn tags(received: &Received) -> u64 {
     let mut hasher = foldhash::quality::FixedState::default().build_hasher();
     received.evidence.proof.hash(&mut hasher);

@@ -12,9 +12,9 @@ use crate::model::leb128;
 
 /// The maximum number of gaps per epoch. Beyond it, the oldest gap is closed.
 ///
-/// A gap consists of readings that are lost or late on all paths. A 1 s source that loses every fourth reading makes a
-/// thousand gaps in an hour. At two to four bytes per gap, the list fits in one database page. Late readings that are
-/// more than a thousand gaps old are dropped.
+/// A gap consists of readings that are lost or late on all paths. A source that polls every second and loses every
+/// fourth reading produces about a thousand gaps in an hour. At two to four bytes per gap, the list fits in one
+/// database page. A late reading is dropped if more than this many gaps have opened after its own.
 pub(crate) const MAX_GAPS: usize = 1024;
 
 /// The first sequence number. An observer whose readings were all received has no gap.
@@ -107,8 +107,8 @@ impl SeqSet {
         excess
     }
 
-    /// Counts the numbers from `first` to `last` that have certainly been seen. The range that absorbed closed gaps
-    /// begins at 0, and none of its numbers count.
+    /// Counts the numbers from `first` to `last` that have certainly been seen. A range that begins at 0 contains
+    /// closed gaps, so none of its numbers are counted.
     pub(crate) fn count_within(&self, first: u64, last: u64) -> u64 {
         let certain = self.runs.iter().filter(|run| run.first >= FIRST_SEQ);
         let overlaps = certain.filter_map(|run| {

@@ -1,11 +1,12 @@
-//! Decides whether a collector can vouch that a host is silent.
+//! Decides whether a collector can prove that a host is silent.
 //!
-//! A host is silent when no collector has received anything from it for its timeout, while at least
-//! one collector was [listening](super::listening) on a path that the host used until then. Messages
-//! that were refused, delayed or wrongly dated count as received.
+//! A host is silent when two conditions hold for the length of its timeout. No collector has received anything from the
+//! host, and at least one collector was [listening](super::listening) on a path that the host last used. Messages that
+//! were refused, delayed or had a wrong timestamp count as received.
 //!
-//! Each heartbeat renews the proof for a few seconds, so it lapses when no collector is listening
-//! but survives the loss of one collector among several, and at short intervals a restart.
+//! Each collector heartbeat renews the proof for a few seconds. The proof therefore expires when no collector is
+//! listening, but survives the loss of one collector among several. If the polling interval is short, it also survives
+//! a collector restart.
 //!
 //! Times are Unix microseconds by the database's clock.
 //!
@@ -53,7 +54,8 @@ impl OverdueHost {
         let proofs = periods.filter_map(|period| {
             let start = period.since.max(self.last_seen);
             let since = match valid {
-                // A host that had returned would have reported within one interval.
+                // Renew the existing proof after one interval of listening, because a recovered host would have
+                // reported within that time.
                 Some(proof) => (period.until - start >= self.timeout / 3).then_some(proof.since),
                 None => (period.until.min(stored_through) - start > self.timeout).then_some(start),
             };

@@ -1,7 +1,8 @@
-//! Tracks since when, and for how many consecutive readings, a state has had its value.
+//! Tracks when a state took its current value, and how many consecutive readings have had that value.
 //!
-//! The result is a lower bound. A reading that arrives in order extends or restarts the run; a late
-//! one can only shorten it. The run also restarts after readings were overdue.
+//! Such a sequence of equal readings is called a run, and its recorded length is a lower bound. A reading that arrives
+//! in order extends or restarts the run, whereas a late reading can only shorten it. The run also restarts after
+//! readings were overdue.
 //!
 //! Pure: no I/O and no clock.
 
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn runs_restart_on_a_new_value_expiry_or_late_contradiction() {
+    fn run_restarts_on_a_new_value_an_expiry_or_a_conflicting_late_reading() {
         let [a, b, c] = [1, 2, 3].map(|seq| reading(1, seq, 0.0, seq));
         let up = |seq| reading(1, seq, 1.0, seq);
         for (case, readings, expected) in [
@@ -146,7 +147,7 @@ mod tests {
     proptest! {
         /// In any arrival order, the run is never longer than the received readings support. In order, it is exact.
         #[test]
-        fn a_run_never_exceeds_the_received_readings(
+        fn run_is_never_longer_than_the_received_readings_support(
             volumes in prop::collection::vec(0..2_u8, 1..12),
             order in prop::collection::vec(any::<prop::sample::Index>(), 12),
         ) {

@@ -14,11 +14,11 @@ use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared
 use crate::db::session::{DbSession, Engine, values};
 use crate::model::{CollectorRow, ObserverRow, UtcTime};
 
-/// For how many seconds a range of IDs is searched again on MySQL and Galera, where a row can become visible after one
-/// with a higher ID.
+/// How long a range of IDs keeps being searched on MySQL and Galera, in seconds. On these engines a row can become
+/// visible later than a row with a higher ID.
 const REORDER_SECONDS: f64 = 5.0;
 
-/// The shortest timeout of any reading. Comparing with it first spares the joins for nearly all hosts.
+/// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
 const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
 
 /// Each observer's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
@@ -38,7 +38,7 @@ pub(crate) struct ChangeFeed {
     reported: BTreeMap<String, (i64, i64)>,
     /// The previous result of [`conditions`].
     conditions: BTreeMap<String, i64>,
-    /// When the previous roster was read.
+    /// When the list of agents and collectors was last read.
     listed_at: Option<UtcTime>,
 }
 
@@ -69,7 +69,7 @@ impl ChangeFeed {
         with_reader!(database, |session| self.read_changes(session))
     }
 
-    /// Lists all agents, which costs a row for each.
+    /// Lists all agents and collectors. This reads one row per agent.
     pub(crate) async fn roster(&mut self, database: &Database) -> Result<Roster, StoreError> {
         with_reader!(database, |session| self.read_roster(session))
     }
@@ -121,7 +121,8 @@ impl ChangeFeed {
         }
     }
 
-    /// Records the highest ID, and returns the latest one that has just become older than [`REORDER_SECONDS`].
+    /// Records the highest ID of this poll. Returns the highest ID of the newest poll that has just become older than
+    /// [`REORDER_SECONDS`], if there is one.
     fn settled(&mut self, now: UtcTime, newest: i64) -> Option<i64> {
         self.recent.push_back((now, newest));
         let is_old = |(at, _): &&(UtcTime, i64)| now.seconds_since(*at).abs() > REORDER_SECONDS;
@@ -152,8 +153,9 @@ impl ChangeFeed {
     }
 }
 
-/// The hosts in a condition that begins without a row in `ha_change`, each with an arbitrary number for it: a name
-/// conflict, a reading from the future, proven silence, or overdue while the collector was listening.
+/// Builds the query for hosts whose condition can change without a row in `ha_change`. Each host is returned with an
+/// arbitrary code for its condition: a name conflict, a reading dated in the future, proven silence, or readings that
+/// became overdue while the collector was listening.
 fn conditions() -> AssertSqlSafe<String> {
     let is_shared = is_shared();
     AssertSqlSafe(format!(
@@ -175,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_range_that_is_searched_again_reports_each_change_once() {
+    fn rescanning_an_id_range_reports_each_change_once() {
         let mut feed = ChangeFeed::default();
         let mut poll = |rows: &[(&str, i64, i64)]| {
             let mut changed = ChangedHosts::default();

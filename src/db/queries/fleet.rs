@@ -83,8 +83,8 @@ pub struct FleetChanges {
     pub mark: ChangeCursor,
 }
 
-/// How long after becoming overdue a host may still turn silent, in microseconds. Its collector must first have been
-/// listening for long enough.
+/// The maximum delay between a host becoming overdue and being reported as silent, in microseconds. The delay arises
+/// because its collector must first have been listening for long enough.
 const SILENT_WITHIN: i64 = 3_000_000;
 
 /// The maximum number of changes read at once to find the changed hosts. A host that loses its storage makes about ten.
@@ -101,8 +101,8 @@ pub(crate) async fn change_cursor(session: &mut DbSession) -> Result<ChangeCurso
     })
 }
 
-/// Reads up to `limit` hosts that changed or whose heartbeat became overdue since the cursor. Further changes are
-/// returned by the next call; further silent hosts appear only in the next full snapshot.
+/// Reads up to `limit` hosts that changed or whose heartbeat became overdue since the cursor. Changed hosts beyond the
+/// limit are returned by the next call. Silent hosts beyond the limit appear only in the next full snapshot.
 pub(crate) async fn changes_since(
     session: &mut DbSession,
     since: ChangeCursor,
@@ -275,11 +275,12 @@ impl FromRow for StateRow {
     }
 }
 
-/// How long after its last delivery a path is overdue, given the heartbeat's round as `heartbeat`.
+/// The SQL expression for the time after its last delivery at which a path becomes overdue. The query must join the
+/// heartbeat's `ha_round` row under the alias `heartbeat`.
 pub(super) const PATH_TIMEOUT: &str = "coalesce(heartbeat.believed_for, 90000000)";
 
-/// The query for each path's age and freshness. A path is fresh within the timeout of the observer's heartbeat, or
-/// without a heartbeat, that of a reading that declares no interval.
+/// The query for each path's age and freshness. A path is fresh if it delivered a reading within the timeout of the
+/// observer's heartbeat. For an observer without a heartbeat, the default timeout of a reading applies.
 fn paths() -> SqlStr {
     AssertSqlSafe(format!(
         "SELECT path.observer, path.path, (clock.now - path.received_at) / 1e6, path.received_at \
@@ -370,11 +371,12 @@ impl FromRow for CollectorRow {
     }
 }
 
-/// How many of the newest samples are checked for clock skew: seconds' worth in a large fleet, minutes' worth in a
+/// How many of the newest samples are checked for clock skew. They cover seconds in a large fleet and minutes in a
 /// small one.
 const NEWEST_SAMPLES: i64 = 50_000;
 
-/// The maximum age of a sample used for clock skew, in seconds: two intervals of the original deployment, plus a batch.
+/// The maximum age of a sample used to estimate clock skew, in seconds. It allows for two 30 s sampling intervals plus
+/// the delay of a batch.
 const RECENT_SECONDS: f64 = 90.0;
 
 /// Estimates from history how many seconds each recently seen host's clock lags the database's. A host whose clock is

@@ -1,13 +1,14 @@
 //! Reads which key each host authenticated with, and when.
 //!
-//! Operators use this to retire keys; a restarted collector learns which hosts must authenticate.
+//! Operators use this information to retire keys. A restarted collector uses it to learn which hosts must authenticate.
 
 use std::collections::BTreeMap;
 
 use crate::db::error::StoreError;
 use crate::db::session::{DbSession, FromRow, SqlRow};
 
-/// How long a key counts as in use, in seconds. An agent that is down overnight has not switched to a new key yet.
+/// How long after its last use a key still counts as in use, in seconds. This covers an agent that is down overnight
+/// and has not yet switched to a new key.
 const USED_SECONDS: f64 = 24.0 * 3600.0;
 
 /// A record that a host authenticated with a key.

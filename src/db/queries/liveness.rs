@@ -5,7 +5,8 @@ use crate::db::schema;
 use crate::db::session::{DbSession, FromRow, SqlRow, intact};
 use crate::model::{LivenessRow, LivenessRows, Maintenance, UtcTime, named};
 
-/// Reads the hosts that are not simply up. Returns None if the view's migration is pending.
+/// Reads the hosts that are not up, or that ignore pings, announced a shutdown or are excused. Returns None if the
+/// migration that creates the view has not run yet.
 pub(super) async fn read(session: &mut DbSession) -> Result<Option<LivenessRows>, StoreError> {
     let text = "SELECT host, state, since, unusable, ignores_pings, announced, excuse, \
          maintenance_until, maintenance_reason, maintenance_by FROM ha_host \

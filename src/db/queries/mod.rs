@@ -52,8 +52,8 @@ impl Database {
         Ok(FleetStatus::new(&fleet, self.liveness().await?))
     }
 
-    /// The hosts that are not simply up, or None until the schema is migrated. Read it after the
-    /// fleet, so that it covers every host that is silent there.
+    /// The liveness of hosts that are not up or have a special condition; None until the schema is migrated. Call this
+    /// after reading the fleet, so that the result covers every host that is silent in that snapshot.
     pub(crate) async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
         with_reader!(self, |session| liveness::read(session))
     }
@@ -102,8 +102,8 @@ impl Database {
         with_reader!(self, |session| notifications::read(session, range))
     }
 
-    /// Loss ratio and round-trip time of each gateway of a host, oldest first, keeping one sample
-    /// in `step`.
+    /// Loss ratio and round-trip time of each gateway of a host, oldest first. Only one of every `step` samples is
+    /// returned.
     pub async fn gateway_figures(
         &self,
         host: &str,

@@ -14,7 +14,7 @@ struct HostMetadata {
 }
 
 impl Database {
-    /// The addresses that each host last reported, however long ago.
+    /// The addresses that each host last reported, regardless of the age of that report.
     pub(crate) async fn reported_addresses(
         &self,
     ) -> Result<BTreeMap<String, Vec<String>>, StoreError> {

@@ -63,7 +63,8 @@ pub(crate) async fn samples(
     filter: &Filter,
     page: &mut Samples,
 ) -> Result<Vec<Row>, StoreError> {
-    // Other conditions may match few samples, which the server finds faster from their meter or resource.
+    // Force the scan to start from `sample` only if all conditions are on time. Other conditions may match few samples,
+    // which the server finds faster by starting from their meter or resource.
     let is_time = |condition: &Condition| matches!(condition, Condition::Taken(..));
     let select = match filter.conditions.iter().all(is_time) {
         true => session.engine().select_samples_first(),
@@ -113,7 +114,7 @@ pub(crate) async fn samples(
 struct SampleRow {
     id: i64,
     timestamp: Option<String>,
-    /// In the order of [`crate::status::query::SAMPLES`].
+    /// The cells, in the order of [`crate::status::query::SAMPLES`].
     cells: Vec<Value>,
 }
 
@@ -159,8 +160,8 @@ pub(crate) async fn meters(
         return Ok(None);
     };
     let (conditions, more) = conditions(filter, session.engine());
-    // The newest sample of each pair is one index lookup. For max(), or an ORDER BY that omits the
-    // leading index columns, MySQL reads all of the pair's samples.
+    // This query finds the newest sample of each (meter, resource) pair with one index lookup. With max(), or with an
+    // ORDER BY that omits the leading index columns, MySQL would read all of the pair's samples.
     let text = format!(
         "SELECT meter.name, meter.type, meter.unit, resource.resource_id, \
          resource.user_id, resource.project_id, resource.source_id FROM (\

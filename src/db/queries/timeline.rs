@@ -17,9 +17,9 @@ const LOSSES_SECONDS: f64 = 604_800.0;
 
 /// Reads the changes for a timeline, oldest first, optionally for one observer.
 ///
-/// Within the range, these are new states and instance state changes. Unchanged values that were reported again after a
-/// gap would dominate, and are omitted. Losses and recoveries are also read from before and after the range, so that an
-/// overlapping outage has its start and end.
+/// Within the range, the result contains newly appearing states and instance state changes. It omits unchanged values
+/// that were reported again after a gap, because they would dominate the result. Losses and recoveries are also read
+/// from before and after the range, so that an outage that overlaps the range has both its start and its end.
 pub(crate) async fn read(
     session: &mut DbSession,
     (from, to): (UtcTime, UtcTime),
@@ -68,7 +68,7 @@ fn without_contested(mut changes: Vec<ChangeRow>) -> Vec<ChangeRow> {
         let of_host = periods.entry(row.observer).or_default();
         of_host.push(row.since..=until);
     }
-    // Each state's value before the conflict, which its next change starts from.
+    // Remember each state's value from before the conflict. It becomes the previous value of the state's next change.
     let mut earlier = BTreeMap::new();
     changes.retain_mut(|row| {
         let Some(periods) = periods.get(&row.observer) else {
@@ -109,8 +109,8 @@ impl FromRow for ChangeRow {
 /// The maximum number of measurements read at once: one day's worth for four gateways.
 const FIGURES_MAX: i64 = 25_000;
 
-/// Reads the loss ratio and round-trip time of each of a host's gateways from history, oldest first, keeping one sample
-/// in `step`.
+/// Reads the loss ratio and round-trip time of each of a host's gateways from history, oldest first. Only one of every
+/// `step` samples is returned.
 pub(crate) async fn figures(
     session: &mut DbSession,
     host: &str,

@@ -24,7 +24,7 @@ const NEEDED_COLUMNS: &[(&str, &str)] = &[
     ("metadata_bool", "id meta_key value"),
 ];
 
-/// Creates Ceilometer's tables, or validates the existing ones. Returns what was done.
+/// Creates Ceilometer's tables, or validates the existing ones. Returns a description of the action taken, if any.
 pub(super) async fn create_or_adopt(
     session: &mut DbSession,
     installed: &Installed,

@@ -18,13 +18,14 @@ const CONFLICT_MICROS: i64 = 60_000_000;
 /// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
 pub(crate) const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;
 
-/// Joins a host's heartbeat (round 0) and what the collectors concluded about it.
+/// Joins a host's heartbeat (round 0) and its `ha_liveness` row, in which the collectors record silence.
 pub(crate) const JOINS: &str =
     "LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
         AND heartbeat.epoch = agent.epoch
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
 
-/// Joins the host's collector. `own` is null for a release that does not write `ha_liveness`.
+/// Joins the host's collector. The `listener` columns are null if that collector runs a release that does not write
+/// `ha_liveness`.
 pub(super) const COLLECTOR_JOINS: &str =
     "LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector
     LEFT JOIN ha_listener AS listener ON listener.collector = collector.collector AND listener.path = ''
@@ -59,7 +60,7 @@ pub(super) fn is_collector_silent() -> String {
     format!("collector.sent_at < clock.now - {HEARTBEAT_AGE_MICROS_MAX}")
 }
 
-/// Whether the host's collector has been receiving for less than `timeout` since `last`.
+/// The SQL condition that the host's collector has been listening for at most `timeout` since the time `last`.
 pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
     format!(
         "collector.listened_until <= {timeout} + {}",
@@ -67,8 +68,8 @@ pub(super) fn is_listening_too_briefly(last: &str, timeout: &str) -> String {
     )
 }
 
-/// Why an overdue host is unknown; `silent` is the SQL result if it is silent. The last case keeps the rule of release
-/// 0.2 for hosts whose collector runs that release.
+/// The SQL expression for the reason why an overdue host's state is unknown. It evaluates to the argument `silent` if
+/// the host is silent. The last case preserves the rule of release 0.2 for hosts whose collector runs that release.
 pub(super) fn overdue_reason(silent: &str) -> String {
     let (is_proven, is_collector_silent) = (is_proven(), is_collector_silent());
     let (is_listening_too_briefly, is_unusable) = (

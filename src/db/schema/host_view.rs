@@ -11,19 +11,21 @@ use crate::db::session::Engine;
 /// How long an announced reboot explains a host's silence: 15 minutes.
 pub(crate) const REBOOT_MICROS_MAX: i64 = 900_000_000;
 
-/// How long a host must keep reporting after it failed external probes to show that it ignores
-/// them. A host that has just returned is reported as down until the next probe.
+/// A host is considered to ignore pings if it still reports this long after its external probes began to fail. The
+/// delay is needed because a host that has just recovered is reported as down until the next probe.
 pub(crate) const IGNORING_MICROS: i64 = 2_000_000;
 
-/// How long a probe result outlives a failed poll, so that one late poll does not make a dead host flap.
+/// How long a probe result stays valid after a later poll has failed. This keeps one late poll from making a dead host
+/// flap.
 pub(crate) const FAILED_PROBE_SECONDS: i64 = 3;
 
-/// The definition of `ha_host`, which follows the statement's `CREATE VIEW`.
+/// The SQL that defines `ha_host`, without the leading `CREATE VIEW`.
 pub(super) fn definition(engine: Engine) -> String {
     let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
     let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
     let unproven_since = later("collector.listened_since", "agent.received_at");
-    // A host is not dead before its last ping reply, nor before an excuse ended.
+    // A host counts as dead no earlier than its last ping reply, and no earlier than the end of its maintenance or
+    // announced reboot.
     let dead_since = [
         "down_since",
         "answered_at",

@@ -16,7 +16,7 @@ pub struct DatabaseInfo {
     pub now: UtcTime,
     /// The fraction of sample IDs that is still unused.
     pub sample_ids_free: f64,
-    /// Whether sample IDs have 64 bits. An adopted database has 32 until it is widened.
+    /// Whether sample IDs have 64 bits. An adopted database has 32-bit IDs until `dbsync --widen` converts them.
     pub has_wide_sample_ids: bool,
     /// Whether the history was started by Ceilometer or by release 0.1.
     pub is_taken_over: bool,

@@ -1,4 +1,4 @@
-//! Migrates a database of release 0.1, whose commit, `3bc7489`, appears in table names.
+//! Migrates a database of release 0.1. The suffix `3bc7489` in table names is that release's commit hash.
 //!
 //! 1. Tables whose layout has changed are renamed to `NAME_3bc7489`.
 //! 2. The current tables are created as in a new database.
@@ -42,7 +42,8 @@ const OLD_MIGRATIONS: [(i64, &str, &str); 2] = [
     ),
 ];
 
-/// Migrates from the given schema version of release 0.1, or resumes doing so. Returns what was done.
+/// Migrates from the given schema version of release 0.1, or resumes an interrupted migration. Returns a description of
+/// the action taken.
 pub(super) async fn migrate(
     session: &mut DbSession,
     installed: &Installed,
@@ -73,7 +74,8 @@ pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> 
     session.run_all(OPERATION, &text).await
 }
 
-/// The hosts known at the migration that have neither authenticated nor been forgotten since.
+/// Lists the hosts that were known at the migration, except those that have since authenticated or been removed with
+/// `forget`.
 pub(in crate::db) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     if !Installed::read(session).await?.has_table("ha_legacy_host") {
         return Ok(Vec::new());
@@ -114,7 +116,8 @@ async fn complete_old_schema(session: &mut DbSession, version: i64) -> Result<()
 
 async fn rename_tables(session: &mut DbSession, installed: &Installed) -> Result<(), StoreError> {
     if session.engine() == Engine::Sqlite {
-        // Index names are global. The pragma keeps an operator's own views from following the rename.
+        // Drop the index because SQLite's index names are global. The pragma prevents SQLite from rewriting an
+        // operator's own views to use the renamed tables.
         let text = "DROP INDEX IF EXISTS ix_ha_state_meter; PRAGMA legacy_alter_table = ON";
         session.run_all(OPERATION, text).await?;
     }

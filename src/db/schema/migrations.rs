@@ -19,9 +19,8 @@ pub(super) const BASELINE: Migration = Migration {
     mysql: include_str!("../sql/ha_mysql.sql"),
 };
 
-/// Changes since the baseline, numbered from 1. Each must be repeatable and must leave older
-/// collectors working. The views are replaced after the last one, so an entry with empty SQL
-/// delivers a changed view.
+/// The migrations since the baseline, numbered from 1. Each must be repeatable and must leave older collectors working.
+/// The views are replaced after the last migration, so an entry with empty SQL is enough to install a changed view.
 const MIGRATIONS: &[Migration] = &[
     Migration {
         description: "add ha_legacy_host and ha_present.fit_for_fencing",
@@ -45,8 +44,8 @@ const MIGRATIONS: &[Migration] = &[
     },
 ];
 
-/// The migrations that a database lacks, with their numbers. There are none if a newer build has
-/// migrated it, so its views are never downgraded.
+/// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
+/// database, so views are never downgraded.
 pub(super) async fn pending(
     session: &mut DbSession,
     installed: &Installed,
@@ -166,8 +165,8 @@ mod tests {
 
     #[test]
     fn changed_views_need_a_migration() {
-        // The views as of each migration. Append an entry; replace the last one only if no result can change, as when
-        // an alias is renamed.
+        // The checksum of the views after each migration. Append an entry for a changed view. Replace the last entry
+        // only if no query result can change, for example when an alias is renamed.
         let delivered = [
             "55818de33f3b1b4a",
             "da48c7d2a9cae5bb",

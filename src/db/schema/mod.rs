@@ -33,8 +33,8 @@ pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<
     }
 }
 
-/// Turns a failed query into None if a migration is pending, which explains a missing table.
-/// Programs keep working on an older schema until a collector or `dbsync` migrates it.
+/// Converts a query's error to None if a migration is pending, because the query may use a table that does not exist
+/// yet. This lets programs keep working on an older schema until a collector or `dbsync` migrates it.
 pub(crate) async fn unless_outdated<T>(
     session: &mut DbSession,
     result: Result<T, StoreError>,
@@ -113,7 +113,7 @@ async fn migrate(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     Ok(done)
 }
 
-/// Widens `sample.id` to 64 bits if necessary, reporting progress.
+/// Converts `sample.id` to 64 bits if necessary, reporting progress.
 pub(crate) async fn widen(
     target: &DbTarget,
     progress: &(dyn Fn(String) + Send + Sync),

@@ -34,8 +34,8 @@ pub(super) struct Installed {
     tables: Vec<String>,
     /// The compatibility version: None without the `ha_*` tables, 0 for release 0.1.
     pub(super) version: Option<i64>,
-    /// The highest version recorded by release 0.1. Its `dbsync`, run by mistake, also adds such rows to a current
-    /// schema.
+    /// The highest version recorded by release 0.1. A current schema can also have such rows if that release's `dbsync`
+    /// was run on it by mistake.
     pub(super) legacy_version: Option<i64>,
 }
 

@@ -1,4 +1,4 @@
-//! Defines the views `ha_clock` and `ha_present`, which alone decides whether a reading is current.
+//! Defines the views `ha_clock` and `ha_present`. Only `ha_present` decides whether a reading is current.
 //!
 //! Pure: no I/O and no clock.
 
@@ -20,8 +20,9 @@ pub(crate) fn clock(engine: Engine) -> &'static str {
     )
 }
 
-/// Whether a state reports a failure in the first moments of an epoch that replaced a running one
-/// without notice. It may come from a clone, which only shows once the older epoch reports again.
+/// The SQL condition that a reported failure may come from a cloned agent. It holds in the first moments of an epoch
+/// that replaced a running epoch without a shutdown announcement. A clone can be detected only when the older epoch
+/// reports again.
 fn is_contested() -> String {
     format!(
         "state.since >= agent.began_at AND clock.now < agent.began_at + {RIVAL_SLACK_MICROS} + {TIMEOUT} / 2
@@ -37,7 +38,8 @@ fn is_contested() -> String {
 /// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
 /// newest instance round, because the row of a removed instance is never updated.
 pub(crate) fn views(engine: Engine) -> String {
-    // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view outlives the user who created it.
+    // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
+    // is dropped.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
     let drop = engine.choose(
         "DROP VIEW IF EXISTS ha_host;\nDROP VIEW IF EXISTS ha_present;\nDROP VIEW IF EXISTS ha_clock;\n",

@@ -1,8 +1,8 @@
 //! Copies SQLite's write-ahead log into the database file on a second connection.
 //!
-//! SQLite's automatic checkpoint runs within a commit, and so stalls the writer. Here the writer
-//! copies only what it committed during the background checkpoint. That last step is needed because
-//! SQLite restarts the log only if all of it has been copied when a transaction begins.
+//! SQLite's automatic checkpoint runs within a commit, and so stalls the writer. This module runs the checkpoint in the
+//! background instead. Afterwards, the writer copies only the pages that it committed in the meantime. That last step
+//! is needed because SQLite restarts the log only if all of it has been copied when a transaction begins.
 //!
 //! Checkpoints concurrent with a writer need SQLite 3.51.3; in earlier versions they could corrupt the database.
 
@@ -10,14 +10,15 @@ use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{ConnectOptions as _, Connection as _};
 use tokio::task::JoinHandle;
 
-/// The length of the log, in pages of 4 KiB, at which a checkpoint starts: 96 MiB. A page that
-/// changes many times in between is copied once.
+/// The length of the log, in pages of 4 KiB, at which a checkpoint starts: 96 MiB. A page that changes many times
+/// between two checkpoints is copied only once.
 const BACKGROUND_PAGES: i64 = 24_576;
 
 /// The log length in pages at which SQLite runs its own checkpoint, in case the background ones fail: 256 MiB.
 pub(super) const AUTOMATIC_PAGES: &str = "65536";
 
-/// The size to which the log file is truncated, so that one long reader does not leave gigabytes behind: 128 MiB.
+/// The size to which the log file is truncated: 128 MiB. Without a limit, one long-running reader could leave a log
+/// file of several gigabytes.
 pub(super) const LOG_BYTES_KEPT: &str = "134217728";
 
 /// Copies the log pages that no reader needs, without waiting for any lock.
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_log_restarts_despite_commits_during_a_checkpoint() {
+    async fn write_ahead_log_restarts_despite_commits_during_a_checkpoint() {
         let directory = tempfile::tempdir().unwrap();
         let options = SqliteConnectOptions::new()
             .filename(directory.path().join("database"))
@@ -112,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_bundled_sqlite_allows_checkpoints_beside_a_writer() {
+    async fn bundled_sqlite_supports_checkpoints_concurrent_with_a_writer() {
         let mut connection = SqliteConnection::connect("sqlite::memory:").await.unwrap();
         let version = sqlx::query_scalar("SELECT sqlite_version()");
         let version: String = version.fetch_one(&mut connection).await.unwrap();

@@ -55,7 +55,8 @@ impl OpenFile {
 
     /// Starts syncing the log to disk. Errors are left to the next synchronous commit.
     ///
-    /// Closing a file releases the process's locks on it, but SQLite takes none on the log.
+    /// Closing a file releases all of the process's locks on it. That is safe here, because SQLite takes no locks on
+    /// the log.
     pub(super) fn start_log_sync(&self) -> JoinHandle<io::Result<()>> {
         let log = self.with_suffix(LOG);
         tokio::task::spawn_blocking(move || fs::File::open(log)?.sync_data())

@@ -54,7 +54,8 @@ pub(crate) enum Access {
 pub(crate) enum Durability {
     /// Before the commit returns.
     Synchronous,
-    /// On SQLite, with the next synchronous commit at the latest. A power loss can undo it until then.
+    /// On SQLite, the commit reaches the disk with the next synchronous commit at the latest. Until then, a power loss
+    /// can undo it.
     Deferred,
 }
 
@@ -75,7 +76,7 @@ impl DbTarget {
         }
     }
 
-    /// Creates the SQLite file if it is missing, and then returns a message for the operator.
+    /// Creates the SQLite file if it is missing. Returns a message for the operator if the file was created.
     pub(crate) async fn create(&self) -> Result<Option<String>, StoreError> {
         match self {
             DbTarget::Sqlite(file) => sqlite::create(file).await,
@@ -140,7 +141,8 @@ impl DbSession {
         }
     }
 
-    /// Sets the durability of the following transactions. A MySQL server has one setting for all sessions.
+    /// Sets the durability of subsequent transactions. This has no effect on MySQL, where one setting applies to all
+    /// sessions.
     pub(crate) async fn set_durability(&mut self, wanted: Durability) -> Result<(), StoreError> {
         match self {
             DbSession::Sqlite(session) => session.set_durability(wanted).await,

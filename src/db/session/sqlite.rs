@@ -18,15 +18,15 @@ use crate::db::error::{StoreError, during, is_sqlite_busy};
 use crate::support::clock;
 
 /// How long a statement waits for another process's lock before it fails with a transient error. A batch takes tens of
-/// milliseconds and a checkpoint a second, so a longer holder is stuck. It is well below a daemon's shutdown timeout,
-/// so that the shutdown can still be reported.
+/// milliseconds and a checkpoint takes a second, so a process that holds the lock for longer is stuck. The value is
+/// well below a daemon's shutdown timeout, so that the shutdown can still be reported.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The pause between attempts to take a lock for which SQLite does not wait.
+/// The pause between attempts to take a lock to which SQLite's busy timeout does not apply.
 const BUSY_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// The writer's page cache in KiB, which SQLite takes as a negative number. It holds all pages that
-/// a transaction of 10,000 hosts changes; a smaller one would write some of them twice.
+/// The size of the writer's page cache in KiB; SQLite reads a negative number as KiB. The cache holds all pages that a
+/// transaction for 10,000 hosts changes. With a smaller cache, some pages would be written twice.
 const CACHE_KIB: &str = "-32768";
 
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
@@ -43,7 +43,7 @@ pub(crate) struct SqliteSession {
     /// None unless the session is a writer.
     checkpoints: Option<Checkpoints>,
     durability: Durability,
-    /// Writes deferred commits to the disk, so that the next synchronous one has little to wait for.
+    /// The background task that syncs deferred commits to disk, so that the next synchronous commit finishes quickly.
     log_sync: Option<JoinHandle<std::io::Result<()>>>,
     /// The session's ID in [`WriteMarks`].
     id: u64,
@@ -51,7 +51,7 @@ pub(crate) struct SqliteSession {
     seen: Option<(i64, WriteMarks)>,
 }
 
-/// Creates the database file if it is missing, and then returns a message for the operator.
+/// Creates the database file if it is missing. Returns a message for the operator if the file was created.
 pub(super) async fn create(path: &Path) -> Result<Option<String>, StoreError> {
     let mut options = tokio::fs::OpenOptions::new();
     let options = options.write(true).create_new(true).mode(FILE_MODE);
@@ -111,7 +111,8 @@ impl SqliteSession {
     /// Switches the file to write-ahead logging, in which readers and the writer do not block each other. The mode
     /// is stored in the file.
     pub(crate) async fn enable_write_ahead_log(&mut self) -> Result<(), StoreError> {
-        // The switch upgrades a read lock, and SQLite skips its busy timeout for that to avoid a deadlock.
+        // Retry here, because changing the mode upgrades a read lock. To avoid a deadlock, SQLite does not apply its
+        // busy timeout to such an upgrade.
         let deadline = clock::now() + BUSY_TIMEOUT;
         loop {
             match self.run_all("PRAGMA journal_mode = WAL").await {
@@ -245,7 +246,7 @@ mod tests {
     use crate::db::StoreErrorKind;
 
     #[tokio::test]
-    async fn only_commits_to_the_journal_leave_a_writers_cache_valid() {
+    async fn writer_cache_is_invalidated_by_all_foreign_commits_except_the_deciders() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let connect = async || {
             SqliteSession::connect(file.path(), Access::Write)
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn enabling_the_log_waits_for_another_writer() {
+    async fn enabling_write_ahead_logging_waits_for_another_writer() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("database");
         create(&path).await.unwrap();

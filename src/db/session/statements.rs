@@ -9,18 +9,18 @@ use super::{Engine, SqlValue};
 /// A column name and its value in one row.
 pub(crate) type SqlColumn = (&'static str, SqlValue);
 
-/// The maximum number of rows per statement. Statements hold a power of two of rows, so that few distinct ones are
-/// prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's 32,766 parameters, and larger
-/// statements are no faster.
+/// The maximum number of rows per statement. The row count of a statement is always a power of two, so that few
+/// distinct statements are prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's limit of 32,766
+/// parameters. Larger statements are no faster.
 pub(super) const ROWS_PER_STATEMENT: usize = 256;
 
-/// At most one in this many rows of a statement may be padding. Repeating a row costs less than another statement,
-/// which waits for another thread or the network.
+/// At most one in this many rows of a statement may be padding. Repeating a row is cheaper than running an additional
+/// statement, which has to wait for another thread or the network.
 const REPEATED_SHARE: usize = 4;
 
 /// The maximum size of the string and binary parameters of a multi-row statement. MySQL closes a connection that
-/// exceeds `max_allowed_packet`, which is at least 4 MiB in all supported versions. Further rows go into the next
-/// statement.
+/// exceeds `max_allowed_packet`, which is at least 4 MiB in all supported versions. Rows beyond the limit go into the
+/// next statement.
 const STATEMENT_BYTES_MAX: usize = 2 << 20;
 
 /// What to do when a row's key already exists. The listed columns keep their values.
@@ -34,8 +34,8 @@ pub(crate) enum OnConflict {
     Update(&'static [&'static str]),
     /// Like `Update`, for a new row that has all columns. SQLite then looks the row up once instead of three times.
     Replace(&'static [&'static str]),
-    /// Like `Update`, but only if the new (epoch, seq) compares to the stored pair with this operator. The statement
-    /// itself compares them, so the newer reading wins when two collectors race.
+    /// Like `Update`, but only if `new OPERATOR stored` holds for the (epoch, seq) pairs, where the operator is the
+    /// first field. The comparison is part of the statement, so the newer reading wins when two collectors race.
     UpdateIf(&'static str, &'static [&'static str]),
 }
 
@@ -62,10 +62,10 @@ pub(crate) const fn table(
     }
 }
 
-/// Makes the padding row that fills a statement from its last row; None if padding is not allowed.
+/// A function that derives a padding row from a statement's last row. It returns None if padding is not allowed.
 pub(super) type Padding = fn(&[SqlColumn]) -> Option<Vec<SqlColumn>>;
 
-/// Pads with a copy of the row, which has no further effect.
+/// Pads with a copy of the last row. Writing the same row again changes nothing.
 pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
 /// Forbids padding, which would insert duplicates.
 const NO_PADDING: Padding = |_| None;
@@ -184,8 +184,8 @@ fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&st
     }
 }
 
-/// Builds a query that looks rows up by keys, whose first column is the key's index. It uses a join because neither
-/// MySQL nor MariaDB does a range scan over a list of composite keys.
+/// Builds a query that looks up rows by key. The first column of each key is its index in the list of keys. The query
+/// uses a join because neither MySQL nor MariaDB does a range scan over a list of composite keys.
 pub(super) fn lookup(
     engine: Engine,
     table: &str,

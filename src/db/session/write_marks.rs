@@ -1,7 +1,8 @@
 //! Distinguishes a decider's commits to an SQLite file from those that can invalidate a collector's cache.
 //!
-//! SQLite reports only that another connection has committed. A decider does so about every second,
-//! to tables that are not cached. Both kinds of writer therefore mark the file's `user_version`.
+//! SQLite reports only that another connection has committed, but not to which tables. A decider commits about every
+//! second, to tables that collectors do not cache. Collectors and deciders therefore each record their commits in the
+//! file's `user_version`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -43,8 +44,8 @@ impl WriteMarks {
         WriteMarks { journal, ..self }
     }
 
-    /// Whether the commits since `before` are explained by a decider. A program that sets no mark
-    /// goes unnoticed if it writes at the same time, as it always does on MySQL.
+    /// Whether only a decider has committed since `before`. A program that sets no mark is not detected if it writes
+    /// during the same period. On MySQL, such a program is never detected.
     pub(super) fn shows_only_journal_since(self, before: WriteMarks) -> bool {
         self.writer == before.writer && self.journal != before.journal
     }

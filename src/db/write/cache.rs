@@ -24,18 +24,18 @@ const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 
 /// The approximate size of a cached meter, observer or state.
 const ENTRY_BYTES: usize = 240;
-/// The average number of layouts per state above which a host's cached layouts are cleared.
+/// A host's cached layouts are cleared when, on average, more than this many of them refer to each state.
 const SLOTS_PER_STATE: usize = 3;
 /// The approximate size of a cached resource.
 const RESOURCE_BYTES: usize = 50;
 /// The size of one range of sequence numbers.
 const RUN_BYTES: usize = 16;
 
-/// The minimum interval between writes of a host's key use, so that readings do not each cost a write.
+/// The minimum interval between writes that record a host's key use. Without it, every reading would cost a write.
 const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
 
-/// Cached rows and IDs, which are valid only while no other connection writes: an expirer deletes resources without
-/// samples, and SQLite reuses their IDs.
+/// Cached rows and IDs. They are valid only while no other connection writes, because an expirer may delete resources
+/// without samples, and SQLite reuses their IDs.
 #[derive(Debug, Default)]
 pub(crate) struct WriterCache {
     /// Meter IDs.
@@ -59,8 +59,8 @@ pub(crate) struct WriterCache {
     bytes: usize,
 }
 
-/// A keyed hash of the fields that identify a `resource` row. A collision cannot be forged without the key. By chance,
-/// one occurs in one of ten million collectors that each cache a million resources.
+/// A keyed hash of the fields that identify a `resource` row. A collision cannot be forged without the key. With a
+/// million cached resources, the chance of an accidental collision is below one in ten million.
 pub(crate) type ResourceHash = u64;
 
 /// The cached data of one observer.
@@ -80,7 +80,7 @@ pub(crate) struct Observer {
     pub(crate) is_read: bool,
     /// The layouts of recent frames, by ID. They refer to `states` by index.
     layouts: Vec<(u64, Arc<FrameLayout>)>,
-    /// The stored instance list, while a poll can be recorded as a repeat of it.
+    /// The host's stored instance list; None if the next poll cannot be recorded as a repeat.
     pub(crate) instances: Option<InstanceList>,
 }
 
@@ -121,7 +121,7 @@ impl Observer {
         Some(state)
     }
 
-    /// The meter and the state at an index that a layout holds.
+    /// The meter and the state at an index taken from a [`FrameLayout`].
     pub(crate) fn state_at(&self, index: usize) -> Option<(&str, &KnownState)> {
         let (name, state) = self.states.get(index)?;
         Some((&name.meter, state))
@@ -138,7 +138,8 @@ impl Observer {
         known.map(|(_, layout)| layout)
     }
 
-    /// A frame's layout. An unknown one is decoded and bound to the states; the readings are returned if that fails.
+    /// Returns a frame's layout. If the layout is not cached, the frame is decoded and its readings are mapped to the
+    /// cached states. If that mapping fails, the decoded readings are returned as the error.
     pub(crate) fn bind(
         &mut self,
         frame: &RepeatedFrame,
@@ -187,13 +188,13 @@ impl WriterCache {
         }
     }
 
-    /// The approximate number of reporting hosts. `key_uses` supplies it when another collector's writes keep
-    /// invalidating the rest.
+    /// The approximate number of reporting hosts. `key_uses` provides the count when another collector's writes keep
+    /// clearing the rest of the cache.
     pub(crate) fn hosts(&self) -> usize {
         self.observers.len().max(self.key_uses.len())
     }
 
-    /// Records that a host used a key, and returns whether that is due to be written.
+    /// Records that a host used a key, and returns whether the use must now be written to the database.
     pub(crate) fn record_key_use(&mut self, host: &str, number: u32, now: i64) -> bool {
         let written = self.key_uses.entry((host.to_owned(), number));
         let written = written.or_insert(i64::MIN);

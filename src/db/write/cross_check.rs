@@ -1,7 +1,7 @@
 //! Compares external probe results with what the agents report, for the `ha_host` view.
 //!
-//! It records which probe names are other spellings of an agent's name, and which hosts fail all
-//! probes while they keep reporting. Failed probes prove nothing about such a host later.
+//! It records two things: probed host names that are aliases of an agent's name, and hosts that fail all probes while
+//! they keep reporting. For such a host, later probe failures are not evidence that it is dead.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -59,7 +59,7 @@ pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, 
         Some(Resolved::Host(agent)) => Some(*agent),
         _ => None,
     };
-    // By host: whether any probe is answered, and since when the last of them has had its result.
+    // For each host: whether any probe is answered, and the latest time at which a probe's result changed.
     let mut results: BTreeMap<&str, (bool, i64)> = BTreeMap::new();
     for (observer, name, verdict, since) in &probes {
         let host = agent_of(name).unwrap_or(name);

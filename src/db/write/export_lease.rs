@@ -11,9 +11,9 @@ use crate::db::session::values;
 const CLAIM_MICROS: i64 = 120 * 1_000_000;
 
 impl Transaction {
-    /// Acquires or renews the export lease for this collector, and records `sent`, the last exported sample ID, if it
-    /// held the lease. Returns the last exported ID, or None if another collector holds the lease. The first holder
-    /// exports only samples stored from then on.
+    /// Acquires or renews the export lease for this collector. If the collector already held the lease, `sent` is
+    /// recorded as the last exported sample ID. Returns the last exported ID, or None if another collector holds the
+    /// lease. When the lease is acquired for the first time, the export starts after the existing samples.
     pub(crate) async fn claim_gnocchi(
         &mut self,
         sent: Option<i64>,

@@ -36,7 +36,8 @@ const OWN: &str = "";
 /// How long a collector without hosts, or a path without traffic, is remembered: a day.
 const REMEMBERED_MICROS: i64 = 24 * 3600 * 1_000_000;
 
-/// After this many consecutive heartbeats from another process, two collectors share a name.
+/// If this many consecutive heartbeats under this collector's name come from another process, two collectors are
+/// assumed to share the name.
 const FOREIGN_HEARTBEATS_MAX: u32 = 3;
 
 /// A collector's identity and its state between heartbeats.
@@ -46,9 +47,10 @@ pub struct ListeningCollector {
     collector: String,
     /// The machine that the collector runs on.
     pub(in crate::db) host: String,
-    /// When the newest heartbeat that this process wrote was sent, by the database's clock.
+    /// The send time of the newest heartbeat that this process stored, by the database's clock.
     written: Option<i64>,
-    /// The period of the collector's own heartbeats, which the database cannot hold while a migration is pending.
+    /// The uninterrupted period of the collector's own heartbeats. It is kept here because the database cannot store it
+    /// while a migration is pending.
     own_period: Option<Period>,
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
@@ -73,9 +75,10 @@ pub struct CollectorHeartbeat {
 /// The collector's reception status after a heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Listened {
-    /// How many hosts report to the collector, or did until all of them stopped.
+    /// The number of hosts that report to the collector. If all of them have stopped, this is the last known number.
     pub hosts: u64,
-    /// For how long none of two or more hosts has reported; None if some do, or there are fewer.
+    /// The time since any host last reported. None if hosts are still reporting, or if the collector has fewer than
+    /// two.
     pub deaf_for: Option<Duration>,
     /// Whether another collector has the same name.
     pub is_double: bool,
@@ -94,8 +97,8 @@ impl ListeningCollector {
         }
     }
 
-    /// Whether another collector uses the same name. Each would vouch for the other's paths, so neither vouches until
-    /// it is restarted.
+    /// Whether another collector uses the same name. Two such collectors would be credited with each other's paths, so
+    /// neither proves any host silent until it is restarted.
     fn is_double(&mut self, sent_at: Option<i64>) -> bool {
         let newer = sent_at.zip(self.written);
         if newer.is_some_and(|(found, written)| found > written) {
@@ -126,7 +129,7 @@ pub(crate) struct Reception {
 #[derive(Default)]
 struct LivenessTables {
     listeners: BTreeMap<String, Listener>,
-    /// When each path last delivered to any collector. Read only if one of them is idle here.
+    /// When each path last delivered a reading to any collector. This is read only if a path is idle at this collector.
     deliveries: Option<BTreeMap<String, i64>>,
     overdue: Vec<Overdue>,
     /// Stopped collectors that still have hosts, with the paths of those hosts.
@@ -134,22 +137,22 @@ struct LivenessTables {
 }
 
 impl Reception {
-    /// Whether the database holds what the collector last wrote.
+    /// Whether the database still contains the last heartbeat that the collector wrote.
     pub(crate) fn is_of(&self, listener: &ListeningCollector) -> bool {
         let is_stored = |written| self.previous >= Some(written - HEARTBEAT_AGE_MICROS_MAX);
         listener.written.is_none_or(is_stored)
     }
 }
 
-/// Reads what a heartbeat needs, without holding the write lock.
+/// Reads the data needed to store a heartbeat, without holding the write lock.
 pub(crate) async fn read_reception(
     session: &mut DbSession,
     listener: &ListeningCollector,
 ) -> Result<Reception, StoreError> {
     let now = session.now().await?;
     let operation = "failed to read the previous collector heartbeat";
-    // Read the collectors before the hosts, so that everything they had stored by their last heartbeat is visible
-    // below.
+    // Read the collectors before the hosts, so that the queries below see everything that those collectors had stored
+    // by their last heartbeat.
     let text = "SELECT collector, sent_at FROM ha_collector";
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
     let own = others.iter().position(|it| it.0 == listener.collector);
@@ -285,7 +288,8 @@ impl Transaction {
             self.put_silence(&tables.overdue, period, (sent_at, through))
                 .await?;
         }
-        // The path with the most recent traffic from other machines represents the collector.
+        // The collector's own row takes its listening period from the path with the most recent traffic from other
+        // machines.
         let best = listeners.values();
         let best = best.max_by_key(|it| (it.is_remote, it.period.until, it.hosts));
         let (period, hosts) = best.map_or((own, 0), |it| (it.period, it.hosts));
@@ -309,9 +313,9 @@ impl Transaction {
         })
     }
 
-    /// Whether the collector's last heartbeat is missing, and with it possibly readings: after a
-    /// restore, or a failover to a lagging replica. That can also happen between the read of
-    /// `previous` and this transaction.
+    /// Whether the database has lost the collector's last heartbeat, in which case it may have lost readings too. This
+    /// happens after a restore or a failover to a lagging replica. The heartbeat is read again here, because it may
+    /// have been lost since `previous` was read.
     async fn is_rolled_back(
         &mut self,
         collector: &ListeningCollector,
@@ -336,8 +340,8 @@ impl Transaction {
         self.session.run(operation, text, vec![]).await.map(drop)
     }
 
-    /// Drops idle paths that now deliver to another collector, as a virtual IP address can, or that
-    /// the hosts no longer use.
+    /// Drops idle paths that the hosts no longer use, or that now deliver to another collector, as when a virtual IP
+    /// address has moved.
     async fn drop_moved_paths(
         &mut self,
         collector: &str,
@@ -382,8 +386,8 @@ impl Transaction {
         self.session.put(&LISTENERS, rows).await
     }
 
-    /// Takes over the hosts of stopped collectors that use a path on which this one receives, so
-    /// that their readings stay valid.
+    /// Takes over hosts from stopped collectors, so that their readings stay valid. A host is taken over only if it
+    /// uses a path on which this collector is receiving.
     async fn adopt(
         &mut self,
         collector: &str,
@@ -411,7 +415,8 @@ impl Transaction {
         hosts: impl Iterator<Item = (&ClockOff, i64)>,
     ) -> Result<(), StoreError> {
         for (off, seen_at) in hosts {
-            // The host's history must have grown, which a replay cannot cause. A refused epoch has no history.
+            // Record the skew only if new readings were stored for the host, which a replay cannot cause. A newer epoch
+            // is exempt, because the readings of a refused epoch are never stored.
             let text = "UPDATE ha_observer SET clock_off_at = ? WHERE observer = ? \
                  AND (epoch < ? OR EXISTS (SELECT 1 FROM ha_seen WHERE ha_seen.observer = ha_observer.observer \
                  AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";

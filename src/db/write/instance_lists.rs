@@ -1,4 +1,4 @@
-//! Records repeated instance polls, and writes them into the instances' rows before anything changes.
+//! Records repeated instance polls. Before a host's instances change, copies the recorded repeats into their rows.
 
 use super::state::STATES;
 use super::state_rows::of_observer;
@@ -25,7 +25,8 @@ const ROUND_ROW: &str = "ha_state.observer = wanted.key_observer AND ha_state.me
 const INSTANCE_ROWS: &str = "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last";
 
-/// An `instance.round` row with repeats: epoch, seq, instances, advance, repeats and the two times.
+/// The columns of an `instance.round` row that has repeats: epoch, sequence number, instance count, sequence number
+/// advance, repeat count, `observed_at` and `received_at`.
 type RepeatedRound = (i64, i64, f64, i64, i64, i64, i64);
 
 /// The instance polls of a batch, split into repeats and others.
@@ -49,7 +50,8 @@ impl InstancePolls<'_, '_> {
 }
 
 impl Transaction {
-    /// Records the polls that repeat their host's stored list, and prepares the rows of the other hosts for changes.
+    /// Records the polls that repeat their host's stored list. For all other hosts, copies earlier repeats into the
+    /// instances' rows, because those rows are about to change.
     pub(super) async fn put_repeats<'r, 'a>(
         &mut self,
         all: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
@@ -79,7 +81,8 @@ impl Transaction {
         Ok(polls)
     }
 
-    /// Remembers the complete polls that are being stored in full. `changes` are in the order of their keys.
+    /// Caches the complete polls that are being written row by row, so that later polls can be recognised as repeats.
+    /// `changes` must be sorted by key.
     pub(super) fn remember_lists<'a>(
         &mut self,
         polls: Vec<(&'a str, Option<InstancePoll<'_, 'a>>)>,

@@ -5,13 +5,15 @@ use crate::db::session::SqlColumn;
 use crate::model::Value;
 use crate::model::storage_probe::LOST_STORAGE;
 
-/// The most entries of one verdict that are recorded; events omit the instances on the others.
+/// The maximum number of lost storage entries recorded per reading. Events omit the instances that use any additional
+/// entries.
 const ENTRIES_MAX: usize = 32;
 
 /// The width of `resource_id`. A longer entry is not recorded.
 const ENTRY_BYTES_MAX: usize = 255;
 
-/// One row for each entry of the `lost_storage` of a `storage_connectivity` state, when a loss begins or its metadata changes.
+/// Builds one `ha_change` row for each entry in the `lost_storage` metadata of a `storage_connectivity` state. Rows are
+/// built only when a loss begins or its metadata changes.
 pub(super) fn rows(
     key: StateKey<'_>,
     before: Option<&KnownState>,

@@ -1,8 +1,9 @@
-//! Keeps plain samples from outvoting a host's first authenticated readings.
+//! Corrects plain samples that are dated after a host's first authenticated reading.
 //!
-//! Plain samples about a host are rejected once it has authenticated. Those stored earlier can have timestamps in the
-//! future, and would then rank above the host's own readings in the released "last six" query. Their timestamps are
-//! moved to just before the first authenticated reading.
+//! Plain samples about a host are rejected once it has authenticated. Plain samples that were stored earlier can have
+//! timestamps in the future. The documented "last six" query, which reads a host's six newest samples, would then
+//! return them instead of the host's own readings. Their timestamps are therefore moved to just before the first
+//! authenticated reading.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -50,8 +51,8 @@ impl Transaction {
         let Some(from) = new.iter().map(|((_, first), _)| *first).min() else {
             return Ok(());
         };
-        // One query for all hosts, since a whole fleet can be new at once. As in "last six", the database compares
-        // the names, and SQLite's unary plus selects the timestamp index.
+        // Use one query for all hosts, because a whole fleet can authenticate at once. As in the "last six" query, the
+        // database compares the names. The unary plus makes SQLite use the timestamp index.
         let text = "SELECT ha_host_key.observer, sample.id, sample.message_id, sample.timestamp FROM sample \
              JOIN meter ON meter.id = +sample.meter_id \
              JOIN resource ON resource.internal_id = +sample.resource_id \
@@ -88,7 +89,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Moves samples, given in order as timestamp and ID, to just before `first`.
+    /// Moves the timestamps of samples to just before `first`. `samples` holds (timestamp, ID) pairs in ascending
+    /// order.
     async fn move_before(
         &mut self,
         host: &str,

@@ -1,4 +1,4 @@
-//! Quarantines messages that cannot be stored, once each and with the reason.
+//! Quarantines messages that cannot be stored. Each message is recorded once, with the reason for its rejection.
 
 use super::report::StoreReport;
 use super::transaction::Transaction;
@@ -9,8 +9,8 @@ use crate::db::plan::rows::RowRefusal;
 use crate::db::session::{DbSession, OnConflict, SqlTable, table, values};
 use crate::model::Received;
 
-/// The maximum number of quarantined messages. They are meant for an operator to inspect, and a faulty sender repeats
-/// itself. Beyond the limit, the oldest are deleted and counted.
+/// The maximum number of quarantined messages. This many suffice, because they exist for an operator to inspect and a
+/// faulty sender keeps sending similar ones. Beyond the limit, the oldest are deleted and counted.
 const QUARANTINE_ROWS_MAX: i64 = 1000;
 
 /// Messages that cannot be stored, deduplicated by digest.

@@ -1,4 +1,4 @@
-//! Turns frames that repeat their predecessor into rows, from the cache and mostly without decoding them.
+//! Builds the rows for frames that repeat the previous frame. It works from the cache and avoids decoding most frames.
 //!
 //! Pure: no I/O and no clock.
 
@@ -24,7 +24,8 @@ use crate::db::session::SqlColumn;
 use crate::model::{Received, UtcTime};
 use crate::transport::wire::RepeatedFrame;
 
-/// The rows of this many hosts are handed over together. They fill whole statements.
+/// The number of hosts whose rows are passed to the writer as one chunk. This many rows fill a multi-row statement
+/// exactly.
 const HOSTS_PER_CHUNK: usize = 256;
 
 /// The rows to write for a group of frames, by table.
@@ -38,7 +39,8 @@ pub(super) struct Chunk {
     pub(super) key_uses: Vec<Vec<SqlColumn>>,
 }
 
-/// What one host's frames have changed. Its rows are built once, so a backlog costs fewer rows per frame.
+/// The accumulated changes from one host's frames. The host's rows are built once for all of its frames, so a backlog
+/// costs fewer rows per frame.
 #[derive(Default)]
 struct HostChanges<'f> {
     rounds: BTreeSet<i64>,
@@ -47,7 +49,7 @@ struct HostChanges<'f> {
     paths: BTreeMap<&'f str, AgentReading<'f>>,
 }
 
-/// The part of a transaction that planning needs, and the results other than rows.
+/// The transaction fields that planning needs, plus the planner's outputs other than rows.
 pub(super) struct RepeatPlanner {
     pub(super) cache: WriterCache,
     pub(super) now: i64,
@@ -59,11 +61,11 @@ pub(super) struct RepeatPlanner {
     pub(super) report: StoreReport,
     /// The readings selected for history.
     pub(super) samples: Vec<Received>,
-    /// The readings of the frames that do not simply continue their states.
+    /// The decoded readings of the frames that cannot take the fast path.
     pub(super) others: Vec<Received>,
 }
 
-/// A frame that can take the shortcut, with its copies from other paths.
+/// A frame that can take the fast path, with the copies of it that arrived over other paths.
 struct Continuation<'f> {
     copies: &'f [&'f RepeatedFrame],
     layout: Arc<FrameLayout>,
@@ -71,8 +73,8 @@ struct Continuation<'f> {
 }
 
 impl RepeatPlanner {
-    /// Plans all frames, and passes their rows to `write` in the order of the hosts' names.
-    /// None if `write` returns None, or the cache is inconsistent.
+    /// Plans all frames, and passes their rows to `write` in host name order. Returns None if `write` returns None or
+    /// the cache is inconsistent.
     pub(super) fn plan(
         mut self,
         frames: &[RepeatedFrame],
@@ -116,14 +118,15 @@ impl RepeatPlanner {
             let rest = copies.iter().skip(is_decoded.into());
             let rest = rest.flat_map(|it| it.readings());
             self.others.extend(decoded.into_iter().chain(rest));
-            // A later frame must not overtake this one, unless it is about other states.
+            // If this frame affects cached states, the host's later frames must skip the fast path too, so that they
+            // are not stored before it.
             let mut meters = self.others.iter().skip(start).map(|it| &it.meter.name);
             is_interrupted |= meters.any(|meter| rounds::may_share(meter));
         }
         self.add_rows(changes, chunk)
     }
 
-    /// Adds the rows that every frame changes, from the cache. None only if that is inconsistent.
+    /// Builds from the cache the rows that change with every frame. Returns None only if the cache is inconsistent.
     fn add_rows(&self, changes: HostChanges<'_>, chunk: &mut Chunk) -> Option<()> {
         let Some(change) = changes.observer else {
             return Some(());
@@ -162,8 +165,8 @@ impl RepeatPlanner {
         HistoryPart::new(readings, thousandths, firsts)
     }
 
-    /// Prepares a frame for [`Self::advance`]. If it cannot take the shortcut, returns any readings that were already
-    /// decoded.
+    /// Prepares a frame for [`Self::advance`]. If the frame cannot take the fast path, returns any readings that were
+    /// already decoded.
     fn continuation<'f>(
         &mut self,
         copies: &'f [&'f RepeatedFrame],
@@ -174,7 +177,7 @@ impl RepeatPlanner {
         self.check(copies, layout).ok_or(Vec::new())
     }
 
-    /// Checks that [`Self::advance`] alone can store a frame.
+    /// Checks that a frame can take the fast path, meaning that [`Self::advance`] does everything needed to store it.
     fn check<'f>(
         &self,
         copies: &'f [&'f RepeatedFrame],

@@ -1,8 +1,8 @@
 //! Stores frames that repeat their predecessor.
 //!
-//! This is a shortcut with the same result as [`Transaction::store`], which gets every frame that
-//! does not simply continue its host's cached states. A second thread computes the rows while the
-//! database writes the earlier ones.
+//! This is a fast path with the same result as [`Transaction::store`]. A frame that does more than refresh its host's
+//! cached states is passed to that method instead. A second thread computes the rows while the database writes the
+//! earlier ones.
 
 use std::mem::take;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::transport::wire::RepeatedFrame;
 const CHUNKS_AHEAD: usize = 8;
 
 impl Transaction {
-    /// Stores the frames that continue their states, and returns the readings of the others.
+    /// Stores the frames that only refresh their states, and returns the decoded readings of all other frames.
     pub(super) async fn store_repeats(
         &mut self,
         frames: Arc<[RepeatedFrame]>,

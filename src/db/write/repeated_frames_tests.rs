@@ -1,4 +1,4 @@
-//! Checks that the shortcuts for unchanged hosts store the same data as plain messages written without a cache.
+//! Checks that the fast paths for unchanged hosts store the same data as individual messages written without a cache.
 
 use std::hash::RandomState;
 use std::time::Duration;
@@ -33,20 +33,21 @@ const QUERIES: [&str; 6] = [
      FROM ha_observer AS agent JOIN ha_seen AS seen USING (observer) WHERE observer = ?",
 ];
 
-/// One second of a host, and what happens to its datagrams.
+/// One simulated second of a host, including the faults that affect its datagrams.
 #[derive(Debug, Clone, Default)]
 struct Tick {
     toggles_storage: bool,
     rtt: i64,
-    /// The instances' states from now on.
+    /// The new states of the host's instances; None if they are unchanged.
     instances: Option<Vec<i64>>,
     libvirt_fails: bool,
     is_retagged: bool,
     agent_restarts: bool,
     collector_restarts: bool,
-    /// Seconds without any poll before this one.
+    /// The number of seconds without any poll before this tick.
     pause: i64,
-    /// For each datagram and path: 0 is lost, 1 late, 2 doubled; others arrive once.
+    /// The fate of each datagram on each path: 0 means lost, 1 late and 2 duplicated. With any other value it arrives
+    /// once.
     fates: Vec<u8>,
     shares_batch_with_next: bool,
 }
@@ -93,7 +94,8 @@ impl Agent {
         }
     }
 
-    /// The datagrams of one second: health, and every other second the instances in groups of three.
+    /// Builds the datagrams for one second: one with the health readings and, every other second, the instance readings
+    /// in groups of three.
     fn poll(&mut self, tick: &Tick, second: i64) -> Vec<Vec<Reading>> {
         self.storage ^= i64::from(tick.toggles_storage);
         self.instances = tick.instances.clone().unwrap_or(self.instances.clone());
@@ -111,7 +113,8 @@ impl Agent {
             resource_id: resource,
             ..sample
         };
-        // Readings expire after three intervals: halfway between two arrivals, whatever the jitter.
+        // Readings expire after three intervals. The extra 167 ms per interval puts the expiry halfway between two
+        // arrivals, so that jitter cannot affect the result.
         let emit = |seconds: u64, samples| {
             let mut all = Vec::new();
             (self.emitter).emit(Duration::from_millis(seconds * 1000 + 167), samples, |it| {
@@ -281,16 +284,16 @@ fn converges(history_seconds: u64) {
 }
 
 #[test]
-fn both_formats_converge_under_loss_duplication_reordering_and_restarts() {
+fn frames_and_messages_store_the_same_data_despite_delivery_faults_and_restarts() {
     converges(30);
 }
 
 #[test]
-fn both_formats_converge_with_frequent_history() {
+fn frames_and_messages_store_the_same_data_with_a_short_history_interval() {
     converges(2);
 }
 
 #[test]
-fn both_formats_converge_with_complete_history() {
+fn frames_and_messages_store_the_same_data_without_downsampling() {
     converges(0);
 }

@@ -18,12 +18,13 @@ pub struct StoreReport {
     pub duplicates: usize,
     /// Stored rows that arrived after a newer reading of their meter and resource, and so updated no state.
     pub late: usize,
-    /// Stored rows that are history only even if they are the newest, by reason in the order of [`HeldBack::ALL`].
+    /// The number of stored rows that went only to history although they may be the newest. There is one count per
+    /// reason, in the order of [`HeldBack::ALL`].
     pub held_back: [usize; HeldBack::ALL.len()],
     /// States that advanced to a newer reading.
     pub moved: u64,
-    /// Sequence number gaps that were closed because there were too many. A reading that later arrives for one counts
-    /// as a duplicate.
+    /// Sequence number gaps that were closed because there were too many. A reading that later arrives for a closed gap
+    /// counts as a duplicate.
     pub closed_gaps: usize,
     /// Rows that cannot be stored, with their index in the batch, unordered.
     pub refused: Vec<(usize, RowRefusal)>,

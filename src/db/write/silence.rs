@@ -9,7 +9,7 @@ use crate::db::plan::silence::{OverdueHost, Silence};
 use crate::db::schema::conditions::{JOINS, TIMEOUT};
 use crate::db::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 
-/// What the collectors have concluded about hosts. Each writer sets only its own columns.
+/// The table of host liveness, as determined by the collectors. Each kind of update sets only its own columns.
 pub(super) const LIVENESS: SqlTable = table(
     "ha_liveness",
     "failed to store host liveness",
@@ -50,7 +50,7 @@ pub(super) async fn overdue_hosts(
     session: &mut DbSession,
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
-    // The first condition is the shortest timeout. It spares the joins for nearly all hosts.
+    // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
         "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, agent.clock_off_at, \
          liveness.unusable_at, liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \

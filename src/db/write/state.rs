@@ -30,7 +30,7 @@ pub(super) const STATES: SqlTable = table(
     OnConflict::UpdateIf(">=", &["observer", "meter", "resource_id"]),
 );
 
-/// The target for confirming the instances that a complete round listed.
+/// The table and error message for the update that confirms the instances listed by a complete round.
 const CONFIRMED: SqlTable = table(
     "ha_state",
     "failed to refresh unchanged instance states",
@@ -45,7 +45,8 @@ pub(crate) const CONFIRM: (&str, &str) = (
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
 );
 
-/// The target for recording a history sample of a state that was already updated ahead of its history.
+/// The table and error message for the update that records a state's latest history sample. It is needed when the state
+/// was updated before its history was stored.
 const SAMPLED: SqlTable = table(
     "ha_state",
     "failed to record the latest sample of each state",
@@ -102,12 +103,15 @@ const INSTANCE_ROUNDS: SqlTable = table(
     OnConflict::Fail,
 );
 
-/// How many state rows are buffered before they are written. Those of a whole new fleet would take tens of megabytes.
+/// How many state rows are buffered before they are written. Buffering all the state rows of a newly deployed fleet
+/// would take tens of megabytes.
 const STATES_AT_ONCE: usize = 512;
 
-/// Identifies a group of readings that were polled together: epoch, timestamp, whether it is the heartbeat, and the
-/// probed host. Probes are grouped per host because some of a thousand targets are always late, and a round that lacks
-/// one state costs a row for each of the others.
+/// Identifies a group of readings that were polled together. The fields are the epoch, the timestamp, whether the group
+/// is the heartbeat, and the probed host.
+///
+/// Probes are grouped per probed host because, with a thousand targets, some results are always late. If a round lacks
+/// one state, a separate row must be written for each of its other states.
 type PollKey<'a> = (i64, UtcTime, bool, Option<&'a str>);
 
 /// The effect of a batch on current state.
@@ -115,7 +119,7 @@ pub(crate) struct StateChanges<'r, 'a> {
     by_state: Vec<(StateKey<'a>, StateChange<'r, 'a>)>,
     /// The readings selected for history.
     pub(crate) history: HistoryPart,
-    /// The hosts, in order, whose instance poll was stored as a repeat.
+    /// The sorted hosts whose instance poll was stored as a repeat.
     repeated: Vec<&'a str>,
 }
 
@@ -168,7 +172,8 @@ impl Transaction {
         }
     }
 
-    /// Computes a batch's effect on current state. Only readings that are `deduplicated` can be stored as repeats.
+    /// Computes a batch's effect on current state. Instance polls can be stored as repeats only if `deduplicated` is
+    /// set.
     pub(crate) async fn state_changes<'r, 'a>(
         &mut self,
         sorted: &'r Deduplicated<'a>,
@@ -329,7 +334,7 @@ impl Transaction {
         let known = self.cache.observer(observer);
         let round = place.and_then(|at| {
             let round = known?.rounds.get(&at.round)?;
-            // Otherwise the state's own row is newer than the round.
+            // If the two differ, the state's own row is newer than the round, and the round is ignored.
             (round.order(at.place) == run.order).then_some(round)
         });
         let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
@@ -395,7 +400,7 @@ impl Transaction {
         }
         self.session.put(&OBSERVERS, rows).await?;
         for (observer, current_epoch, (rival_epoch, at)) in rivals {
-            // Only a newer sighting of the second agent updates the row.
+            // Update the row only if the second agent was seen more recently than recorded.
             let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
                  WHERE observer = ? AND coalesce(rival_at, 0) < ?";
             let values = values![rival_epoch, at, observer, at];
@@ -412,7 +417,8 @@ impl Transaction {
         Ok(())
     }
 
-    /// Marks the changes of an epoch as contested, from its start until a rival was last seen.
+    /// Records a name conflict in `ha_change`. It lasts from the start of the current epoch until the second agent was
+    /// last seen.
     async fn record_conflict(
         &mut self,
         observer: &str,

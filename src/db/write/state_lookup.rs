@@ -16,7 +16,7 @@ use crate::db::plan::value_run::ValueRun;
 use crate::db::session::{FromRow, SqlRow};
 
 impl Transaction {
-    /// Reads those of the given states that are never cached because they share no round.
+    /// Reads the given states that cannot share a round. Such states are never cached.
     pub(super) async fn read_unshared_states<'a>(
         &mut self,
         mut keys: Vec<StateKey<'a>>,
@@ -39,7 +39,8 @@ impl Transaction {
             .collect())
     }
 
-    /// Loads the shared rounds of these observers, and the states that may share them, unless they are cached.
+    /// Loads these observers' shared rounds into the cache, along with the states that may share a round. Observers
+    /// that are already cached are skipped.
     pub(super) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
             let known = self.cache.observer(observer);

@@ -88,10 +88,10 @@ pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> 
     ]
 }
 
-/// The number that `ha_host_key` records for a reading with this proof.
+/// The key number to record in `ha_host_key` for a reading with this kind of authentication.
 pub(super) fn key_number(proof: Proof) -> Option<u32> {
     match proof.into() {
-        // A row in `ha_host_key` would mark the host as upgraded.
+        // Record nothing for a legacy agent, because a row in `ha_host_key` would mark the host as upgraded.
         Authentication::Legacy => None,
         Authentication::SharedSecret => Some(0),
         Authentication::HostKey(number) => Some(number),

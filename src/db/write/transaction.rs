@@ -25,8 +25,8 @@ use crate::model::{Received, UtcTime, Value};
 /// duplicates could not be detected.
 const MAX_EPOCHS: i64 = 64;
 
-/// How long the message IDs of plain Ceilometer senders are kept: longer than a broker that was down overnight holds a
-/// duplicate. A later duplicate is stored twice, as in Ceilometer.
+/// How long the message IDs of plain Ceilometer senders are kept. This is long enough to detect a duplicate from a
+/// broker that was down overnight. A duplicate that arrives later is stored again, as in Ceilometer.
 pub(crate) const MESSAGE_HORIZON_MICROS: i64 = 24 * 3600 * 1_000_000;
 
 /// The `retired_seq` of a fully retired epoch, none of whose readings update current state.
@@ -58,7 +58,7 @@ pub(crate) struct Transaction {
     pub(crate) ahead: i64,
     /// The writer's cache, which this transaction reads and updates.
     pub(crate) cache: WriterCache,
-    /// The name of the collector that received the readings; empty if none did.
+    /// The name of the collector that received the readings; empty if the writer is not a collector.
     pub(crate) collector: String,
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
@@ -132,7 +132,7 @@ impl Transaction {
         Ok(())
     }
 
-    /// Updates current state from these readings ahead of their history. Returns the number of states updated.
+    /// Updates current state from these readings before their history is stored. Returns the number of states updated.
     ///
     /// No reading is marked as seen, so each can still be stored as history later. A reading whose history is already
     /// stored may have come from a backlog, so it still updates its state. Readings of a removed host are retired and
@@ -169,9 +169,9 @@ impl Transaction {
         }
     }
 
-    /// Rejects plain Ceilometer samples about hosts that have authenticated. Such samples serve only as history for
-    /// hosts without an agent, because anyone can move the field boundaries of a signed message without invalidating
-    /// its signature.
+    /// Rejects plain Ceilometer samples about hosts that have authenticated. Plain samples are trusted only as history
+    /// for hosts without an agent. The reason is that anyone can move the field boundaries of a signed message without
+    /// invalidating its signature.
     ///
     /// The database compares the names, in a column with the collation of `resource.resource_id`. A sample is therefore
     /// rejected under every spelling that a history query would match to the host.
@@ -331,7 +331,8 @@ impl Transaction {
     }
 }
 
-/// The time of an arrival by the database's clock, which shows `now` and is `ahead` of this machine's.
+/// Converts a local arrival time to the database's clock, which is `ahead` microseconds ahead of this machine's. The
+/// result is capped at `now`.
 pub(super) fn received_at(arrived_at: Option<UtcTime>, ahead: i64, now: i64) -> i64 {
     let at = arrived_at.map(|at| at.unix_micros().saturating_add(ahead));
     at.unwrap_or(now).min(now)

@@ -29,7 +29,7 @@ use crate::transport::wire::RepeatedFrame;
 pub(crate) struct Writer {
     connection: ManagedConnection,
     cache: WriterCache,
-    /// The name of the collector that received the readings; empty if none did.
+    /// The name of the collector that received the readings; empty if the writer is not a collector.
     pub(crate) collector: String,
     /// The downsampling and retention settings.
     pub(crate) history: Shared<HistorySettings>,
@@ -134,7 +134,7 @@ impl Writer {
         {
             Ok(begun) => begun,
             Err(error) => {
-                // The failed call may have been about to report another connection's writes.
+                // Clear the cache, because the failed call may have missed writes by another connection.
                 self.cache.forget();
                 return self.connection.put_back(session, Err(error)).await;
             }
@@ -206,8 +206,9 @@ impl Writer {
     }
 }
 
-/// Begins a write transaction. Returns whether other connections have written, the database's clock after the lock was
-/// acquired, and whether the database was adopted, which is queried only if unknown.
+/// Begins a write transaction and returns three values: whether other connections have written, the database's clock
+/// after the lock was acquired, and whether the database was adopted. The last value is queried only if `is_taken_over`
+/// is None.
 async fn begin(
     session: &mut DbSession,
     durability: Durability,

@@ -49,7 +49,7 @@ fn verifier() -> Verifier {
     Verifier::with(Secret::new(SECRET), policy(), &owners(&[]))
 }
 
-/// Key owners in which these hosts have already authenticated with host keys.
+/// Builds a `KeyOwners` in which these hosts have already authenticated with host keys.
 fn owners(hosts: &[&str]) -> KeyOwners {
     let owners = KeyOwners::default();
     owners.load(hosts.iter().copied());
@@ -280,7 +280,8 @@ fn receive(verifier: &Verifier, datagram: &[u8]) -> Result<Received, Refusal> {
     }
 }
 
-/// Stores a datagram through both `store_states` and `store`, and returns the counters that it affected.
+/// Stores a datagram through both `store_states` and `store`, and returns the names of the counters that it
+/// incremented.
 async fn outcome(db: &Database, verifier: &Verifier, datagram: &[u8]) -> String {
     let message = match receive(verifier, datagram) {
         Ok(message) => message,
@@ -336,7 +337,7 @@ on_each_engine! {
         }
     }
 
-    async fn history_only_readings_update_no_state_and_cause_no_conflict(scratch: Scratch) {
+    async fn history_only_readings_do_not_update_state_or_cause_conflicts(scratch: Scratch) {
         let db = scratch.open().await;
         let backlog = |received: Received| with_standing(received, Standing::Backlog);
         let report = db
@@ -362,7 +363,7 @@ on_each_engine! {
         assert_eq!(current_state(&scratch).await, before);
     }
 
-    async fn state_updates_whether_history_is_stored_before_or_after(scratch: Scratch) {
+    async fn state_is_updated_regardless_of_when_its_history_is_stored(scratch: Scratch) {
         for history_first in [true, false] {
             let scratch = scratch.another();
             let db = scratch.open().await;
@@ -457,7 +458,7 @@ on_each_engine! {
         assert_eq!(db.store(&[reading_of("n", 5, 1)]).await.unwrap().moved, 1);
     }
 
-    /// This covers every spelling of the name that the engine would match to the host.
+    /// The test covers every spelling of the host name that the database engine treats as equal.
     async fn plain_samples_about_an_authenticated_host_are_rejected(scratch: Scratch) {
         let db = scratch.open().await;
         db.store(&[reading_of("node-1", 5, 1)]).await.unwrap();
@@ -608,7 +609,7 @@ fn a_replaced_key_is_refused_after_a_reload() {
 }
 
 #[test]
-fn a_listed_observer_may_report_only_probes_of_other_hosts() {
+fn an_observer_may_report_on_other_hosts_only_through_probe_meters() {
     let own = signing(Some(key("c", 1)));
     let probe = reading("c", 1, sample(meters::HOST_CONNECTIVITY, "n", 0));
     receive(&verifier(), &wire::encode(&probe, PATH, &own)).unwrap();

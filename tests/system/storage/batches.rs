@@ -38,7 +38,7 @@ mod golden {
 
     const MYSQL: Golden = Golden {
         rows: include_str!("../../fixtures/rows-mysql.jsonl"),
-        // Four-byte UTF-8, which Ceilometer's MySQL tables cannot hold.
+        // These cases contain four-byte UTF-8, which Ceilometer's MySQL tables cannot hold.
         only_stored_here: &["md_list_unicode", "md_unicode_values"],
         refused: &[
             ("md_float_special", RowRefusal::MetadataNotFinite),
@@ -202,7 +202,8 @@ mod golden {
         expected
     }
 
-    /// Compares a case's rows column by column. Returns the stored and golden IDs of its meter and of its resource.
+    /// Compares a case's rows column by column. Returns two (stored ID, golden ID) pairs: one for the meter and one for
+    /// the resource.
     async fn compare(scratch: &Scratch, name: &str, rows: &Json) -> ((String, i64), (String, i64)) {
         let golden = &rows["sample"][0];
         let id = golden["message_id"].as_str().unwrap();
@@ -675,7 +676,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn readings_older_than_the_state_or_their_batch_count_as_late(scratch: Scratch) {
+        async fn readings_count_as_late_if_a_newer_one_was_already_received(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(5)]).await.unwrap();
             let batch = [3, 6, 8, 7].map(reading);
@@ -697,7 +698,8 @@ mod store {
             assert_eq!(samples(&scratch).await, ["node-1-1700000000000-1"]);
             assert_eq!(scratch.query_lines("SELECT seq FROM ha_path").await, ["4"]);
 
-            // Stored as history, the current reading is neither late nor a duplicate, and updates no state.
+            // When reading 4 is later stored as history, it counts as neither late nor a duplicate, and it updates no
+            // state.
             let report = db.store(&[2, 4].map(reading)).await.unwrap();
             assert_eq!((report.stored, report.duplicates), (2, 0));
             assert_eq!((report.late, report.moved), (1, 0));
@@ -775,7 +777,7 @@ mod store {
             assert_eq!((report.stored, report.duplicates), (0, 1));
             assert_eq!(db.fleet().await.unwrap().states, []);
 
-            // A day later.
+            // Simulate that a day has passed.
             scratch
                 .run("UPDATE ha_seen_message SET seen_at = seen_at - 86400000000 - 1000")
                 .await;
@@ -892,7 +894,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn an_external_expirer_does_not_cause_wrong_cached_ids(scratch: Scratch) {
+        async fn cached_ids_stay_correct_after_an_external_expirer_deletes_rows(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[reading(1)]).await.unwrap();
             // Ceilometer's expirer deletes samples, and then the rows that no sample refers to.
@@ -912,8 +914,8 @@ mod store {
                     .await;
                 db.store(&[reading(2)]).await.unwrap();
             } else {
-                // MySQL neither reuses IDs nor reveals the expirer's writes, so a foreign key violation exposes the
-                // stale cache.
+                // MySQL does not reuse IDs, and the collector cannot detect the expirer's writes. The stale cache
+                // therefore shows up as a foreign key violation.
                 while let Err(error) = db.store(&[reading(2)]).await {
                     let cause = std::error::Error::source(&error).unwrap().to_string();
                     assert!(cause.contains("foreign key constraint fails"), "{cause}");
@@ -933,7 +935,7 @@ mod store {
     }
 
     on_each_engine! {
-        async fn each_distinct_resource_has_one_row_across_collectors(scratch: Scratch) {
+        async fn collectors_share_one_row_per_distinct_resource(scratch: Scratch) {
             let variants = |seq: u64| -> Vec<Received> {
                 let base = as_plain_sample(reading(seq));
                 let entry = |key: &str| (key.to_owned(), Value::Null);
@@ -1107,7 +1109,8 @@ mod order {
     use std::sync::Arc;
     use tokio::runtime::Handle;
 
-    /// A message's observer, epoch, sequence number and path, and whether an agent sent it rather than a plain sender.
+    /// A message's observer, epoch and sequence number, whether it uses the first path, and whether it comes from an
+    /// agent.
     type Sent = (u8, u64, u64, bool, bool);
 
     fn message((observer, epoch, seq, first_path, numbered): Sent) -> Received {
@@ -1234,11 +1237,11 @@ mod order {
         }
     }
 
-    /// A batch's size, whether the second collector stores it, and whether the states of all remaining messages are
-    /// stored first.
+    /// Describes one batch: its size, whether the second collector stores it, and whether `store_states` is first
+    /// called for all remaining messages.
     type Cut = (usize, bool, bool);
 
-    /// Stores the messages in batches cut at `cuts`, each by one of two collectors.
+    /// Splits the messages into the batches that `cuts` describes, and stores each batch through one of two collectors.
     async fn run(scratch: &Scratch, dbs: &[Database; 2], sent: Vec<Received>, cuts: Vec<Cut>) {
         scratch.empty().await;
         let mut total = StoreReport::default();
@@ -1336,7 +1339,8 @@ mod contract {
     use ceilometer_ha::db::Database;
     use ceilometer_ha::model::{Received, UtcTime, Value};
 
-    /// Stores one host's readings, each given as volume, age of its timestamp and age of its recording in seconds.
+    /// Stores one host's readings. Each is given as its volume, the age of its timestamp and the age of its
+    /// `recorded_at`. Ages are in seconds.
     async fn history(scratch: &Scratch, db: &Database, host: &str, readings: &[(f64, i64, i64)]) {
         let now = db.fleet().await.unwrap().now.unix_micros();
         for (seq, (volume, observed_ago, recorded_ago)) in (1..).zip(readings) {
@@ -1373,7 +1377,7 @@ mod contract {
             for (host, readings) in [
                 ("all-down", rounds(&down, 0)),
                 ("all-up", rounds(&[1.0; 6], 0)),
-                // The seventh is fresh too, but the last six count.
+                // The seventh sample is also recent, but only the newest six count.
                 (
                     "recovered-before",
                     rounds(&[0.0, 0.0, 0.0, 0.0, 0.0, 0.0, 1.0], 0),
@@ -1550,7 +1554,7 @@ mod contract {
     }
 
     on_each_engine! {
-        async fn an_instance_is_gone_only_if_a_complete_round_lacks_it(scratch: Scratch) {
+        async fn an_instance_is_gone_only_if_missing_from_a_complete_round(scratch: Scratch) {
             let db = scratch.open().await;
             let first = |host: &str| {
                 vec![

@@ -23,7 +23,7 @@ mod identity {
     use super::*;
 
     on_each_engine! {
-        async fn an_older_epoch_conflicts_only_if_it_keeps_reporting(scratch: Scratch) {
+        async fn an_older_epoch_causes_a_conflict_only_if_it_keeps_reporting(scratch: Scratch) {
             let db = scratch.open().await;
             db.store(&[arrived(39, reading_of("n", 1, 1))]).await.unwrap();
             db.store(&[arrived(30, reading_of("n", 2, 1))]).await.unwrap();
@@ -89,7 +89,7 @@ mod identity {
                 .await
                 .unwrap();
             assert_eq!(report.conflicts, []);
-            // A second agent's clock is an hour ahead, while the real agent keeps reporting.
+            // A second agent uses the same name and its clock is an hour ahead. The real agent keeps reporting.
             db.store(&[made(1, arrived(9, reading_of("muted", 2, 1)))]).await.unwrap();
             let report = db
                 .store(&[made(0, arrived(1, reading_of("muted", 1, 9)))])
@@ -123,7 +123,7 @@ mod age {
     use std::sync::Arc;
 
     on_each_engine! {
-        async fn age_counts_from_arrival_not_from_storage(scratch: Scratch) {
+        async fn reading_age_is_measured_from_arrival_rather_than_from_storage(scratch: Scratch) {
             let db = scratch.open().await;
             let shown = Arc::new(arrived(50, reading_of("ahead", 1, 1)));
             db.store_states(&[shown]).await.unwrap();
@@ -146,7 +146,7 @@ mod age {
     }
 
     on_each_engine! {
-        async fn value_duration_is_correct_when_state_precedes_history(scratch: Scratch) {
+        async fn value_duration_is_correct_when_state_is_stored_before_history(scratch: Scratch) {
             let db = scratch.open().await;
             let reading = |seq: u64, volume: f64| {
                 let seconds_ago = 20 - i64::try_from(seq).unwrap();
@@ -251,7 +251,8 @@ mod rounds {
             scratch
                 .change("UPDATE ha_state SET confirmed_at = 1000000 WHERE confirmed_at IS NOT NULL")
                 .await;
-            // Instance b is gone. Its event reading updates its row but does not confirm it.
+            // Instance b is gone. A reading about it from outside the round updates its row, but does not confirm that
+            // it exists.
             db.store(&[
                 instance("n", 1, 4, "b"),
                 instance("n", 1, 5, "a"),
@@ -293,7 +294,7 @@ mod rounds {
         }
     }
 
-    /// The instance sets of each round of up to two hosts. The third round starts a second epoch.
+    /// For each of up to two hosts, the set of instances found in each round. The third round starts a second epoch.
     type Seen = Vec<Vec<BTreeSet<u8>>>;
 
     /// Returns the hosts' messages in order, with the expected newest rounds and confirmed instances.
@@ -328,8 +329,8 @@ mod rounds {
         (identity.epoch, identity.seq)
     }
 
-    /// Treating undelivered readings as lost, asserts that an instance is `gone` only if it is neither in the newest
-    /// round nor reported since, and `there` only if it is.
+    /// Checks the `place` of each instance, treating undelivered readings as lost. An instance may be `there` only if
+    /// it is in the newest round or was reported after that round. It may be `gone` only if neither is true.
     async fn assert_places_match_arrivals(
         scratch: &Scratch,
         sent: &[Received],
@@ -419,7 +420,7 @@ mod rounds {
     }
 
     on_each_engine! {
-        async fn confirmation_is_independent_of_order_duplicates_and_batching(
+        async fn instance_confirmation_is_independent_of_order_duplicates_and_batching(
             scratch: Scratch
         ) {
             let dbs = [
@@ -523,7 +524,7 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn forget_removes_only_current_state_and_ignores_replays(scratch: Scratch) {
+        async fn forget_removes_only_current_state_and_replays_do_not_restore_it(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
             let kept: Vec<String> = scratch
@@ -596,7 +597,7 @@ mod forget {
     }
 
     on_each_engine! {
-        async fn a_recently_seen_host_is_kept_unless_forced(scratch: Scratch) {
+        async fn forget_keeps_a_recently_seen_host_unless_forced(scratch: Scratch) {
             let db = scratch.open().await;
             fleet_of_two(&scratch, &db).await;
             let before = scratch.query_lines(CURRENT_STATE).await;
@@ -677,7 +678,7 @@ mod contract {
     use super::*;
 
     on_each_engine! {
-        async fn an_identity_conflict_is_unknown_in_all_current_state_queries(scratch: Scratch) {
+        async fn current_state_queries_report_unknown_during_an_identity_conflict(scratch: Scratch) {
             let db = scratch.open().await;
             for (host, rival_seconds) in [("free", None), ("live", Some(30)), ("over", Some(90))] {
                 let numbered = |seq| reading_of(host, 2, seq);
@@ -723,7 +724,7 @@ mod news {
     use ceilometer_ha::status::{FleetView, StorageState, renewed, view};
 
     on_each_engine! {
-        async fn changed_hosts_are_read_incrementally_and_update_a_view(scratch: Scratch) {
+        async fn fleet_view_is_updated_incrementally_from_changed_hosts(scratch: Scratch) {
             let db = scratch.open().await;
             let batch = ["k", "m", "n"].map(|host| arrived(5, reading_of(host, 1, 1)));
             db.store(&batch).await.unwrap();

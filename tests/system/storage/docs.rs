@@ -12,8 +12,8 @@ fn code_spans(text: &str) -> impl Iterator<Item = &str> {
     text.split('`').skip(1).step_by(2)
 }
 
-/// The documented schema of one engine. A row applies to all tables of its heading, unless the
-/// column is written as `table.column`.
+/// Parses the documented schema of one engine. Each documented column belongs to all tables named in the heading above
+/// it, unless it is written as `table.column`.
 fn documented(is_sqlite: bool) -> Schema {
     let page = include_str!("../../../docs/reference/schema.md");
     let mut schema = Schema::new();

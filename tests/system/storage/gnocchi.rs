@@ -1,4 +1,4 @@
-//! The table `sample` as the queue of samples for Gnocchi, on both engines.
+//! Tests the `sample` table as the export queue for Gnocchi, on both engines.
 
 use crate::support::store::{on_each_engine, reading};
 use ceilometer_ha::db::Database;

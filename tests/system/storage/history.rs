@@ -24,7 +24,8 @@ const DEFAULTS: HistorySettings = HistorySettings {
 /// A fixed time for the whole test, so that slow storage does not spread the readings apart.
 static NOW: LazyLock<i64> = LazyLock::new(|| clock::utc().unix_micros());
 
-/// Reading `seq` of a 1 s source whose last reading, number `of`, is taken now.
+/// Builds reading number `seq` of a source that polls every second. `of` is the number of the last reading, which is
+/// taken now.
 fn reading(seq: u64, of: u64, volume: f64) -> Received {
     let ago = i64::try_from(of - seq).unwrap();
     let at = UtcTime::from_unix_micros(*NOW - ago * SECOND);
@@ -64,7 +65,7 @@ async fn history(scratch: &Scratch) -> Vec<u64> {
 
 on_each_engine! {
     /// Six samples of a 1 s source span three minutes, and failures are not overrepresented among them.
-    async fn downsampling_preserves_the_meaning_of_last_six(scratch: Scratch) {
+    async fn downsampling_preserves_the_results_of_the_last_six_query(scratch: Scratch) {
         let db = open(&scratch).await;
         let store = async |volumes: &[f64]| {
             scratch.empty().await;
@@ -96,7 +97,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn history_is_downsampled_normally_after_an_early_state_update(scratch: Scratch) {
+    async fn history_is_downsampled_normally_when_state_was_stored_first(scratch: Scratch) {
         let db = open(&scratch).await;
         let all: Vec<Received> = (1..=95).map(|seq| reading(seq, 95, 1.0)).collect();
         db.store(&all[..5]).await.unwrap();
@@ -115,7 +116,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_state_only_reading_does_not_count_as_a_history_sample(scratch: Scratch) {
+    async fn a_reading_stored_only_as_state_does_not_count_as_a_history_sample(scratch: Scratch) {
         let db = open(&scratch).await;
         let store_state = async |one: Received| {
             assert_eq!(db.store_states(&[Arc::new(one)]).await.unwrap(), 1);
@@ -146,8 +147,9 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    /// Only the newest queued reading updates current state, so it can miss a value that history delivers later.
-    async fn a_contradicting_backlog_reading_shortens_a_storage_loss(scratch: Scratch) {
+    /// Only the newest queued reading updates current state. The state can therefore miss an intermediate value, which
+    /// arrives later with the history.
+    async fn a_backlog_reading_with_another_value_shortens_the_recorded_storage_loss(scratch: Scratch) {
         let db = open(&scratch).await;
         let numbered = |seq| reading(seq, 6, if [1, 4].contains(&seq) { 1.0 } else { 0.0 });
         for seq in [2, 3, 5, 6] {
@@ -171,8 +173,8 @@ on_each_engine! {
             one.evidence.standing = Standing::Backlog;
             one
         };
-        // Readings alternate between the transports. Whichever delivers a period's first reading, the next one is not
-        // stored too.
+        // Readings alternate between the two transports. Whichever transport delivers the first reading of a period,
+        // the next reading must not be stored as well.
         let all: Vec<Received> = (1..=95).map(|seq| reading(seq, 95, 1.0)).collect();
         for of_broker in [0, 1] {
             let db = open(&scratch).await;
@@ -219,7 +221,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn instance_sampling_restarts_after_a_gap_or_a_clock_step_back(scratch: Scratch) {
+    async fn instance_sampling_restarts_after_a_gap_or_when_the_clock_is_set_back(scratch: Scratch) {
         let db = open(&scratch).await;
         let instance = |seq, volume| of_instance(seq, 99, volume);
         for seq in [1, 2, 90, 91] {
@@ -239,7 +241,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_large_new_fleet_gets_state_at_once_and_history_gradually(scratch: Scratch) {
+    async fn a_large_new_fleet_is_stored_in_state_at_once_and_in_history_gradually(scratch: Scratch) {
         const INSTANCES: u64 = 600;
         let db = open(&scratch).await;
         let round = async |hosts: u64, round: u64, volume: f64| {
@@ -284,7 +286,7 @@ on_each_engine! {
             (1..).zip(volumes).map(|(seq, volume)| reading(seq, 60, volume)).collect();
         db.store(&all[..2]).await.unwrap();
         db.store(&all[2..]).await.unwrap();
-        // The value expires before this reading.
+        // The previous value expires before this reading arrives.
         db.store(&[reading(40, 60, 1.0)]).await.unwrap();
         db.store(&all).await.unwrap();
         let recorded = "SELECT seq, volume, before_volume, \
@@ -331,7 +333,8 @@ async fn an_adopted_database_is_not_downsampled_by_default() {
     );
 }
 
-/// The readings of a healthy host in one second of the shipped pipeline, with two gateways and ten instances.
+/// Builds the readings that a healthy host sends in one second with the default pipeline. The host has two gateways and
+/// ten instances.
 fn second(second: i64, seq: &mut u64) -> Vec<Received> {
     let at = clock::utc().unix_micros() - 2 * HOUR * SECOND + second * SECOND;
     let mut readings = Vec::new();

@@ -1,4 +1,4 @@
-//! An unchanged list of instances rewrites no instance's row, and readers see no difference.
+//! Checks that polling an unchanged list of instances rewrites no instance rows, and that this is invisible to readers.
 
 use ceilometer_ha::model::{Received, UtcTime, Value};
 use ceilometer_ha::support::clock;
@@ -42,7 +42,7 @@ async fn shown(scratch: &Scratch) -> Vec<String> {
 }
 
 on_each_engine! {
-    async fn repeated_polls_leave_the_rows_alone_until_one_differs(scratch: Scratch) {
+    async fn instance_rows_are_not_rewritten_until_a_poll_differs(scratch: Scratch) {
         let database = scratch.open().await;
         let both = [("a", 1.0), ("b", 3.0)];
         database.store(&poll(&both, 1, 80)).await.unwrap();
@@ -53,7 +53,7 @@ on_each_engine! {
         assert_eq!(scratch.cells(OWN_ROWS).await, written);
         assert_eq!(shown(&scratch).await, ["a 1 3 21 there known 40 40", "b 3 3 22 there known 40 40"]);
 
-        // Another collector continues, and the poll that lacks `b` loses the reading of `a`.
+        // Another collector takes over. The next poll no longer lists `b`, and its reading of `a` has not arrived yet.
         database.close().await;
         let without = poll(&both[..1], 31, 20);
         database.store(&without[1..]).await.unwrap();
@@ -78,7 +78,7 @@ on_each_engine! {
         assert_eq!(scratch.cells(OWN_ROWS).await[0][1].as_deref(), Some("11"));
     }
 
-    async fn the_first_releases_query_sees_repeated_polls(scratch: Scratch) {
+    async fn the_instance_query_of_release_0_1_sees_repeated_polls(scratch: Scratch) {
         let database = scratch.open().await;
         for (first, age) in [(1, 160), (11, 80), (21, 0)] {
             database.store(&poll(&[("a", 1.0)], first, age)).await.unwrap();

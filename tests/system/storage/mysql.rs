@@ -350,7 +350,7 @@ async fn two_collectors_neither_deadlock_nor_duplicate_resources() {
 }
 
 #[tokio::test]
-async fn text_follows_each_tables_charset_and_collation() {
+async fn text_is_stored_according_to_each_tables_charset_and_collation() {
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -550,7 +550,7 @@ async fn conditional_upserts_keep_the_newer_reading() {
 }
 
 #[tokio::test]
-async fn batch_queries_scan_no_whole_table() {
+async fn batch_queries_cause_no_full_table_scans() {
     let (server, db) = logging().await;
     let rows = |kind: &str, from: u64| -> Vec<Received> {
         (from..from + 700)
@@ -715,7 +715,7 @@ async fn an_interrupted_dbsync_is_completed_by_the_next_run() {
 }
 
 #[tokio::test]
-async fn widening_reports_progress_and_keeps_the_samples() {
+async fn converting_sample_ids_to_bigint_reports_progress_and_keeps_the_samples() {
     let server = Server::start();
     let url = Secret::new(server.url());
     Database::dbsync(&url).await.unwrap();
@@ -765,7 +765,7 @@ async fn widening_reports_progress_and_keeps_the_samples() {
     assert!(widen().contains("nothing to do: sample.id has 64 bits"));
 }
 
-/// Queries run during the hour that repeats when daylight saving time ends in the server's time zone.
+/// The test runs queries during the hour that repeats when daylight saving time ends in the server's time zone.
 #[tokio::test]
 async fn ages_are_correct_when_daylight_saving_time_ends() {
     let server = Server::start_with(&["TZ=Europe/Berlin"]);

@@ -99,7 +99,7 @@ async fn mariadb_12_read_only_values_are_understood() {
     }
 }
 
-/// Fails named locks with an error number, if one is given.
+/// If an error number is given, replaces a query that uses a named lock with one that raises that error.
 fn refuse_named_locks(query: String, error: Option<u16>) -> String {
     match error {
         Some(number) if query.contains("_LOCK(") => {
@@ -109,8 +109,8 @@ fn refuse_named_locks(query: String, error: Option<u16>) -> String {
     }
 }
 
-/// Pauses one dbsync in the middle of its DDL and runs a second one. Each has its named locks
-/// refused with the given error.
+/// Pauses one dbsync in the middle of its DDL and runs a second one. `errors` gives, for each of the two, the error
+/// with which the server refuses named locks.
 async fn assert_dbsync_is_exclusive(errors: [Option<u16>; 2]) {
     let (_server, port) = on_port(&[]);
     let paused = Arc::new(tokio::sync::Notify::new());
@@ -288,14 +288,14 @@ mod long {
     }
 
     #[tokio::test]
-    async fn mysql_keeps_a_writer_that_is_idle_between_transactions() {
+    async fn mysql_does_not_disconnect_a_writer_that_is_idle_between_transactions() {
         let server = Server::start_mysql("8.4", &[]);
         let unused = open(&server).await;
         let committed = open(&server).await;
         committed.store(&[reading(1)]).await.unwrap();
         let rolled_back = open(&server).await;
         rolled_back.reset_identity("node-1", true).await.unwrap();
-        // Three readers and three writers outlive the 5 s limit on idle transactions.
+        // The three reader and three writer connections must stay open beyond the 5 s limit on idle transactions.
         wait_for_idle_connections(&server, 6, 7);
         let mut sweep = Sweep::new(Some(Duration::ZERO), Reach::Whole, i64::MIN);
         assert_eq!(unused.sweep(&mut sweep).await.unwrap().samples, 1);

@@ -229,7 +229,7 @@ mod mariadb {
     /// and a tenth of a second of datagrams another 25 MB.
     const RESIDENT_LIMIT_KB: u64 = 200_000;
 
-    /// Creates the schema, which a collector does not do on a server, and starts a collector.
+    /// Creates the schema and starts a collector. A collector does not create the schema itself on a database server.
     fn collector(site: &Site, server: &Server) -> Process {
         site.collector_with(&prepared(site, server))
     }

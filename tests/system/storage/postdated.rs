@@ -1,4 +1,5 @@
-//! Post-dated plain samples cannot outvote a host in the released "last six" query.
+//! Checks that plain samples dated in the future cannot displace a host's own readings in the documented "last six"
+//! query.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ fn six(host: &str, first: u64, volume: f64, (now, seconds): (UtcTime, i64)) -> V
 }
 
 on_each_engine! {
-    async fn authenticated_readings_decide_the_last_six_query(scratch: Scratch) {
+    async fn last_six_query_prefers_authenticated_readings_to_postdated_samples(scratch: Scratch) {
         let db = scratch.open().await;
         let now = clock::utc();
         let plain = |host, volume, seconds| Vec::from_iter(six(host, 100, volume, (now, seconds)).into_iter().map(as_plain_sample));
@@ -44,7 +45,8 @@ on_each_engine! {
             "a up b up batch up lost down other down past up slow up"
         );
         assert_eq!(scratch.query_lines("SELECT count(*) FROM sample").await, ["78"]);
-        // Only the five outvoting groups were moved, each to one timestamp.
+        // Only the five groups that would have displaced a host's readings were moved. Each group now has a single
+        // timestamp.
         let distinct = "SELECT count(*) FROM (SELECT DISTINCT resource_id, timestamp FROM sample) AS times";
         assert_eq!(scratch.query_lines(distinct).await, [(78 - 5 * 5).to_string()]);
     }

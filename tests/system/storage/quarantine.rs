@@ -125,7 +125,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn rows_the_engine_rejects_are_quarantined_with_its_error(scratch: Scratch) {
+    async fn rows_rejected_by_the_database_are_quarantined_with_the_error_message(scratch: Scratch) {
         let db = scratch.open().await;
         scratch.refuse("INSERT", "sample", IS_POISON).await;
         let mut batch: Vec<Received> = (1..=700).map(good).collect();
@@ -237,7 +237,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn the_oldest_beyond_a_thousand_are_evicted_and_counted(scratch: Scratch) {
+    async fn a_full_quarantine_evicts_and_counts_its_oldest_messages(scratch: Scratch) {
         let db = scratch.open().await;
         let batch: Vec<Received> = (1..=1000).map(infinite).collect();
         let report = db.store(&batch).await.unwrap();
@@ -266,7 +266,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn the_size_is_reported_at_first_and_after_external_changes(scratch: Scratch) {
+    async fn quarantine_size_is_reported_on_the_first_batch_and_after_external_writes(scratch: Scratch) {
         let one = scratch.open().await;
         one.store(&[infinite(1)]).await.unwrap();
         let two = Database::open(&scratch.url).await.unwrap();
@@ -278,7 +278,7 @@ on_each_engine! {
     }
 }
 
-/// Generates messages as a kind and whether the message also arrives over a second path.
+/// Generates a list of messages. Each is described by its kind and by whether it also arrives over a second path.
 fn sent() -> impl Strategy<Value = Vec<(u8, bool)>> {
     prop::collection::vec((0..6_u8, any::<bool>()), 1..40)
 }

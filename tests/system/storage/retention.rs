@@ -119,7 +119,7 @@ fn whole() -> Sweep {
     Sweep::new(Some(KEEP), Reach::Whole, i64::MIN)
 }
 
-/// The resource, the meter, and the ages by recorded_at and timestamp in seconds, of one sample.
+/// One sample: its resource ID, its meter ID, and the ages of its `recorded_at` and `timestamp` in seconds.
 type Aged = (i64, i64, Option<i64>, Option<i64>);
 
 const RESOURCES: i64 = 80;
@@ -290,7 +290,7 @@ on_each_engine! {
         assert_eq!(count(&scratch, "sample").await, 3, "without a time to live history stays");
     }
 
-    async fn message_ids_expire_without_new_plain_samples(scratch: Scratch) {
+    async fn message_ids_expire_even_if_no_new_plain_samples_arrive(scratch: Scratch) {
         let db = scratch.open().await;
         let old = clock::utc().unix_micros() - DAY - 1000;
         let mut rows: Vec<String> = (0..5000).map(|id| format!("('{id}', {old})")).collect();
@@ -301,7 +301,7 @@ on_each_engine! {
         assert_eq!(scratch.query_lines("SELECT message_id FROM ha_seen_message").await, ["new"]);
     }
 
-    async fn only_a_full_pass_scans_beyond_an_unexpired_chunk(scratch: Scratch) {
+    async fn only_a_full_pass_continues_after_a_chunk_without_expired_samples(scratch: Scratch) {
         let db = scratch.open().await;
         // The clock was an hour behind for a while.
         add(&scratch, &[(OLD, 2100), (FRESH, 2000), (OLD, 500)]).await;
@@ -343,7 +343,8 @@ on_each_engine! {
         assert_eq!(pass(&two, whole()).await.resources, 1);
         two.store(&[reading("node-2", 1)]).await.unwrap();
         add(&scratch, &[(OLD, 1)]).await;
-        // The first collector notices those writes while deleting a sample, which by itself frees no cached ID.
+        // The first collector must notice those writes in a transaction that only deletes a sample. That deletion alone
+        // would not clear its cache.
         let mut front = whole();
         assert_eq!(one.sweep(&mut front).await.unwrap().samples, 1);
         one.store(&[reading("node-1", 2)]).await.unwrap();
@@ -504,7 +505,8 @@ mod long {
             }
             let kept = count(&scratch, "sample").await;
             assert_eq!(kept, KEPT_STEPS * of_a_step);
-            // Four of a host's five instances ran all day. Of the fifth slot, only the last hours' instances remain.
+            // Four of a host's five instances ran all day. The fifth was replaced every hour, and only the replacements
+            // from the last three hours remain.
             let instances = "SELECT count(*) FROM resource WHERE resource_id LIKE '%-4000-%'";
             let per_host = 4 + KEPT_STEPS / 4;
             let expected = per_host * i64::try_from(HOSTS).unwrap();

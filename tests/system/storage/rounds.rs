@@ -1,4 +1,4 @@
-//! Checks that `ha_present` shows the same whether or not states that are polled together share a round's row.
+//! Checks that sharing a row of `ha_round` between states does not change what `ha_present` shows.
 
 use std::sync::LazyLock;
 
@@ -80,7 +80,8 @@ fn polls() -> impl Strategy<Value = Vec<Poll>> {
     prop::collection::vec(poll, 1..14)
 }
 
-/// Builds a reading. For the host `apart`, a poll's timestamps differ by microseconds, so that its states share no row.
+/// Builds a reading. For the host named `apart`, the timestamps within a poll differ by microseconds, so that its
+/// states cannot share a row.
 fn reading(host: &str, poll: i64, place: usize, seq: u64, delivery: Delivery) -> Received {
     static BEGAN: LazyLock<i64> = LazyLock::new(|| clock::utc().unix_micros());
     let at = *BEGAN - 60 * SECOND + poll * SECOND;
@@ -209,7 +210,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_measurement_that_joins_an_existing_round_is_shown(scratch: Scratch) {
+    async fn a_measurement_added_to_an_existing_round_appears_in_current_state(scratch: Scratch) {
         let db = scratch.open().await;
         for (poll, places) in [(0, &[5][..]), (1, &[3, 5]), (2, &[3, 5])] {
             let numbers = (1 + 10 * u64::try_from(poll).unwrap()..).zip(places);
@@ -244,7 +245,7 @@ on_each_engine! {
 }
 
 on_each_engine! {
-    async fn a_late_probe_of_one_host_rewrites_no_other_hosts_row(scratch: Scratch) {
+    async fn a_late_probe_of_one_host_does_not_rewrite_the_rows_of_other_hosts(scratch: Scratch) {
         let db = scratch.open().await;
         let store = async |poll: i64, hosts: &[&str]| {
             let readings = (1..).zip(hosts).map(|(n, host)| Received {

@@ -13,7 +13,7 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 
 use crate::support::store::{Scratch, about, by_path, reading_of};
 
-/// Steps per second. Hosts and collectors each act once a second, in a step of their own.
+/// The number of simulation steps per second. Each host and each collector acts once a second, in its assigned step.
 const SECOND: i64 = 4;
 const STEP_MICROS: i64 = 1_000_000 / SECOND;
 const START_MICROS: i64 = 1_800_000_000_000_000;
@@ -30,15 +30,15 @@ enum Fault {
     Down,
 }
 
-/// Faults with the steps in which they last.
+/// Faults, each with the range of steps during which it is active.
 type Faults = Vec<(Range<i64>, Fault)>;
 
 #[derive(Debug, Clone)]
 struct Scenario {
-    /// The step of each second in which each host reports. Host 0 dies.
+    /// For each host, the step within each second in which it reports. Host 0 is the one that dies.
     hosts: Vec<i64>,
     dies_at: i64,
-    /// Each collector's step and faults.
+    /// For each collector, the step within each second in which it acts, and its faults.
     collectors: Vec<(i64, Faults)>,
     loss: f64,
 }
@@ -75,7 +75,7 @@ struct Collector {
     phase: i64,
     faults: Faults,
     process: Option<(Database, ListeningCollector)>,
-    /// Arrivals that are not stored yet, and all arrivals, as host and step.
+    /// Arrivals as (host, step) pairs. `queue` holds those that are not stored yet, and `arrivals` holds all of them.
     queue: Vec<(usize, i64)>,
     arrivals: Vec<(usize, i64)>,
 }
@@ -157,7 +157,7 @@ fn heartbeat(host: usize, sent: i64, now: i64, collector: &str) -> Received {
     }
 }
 
-/// Runs one scenario, and returns in how many steps the dead host had to be silent.
+/// Runs one scenario. Returns the number of steps in which the dead host was required to be reported as silent.
 async fn simulate(scratch: &Scratch, scenario: &Scenario, random: &mut TestRng) -> usize {
     scratch.empty().await;
     let tables = "DELETE FROM ha_collector; DELETE FROM ha_listener; DELETE FROM ha_liveness";
@@ -227,7 +227,7 @@ async fn simulate(scratch: &Scratch, scenario: &Scenario, random: &mut TestRng) 
                 .is_some_and(|(seen, last)| seen > last - TIMEOUT)
                 && collector.was_listening(step - 8 * SECOND..step + 1)
         };
-        // A collector that resumes with an old reading of the host restarts the timeout.
+        // If a paused collector resumes and stores an old reading of the host, the host's timeout restarts.
         let resumed = |it: &Collector| {
             it.has(Fault::Paused, scenario.dies_at - 1)
                 && !it.was_healthy(&(step - 8 * SECOND..step + 1))
@@ -266,17 +266,17 @@ async fn run_seeds(scratch: Scratch, seeds: Range<u8>) {
 }
 
 #[tokio::test]
-async fn only_unreceived_hosts_are_reported_silent_on_sqlite() {
+async fn a_host_is_silent_only_if_no_collector_receives_from_it_on_sqlite() {
     run_seeds(Scratch::sqlite(), 0..4).await;
 }
 
 #[tokio::test]
-async fn only_unreceived_hosts_are_reported_silent_on_mariadb() {
+async fn a_host_is_silent_only_if_no_collector_receives_from_it_on_mariadb() {
     run_seeds(Scratch::mariadb(), 1..3).await;
 }
 
 #[tokio::test]
-async fn a_database_that_lost_the_last_heartbeat_restarts_the_listening_period_on_sqlite() {
+async fn listening_period_restarts_if_the_database_loses_a_heartbeat_on_sqlite() {
     let scratch = Scratch::sqlite();
     scratch.use_test_clock().await;
     let database = scratch.open().await;
@@ -295,7 +295,7 @@ async fn a_database_that_lost_the_last_heartbeat_restarts_the_listening_period_o
     for second in 0..3 {
         assert_eq!(listened_since_at(second).await, 0);
     }
-    // As after a failover to a replica that is one second behind.
+    // Simulate a failover to a replica that is one second behind.
     let roll_back = "UPDATE ha_collector SET sent_at = sent_at - 1000000; \
          UPDATE ha_listener SET listened_until = listened_until - 1000000";
     scratch.run(roll_back).await;
@@ -307,7 +307,7 @@ mod long {
     use super::*;
 
     #[tokio::test]
-    async fn received_hosts_are_never_silent_in_many_scenarios() {
+    async fn reporting_hosts_are_never_marked_silent_in_many_random_scenarios() {
         run_seeds(Scratch::sqlite(), 4..64).await;
     }
 }

@@ -9,7 +9,7 @@ use crate::support::site::{SECRET, Site, reading, signed};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::wait_for;
 
-/// The dumps' epochs are dates, which may be ahead of this machine's clock.
+/// Disables the clock check. The epochs in the dumps are timestamps, which may be ahead of this machine's clock.
 const ANY_CLOCK: &str = "clock_tolerance = 0";
 
 /// A reading that is newer than those in the dumps.
@@ -68,7 +68,7 @@ async fn a_new_installation_refuses_legacy_agents_until_the_option_is_set() {
 }
 
 on_each_engine! {
-    async fn a_migrated_host_is_accepted_until_it_first_authenticates(scratch: Scratch) {
+    async fn legacy_messages_are_accepted_until_a_migrated_host_authenticates(scratch: Scratch) {
         let (site, mut scratch) = (Site::new(), scratch);
         restore(&mut scratch, "3bc7489").await;
         let lines = format!("{ANY_CLOCK}\n{}", connection(&scratch));
@@ -105,7 +105,7 @@ async fn a_skipped_migration_is_retried_on_mariadb() {
     wait_for_state(&scratch, "node-1", "1|shared_secret|1");
     assert!(collector.terminate().success());
 
-    // An additive migration that lacks a privilege does not keep readings from being stored.
+    // If an additive migration fails for lack of a privilege, readings are still stored.
     restore(&mut scratch, "f54a2a6").await;
     scratch
         .server()

@@ -1,4 +1,4 @@
-//! Migration of the databases of released commits.
+//! Tests the migration of databases written by earlier releases.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -50,7 +50,7 @@ fn assert_same_lines(found: &[String], expected: &[String], context: &str) {
     assert_eq!(found.len(), expected.len(), "{context}");
 }
 
-/// Every cell of a database, with the query that must find it after the migration.
+/// A snapshot of every cell in a database, and the query that must return the same cells after the migration.
 struct Content {
     query: String,
     rows: Vec<String>,
@@ -110,7 +110,7 @@ async fn at_last_reading(scratch: &Scratch, query: &str) -> Vec<String> {
     scratch.query_lines(&query).await
 }
 
-/// The answer to one of the queries that a release documented.
+/// Runs one of the queries that a release documented, and returns its rows.
 async fn answer(scratch: &Scratch, release: &str, name: &str) -> Vec<String> {
     let file = if scratch.is_sqlite() {
         "queries.sql"
@@ -141,9 +141,10 @@ async fn assert_up_to_date(scratch: &Scratch) {
     assert!(done[0].starts_with("nothing to do"), "{done:?}");
 }
 
-/// Lets the server stop `dbsync` after 1, 2, 3, … statements until it finishes. With `isolated`, each
-/// interruption starts from the dump and is resumed to the end; otherwise they accumulate.
-/// The limit appears not to count prepared statements, so no interruption falls just before one.
+/// Makes the server interrupt `dbsync` after 1, 2, 3, … statements, until `dbsync` finishes. With `isolated`, each
+/// attempt starts from the dump and is then resumed to the end. Otherwise, each attempt continues from the previous
+/// one. The server's statement limit appears not to count prepared statements, so `dbsync` is never interrupted just
+/// before one.
 pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
     let mut scratch = Scratch::mariadb();
     let fresh = fresh_schema(&scratch).await;
@@ -177,7 +178,7 @@ pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
 }
 
 on_each_engine! {
-    async fn a_migrated_release_equals_a_fresh_database_and_keeps_rows_and_answers(scratch: Scratch) {
+    async fn migration_yields_the_current_schema_and_preserves_rows_and_query_results(scratch: Scratch) {
         let mut scratch = scratch;
         let fresh = fresh_schema(&scratch).await;
         for release in RELEASES {
@@ -214,7 +215,7 @@ on_each_engine! {
         }
     }
 
-    async fn colliding_version_numbers_are_distinguished(scratch: Scratch) {
+    async fn schema_versions_of_release_0_1_are_not_mistaken_for_current_ones(scratch: Scratch) {
         let mut scratch = scratch;
         let fresh = fresh_schema(&scratch).await;
         let to_2 = "DELETE FROM ha_schema WHERE version = 3; DROP TABLE ha_host_key;
@@ -252,7 +253,7 @@ on_each_engine! {
         content.assert_kept(&scratch, "refused").await;
     }
 
-    async fn views_are_replaced_without_a_gap_and_never_downgraded(scratch: Scratch) {
+    async fn views_stay_readable_during_replacement_and_are_never_downgraded(scratch: Scratch) {
         let mut scratch = scratch;
         restore(&mut scratch, "f54a2a6").await;
         let db = Database::open(&scratch.url).await.unwrap();
@@ -283,7 +284,7 @@ on_each_engine! {
 }
 
 #[tokio::test]
-async fn damaged_metadata_open_rounds_and_operator_views_survive() {
+async fn migration_tolerates_corrupt_metadata_incomplete_rounds_and_custom_views() {
     let mut scratch = Scratch::sqlite();
     restore(&mut scratch, "3bc7489").await;
     let changes = "UPDATE ha_state SET metadata = '{' WHERE observer = 'node-2';
@@ -297,7 +298,7 @@ async fn damaged_metadata_open_rounds_and_operator_views_survive() {
 }
 
 #[tokio::test]
-async fn release_0_1_state_query_stays_current_while_nothing_changes() {
+async fn the_state_query_of_release_0_1_reports_an_unchanged_host_as_up() {
     for interval in [1, 9] {
         let scratch = Scratch::sqlite();
         let db = scratch.open().await;
@@ -350,7 +351,7 @@ async fn a_migration_that_fails_after_copying_rolls_back_on_mariadb() {
     content.assert_kept(&scratch, "after the retry").await;
 }
 
-/// Percona XtraDB Cluster refuses the statement in its default strict mode.
+/// Percona XtraDB Cluster refuses `CREATE TABLE … SELECT` in its default strict mode.
 #[tokio::test]
 async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
     let mut scratch = Scratch::mariadb();
@@ -365,7 +366,7 @@ async fn dbsync_sends_no_create_table_as_select_on_mariadb() {
 }
 
 #[test]
-fn open_incident_of_release_0_3_keeps_every_field() {
+fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
     fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
         match (before.as_object(), before.as_array()) {
             (Some(fields), _) => {

@@ -127,7 +127,7 @@ on_each_engine! {
         let status = run(old.command("compute-ha", &first.path("collector.conf")).arg("status"));
         assert!(status.contains("node-2"), "{status}");
 
-        // Each collector detects the silence of the host that only it receives.
+        // Each host reports to only one collector, and each collector must detect the silence of its own host.
         new_agent.kill();
         old_agent.kill();
         wait_for_rows(&scratch, "SELECT state FROM ha_host", &["silent"; 2]);

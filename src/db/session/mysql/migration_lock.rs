@@ -90,7 +90,7 @@ impl MysqlSession {
         );
         raw_sql(AssertSqlSafe(settings)).execute(&mut conn).await?;
         let mut locked = raw_sql(LOCK_ROW).execute(&mut conn).await;
-        // Created only when missing: on Galera, DDL aborts transactions that use the table.
+        // Create the table only if it is missing, because on Galera any DDL aborts the transactions that use the table.
         if locked.as_ref().err().and_then(number) == Some(NO_SUCH_TABLE) {
             let texts = format!("{CREATE_TABLE}; {LOCK_ROW}");
             locked = raw_sql(AssertSqlSafe(texts)).execute(&mut conn).await;

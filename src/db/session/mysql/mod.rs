@@ -32,7 +32,7 @@ use crate::support::clock;
 /// The timeout for connecting and logging in, after which the next server is tried.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
 
-/// The timeout for one statement. A server that exceeds it is assumed to hang, or its disk is. The connection is
+/// The timeout for one statement. If it expires, the server or its disk is assumed to hang. The connection is then
 /// dropped, along with its open transaction.
 const STATEMENT_LIMIT: Duration = Duration::from_secs(10);
 
@@ -53,8 +53,8 @@ const IDLE_SECONDS_MAX: u32 = 5;
 /// The size of the prepared statement cache, which exceeds the number of distinct statements.
 const STATEMENTS_MAX: usize = 256;
 
-/// A connection idle for longer is pinged before use, since a server or proxy may have closed it.
-/// A running collector writes every second, so it needs no pings.
+/// A connection that has been idle for longer than this is pinged before use, since a server or proxy may have closed
+/// it. A running collector writes every second, so it needs no pings.
 const PING_AFTER: Duration = Duration::from_secs(2);
 
 /// `ER_ACCESS_DENIED_ERROR`.
@@ -126,7 +126,7 @@ impl MysqlServers {
             let query = raw_sql("SELECT version() LIKE '%MariaDB%', @@global.read_only");
             let row = query.fetch_one(&mut conn).await?;
             let is_mariadb = row.try_get_unchecked::<i64, _>(0)? != 0;
-            // A number, except on MariaDB 12: OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
+            // `read_only` is a number, except on MariaDB 12, where it is OFF, ON, NO_LOCK or NO_LOCK_NO_ADMIN.
             let is_read_only = !matches!(row.try_get_unchecked::<&str, _>(1)?, "0" | "OFF");
             let cluster = ClusterNode::detect(&mut conn).await?;
             let settings = raw_sql(AssertSqlSafe(settings(access, is_mariadb, cluster)));
@@ -162,9 +162,9 @@ impl MysqlServers {
 
     /// Opens an authenticated connection.
     ///
-    /// When a password is not in MySQL's `caching_sha2_password` cache, sqlx asks for the server's
-    /// RSA key. On a Unix socket the server expects the password itself and denies access. sqlx
-    /// sends that only over TLS, so the login is repeated with TLS, which also fills the cache.
+    /// When a password is not in MySQL's `caching_sha2_password` cache, sqlx asks for the server's RSA key. On a Unix
+    /// socket, the server expects the cleartext password instead and denies access. sqlx sends the cleartext password
+    /// only over TLS, so the login is repeated with TLS. A successful login also fills the cache.
     async fn log_in(&self, endpoint: &Endpoint) -> Result<MySqlConnection, sqlx::Error> {
         let options = self.options(endpoint);
         let is_socket = matches!(endpoint, Endpoint::Unix(_));
@@ -346,7 +346,7 @@ pub(crate) struct MysqlSession {
 }
 
 impl MysqlSession {
-    /// Whether the connection is still open. One that was used recently is assumed to be.
+    /// Whether the connection is still open. A recently used connection is assumed to be open, without a ping.
     pub(super) async fn is_alive(&mut self) -> bool {
         if clock::now().saturating_duration_since(self.used_at) < PING_AFTER {
             return true;
@@ -457,8 +457,8 @@ impl MysqlSession {
     }
 
     /// Begins a transaction, locks `ha_writer` and records this session as the writer. Returns whether another session
-    /// has written since. The stored value differs each time, so that Galera detects concurrent writes on two nodes as
-    /// a conflict.
+    /// has written since this session's last commit. The stored value differs each time, so that Galera detects
+    /// concurrent writes on two nodes as a conflict.
     async fn lock_writer(&mut self) -> Result<bool, sqlx::Error> {
         let written = self.written.map(|turn| format!("{} {turn}", self.name));
         self.turn += 1;
@@ -476,8 +476,8 @@ impl MysqlSession {
 
     /// The statements that start a write transaction, which the server ends if it stays idle.
     pub(super) fn start_transaction(&self) -> String {
-        // MySQL has no idle_transaction_timeout. Its wait_timeout would also close the connection
-        // between transactions, so it is lowered only for their duration.
+        // MySQL has no idle_transaction_timeout, so wait_timeout is used instead. It would also close a connection that
+        // is idle between transactions, so it is lowered only while a transaction is open.
         let idle_limit = match self.is_mariadb {
             true => String::new(),
             false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
