@@ -32,8 +32,8 @@ pub(super) struct Changes {
 #[derive(Debug, Clone, Default)]
 struct Last {
     code: i64,
-    /// Fault codes already logged since the resource was last healthy. A dead neighbour alternates between silent and
-    /// unreachable, and logging that every second would flood the log.
+    /// Fault codes already logged since the resource was last healthy. The status of a dead on-link gateway alternates
+    /// between silent and unreachable, and logging each change would flood the log every second.
     logged: Vec<i64>,
 }
 
@@ -45,7 +45,8 @@ impl Changes {
         if samples.iter().all(|sample| is_failure(&sample)) {
             return found;
         }
-        // A round that has readings lists every current failure, so unlisted failures have recovered.
+        // A round with readings reports every current failure. A known failure that is missing from the round has
+        // therefore ended.
         let named: Vec<&str> = samples
             .iter()
             .filter(is_failure)

@@ -26,8 +26,9 @@ impl ClockWatch {
 
     /// Starts a new epoch if the clock has stepped since the last check. Call this before numbering any reading.
     ///
-    /// Collectors reject an epoch from a clock that was ahead. An epoch from a clock that was behind is older than the
-    /// previous run's, so a single correctly timed reading in it would be attributed to a second agent.
+    /// The old epoch is unusable after a step. If the clock was ahead, collectors reject the epoch. If the clock was
+    /// behind, the epoch is lower than that of the previous run. Collectors would then attribute any correctly timed
+    /// reading with that epoch to a second agent.
     pub(super) fn check(&self, emitter: &Emitter) {
         let Some(tolerance) = self.tolerance else {
             return;

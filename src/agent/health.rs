@@ -27,7 +27,7 @@ metrics! {
 pub(super) struct AgentHealth {
     metrics: &'static [Metrics],
     readiness: Mutex<Readiness>,
-    /// Running publishers by path. Two sinks may use the same URL.
+    /// Running publishers, keyed by publisher URL. A URL has several publishers if several sinks use it.
     publishers: Mutex<BTreeMap<String, Vec<Running>>>,
 }
 
@@ -74,8 +74,8 @@ impl AgentHealth {
         running.push(Running { queue, spool });
     }
 
-    /// Unregisters the publisher that read from `queue`. If it was the last one for its path, the path's readiness
-    /// state and metrics are dropped before a replacement can register.
+    /// Unregisters the publisher that read from `queue`. If no other publisher uses the same URL, also drops the
+    /// readiness state and metrics of that URL. The lock ensures that this happens before a new publisher can register.
     pub(super) fn publisher_ended(&self, path: &str, queue: &Arc<Queue>) {
         let mut publishers = self.publishers.lock();
         let running = publishers.entry(path.to_owned()).or_default();

@@ -1,8 +1,9 @@
-//! Widens the NFS entries of `lost_storage` when instances' disks name a server in a way that cannot be compared.
+//! Reports all NFS storage as lost if it is unclear whether an instance's disk is on the lost NFS server.
 //!
 //! Pure: no I/O and no clock.
 //!
-//! A disk on `nfs:filer:/nova` may well be on the lost server 10.0.0.1, while one on `nfs:10.0.0.2:/nova` is not.
+//! A disk may refer to its server by a name that cannot be compared with the entries of `lost_storage`. For example, a
+//! disk on `nfs:filer:/nova` may be on the lost server 10.0.0.1, while a disk on `nfs:10.0.0.2:/nova` is not.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +18,7 @@ const NFS: &str = "nfs:";
 pub(super) struct NfsServers(BTreeSet<String>);
 
 impl NfsServers {
-    /// Applies the samples of an instance poll or of a batch of events.
+    /// Updates the set of servers from the samples of an instance poll or of a batch of events.
     pub(super) fn update(&mut self, samples: &[Sample]) {
         if samples.iter().any(|it| it.meter == meters::INSTANCE_ROUND) {
             self.0.clear();
@@ -27,7 +28,8 @@ impl NfsServers {
         self.0.extend(servers.map(|(server, _)| server.to_owned()));
     }
 
-    /// Replaces the servers in a verdict's `lost_storage` by `nfs:` unless every disk's server can be compared.
+    /// Replaces the individual NFS servers in `lost_storage` with `nfs:`, which matches all NFS storage. Does nothing
+    /// if every disk names its server by a canonical IP address or by a name listed in `lost_storage`.
     pub(super) fn widen(&self, samples: &mut [Sample]) {
         for sample in samples {
             let (servers, mut lost): (BTreeSet<&str>, BTreeSet<&str>) = texts(sample, LOST_STORAGE)
@@ -67,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn nfs_servers_are_widened_only_for_disks_with_another_name() {
+    fn all_nfs_storage_is_lost_only_if_a_disk_uses_an_unknown_server_name() {
         let lost = "nfs:10.0.0.1: nfs:filer: rbd:";
         let mut servers = NfsServers::default();
         for (disks, expected) in [

@@ -91,8 +91,8 @@ pub const METRICS: &[Metrics] = &[
     publisher::udp::METRICS,
 ];
 
-/// Runs the I/O probe helper and exits, if the process was started as that. Every program that can run an agent calls
-/// this before it parses its arguments.
+/// If the process was started as the I/O probe helper, runs the helper and exits. Every program that can run an agent
+/// calls this function before parsing its arguments.
 #[doc(hidden)]
 pub fn run_helper_if_requested() {
     if std::env::args_os().skip(1).eq([io_probe::HELPER_FLAG]) {
@@ -158,7 +158,7 @@ struct Common {
     /// The gateways that are configured by host name, and the flag that wakes their resolver thread.
     names: Shared<Vec<String>>,
     wake_flag: AtomicBool,
-    /// Every UDP publisher, with its path.
+    /// The URL and endpoints of every UDP publisher.
     udp_publishers: Shared<Vec<(String, Endpoints)>>,
     running_instances: Mutex<RunningInstances>,
     nfs_servers: Mutex<NfsServers>,
@@ -491,7 +491,7 @@ pub(super) fn wanted(
     pipeline.sources.iter().flat_map(of)
 }
 
-/// Plans the shutdown announcement: one copy for each publisher of the sources that select its meter.
+/// Prepares the shutdown announcement. It is sent once to each publisher of the sources that select the shutdown meter.
 fn plan_announcement(
     configuration: &Configuration,
     publisher_handles: &PublisherMap,

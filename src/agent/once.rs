@@ -25,7 +25,8 @@ use crate::model::{Sample, Value, meters};
 use crate::support::clock;
 use crate::transport::publisher::queue::Batch;
 
-/// Maximum wait for a round, regardless of its interval. A slower round is reported as unfinished.
+/// Maximum time to wait for a polling round, regardless of the source's interval. A slower round is reported as
+/// unfinished.
 const ROUND_LIMIT: Duration = Duration::from_secs(60);
 /// Minimum wait for a round: a slow machine may need this long even for a source with a short interval.
 const ROUND_WAIT_MIN: Duration = Duration::from_secs(10);
@@ -111,7 +112,8 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
     process::keep_files_private();
     let (epoch, memory) = match publishes {
         true => {
-            // Publishing counts as an agent run and raises the epoch, so no other agent may be running.
+            // Publishing counts as a run of the agent and starts a new epoch, so take the lock that excludes other
+            // agents.
             instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
             let tolerance = settings.collector.trust.clock_tolerance;
             let start = state::start(&settings.state_path, tolerance);
@@ -144,7 +146,7 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
 pub(crate) fn resolve(settings: &Settings, memory: &SharedMemory) {
     let names = names::names_in(&settings.compute.storage_server_address);
     let memory = memory.clone();
-    // A name that times out has no address, and the round reports that.
+    // If resolving a name times out, the gateway has no address, and the polling round reports that failure.
     let _ = within("names", NAMES_LIMIT, move || {
         names::refresh(&names, &memory)
     });

@@ -26,7 +26,7 @@ pub(crate) fn load(
     let file = files::read(&settings.pipeline_cfg_file)?;
     let parsed = pipeline::parse(&file.path, &file.text, &against);
     let (mut pipeline, mut problems) = parsed.map_err(DaemonError::Config)?;
-    // A compute node may hold a copy of a controller's configuration.
+    // Only a central agent reads `hosts_file`: a compute node may have a copy of a controller's configuration.
     if settings.polling_namespaces.contains(&Namespace::Central) {
         problems.extend(add_hosts(settings, &mut pipeline)?);
     }

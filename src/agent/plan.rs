@@ -10,7 +10,7 @@ use crate::app::{DaemonError, check_config, output};
 use crate::config::pipeline::Pipeline;
 use crate::config::{self, SetOption, Settings};
 
-/// Prints the agent's plan, followed by the daemon settings.
+/// Prints what the agent would run (see [`print_part`]), followed by the daemon settings.
 pub(crate) fn print(
     settings: &Settings,
     pipeline: &Pipeline,

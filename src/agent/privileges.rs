@@ -6,8 +6,8 @@ use rustix::thread::{self, CapabilitySet};
 
 use crate::agent::pollsters::ping::socket;
 
-/// The outcome of dropping `CAP_NET_RAW`, which lets a process spoof and capture any packet: a log message if the
-/// process had the capability, or the error that prevented dropping it.
+/// The outcome of trying to drop `CAP_NET_RAW`, the capability that lets a process spoof and capture any packet. Holds
+/// a log message if the process had the capability, or the error that prevented dropping it.
 pub(crate) struct RawSockets(rustix::io::Result<Option<&'static str>>);
 
 impl RawSockets {
@@ -38,8 +38,9 @@ impl RawSockets {
 
 /// Removes capabilities from all capability sets of this thread. The kernel updates the ambient set automatically.
 fn without(capabilities: CapabilitySet) -> rustix::io::Result<()> {
-    // Removal from the bounding set stops root from regaining the capability through exec. It needs `CAP_SETPCAP`;
-    // other users could regain the capability only by running a privileged program.
+    // Removing the capability from the bounding set stops root from regaining it through exec. This needs
+    // `CAP_SETPCAP`. A failure is ignored, because a non-root user could regain the capability only by running a
+    // privileged program.
     let _ = thread::remove_capability_from_bounding_set(capabilities);
     let mut sets = thread::capabilities(None)?;
     for set in [

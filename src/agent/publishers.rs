@@ -58,7 +58,8 @@ impl PublisherHandle {
     }
 }
 
-/// The body of a publisher thread, which runs until its queue is closed, and the publisher's spool.
+/// The function that a publisher thread runs, and the publisher's spool if it has one. The function returns after its
+/// queue is closed.
 type Work = (Box<dyn FnOnce() + Send>, Option<Arc<Spool>>);
 
 /// The backlog of undelivered rounds, and its spool if it is disk-backed.
@@ -67,7 +68,7 @@ type BacklogWithSpool = (Box<dyn Backlog>, Option<Arc<Spool>>);
 /// Starts publishers.
 pub(super) struct Publishers {
     pub(super) workers: Workers,
-    /// The settings at agent startup. Changes to those that publishers use take effect only after a restart.
+    /// The settings at agent startup. A change to a setting that publishers use takes effect only after a restart.
     pub(super) settings: Arc<Settings>,
     pub(super) common: Arc<Common>,
 }

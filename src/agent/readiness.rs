@@ -20,11 +20,12 @@ const STUCK_MIN: Duration = Duration::from_secs(5);
 /// Consecutive rounds with the same failure before the agent is unready. This tolerates a single late round or a
 /// briefly paused agent.
 const FAILED_ROUNDS: u32 = 2;
-/// How long a publisher may fail before the agent is unready. This is longer than a switch needs to learn a new
-/// topology.
+/// Time for which a publisher may keep failing before the agent is unready. This is longer than a network switch needs
+/// to learn a new topology.
 const UNSENT_AFTER: Duration = Duration::from_secs(5);
-/// Minimum time for which a refused send is remembered; a later send without a refusal then clears it. Kernels limit
-/// ICMP errors to one a second per sender and a thousand in total, so most sends to a closed port appear to succeed.
+/// Minimum time for which a refused send is remembered. After this time, a send without a refusal clears the failure.
+/// The delay is needed because most sends to a closed port appear to succeed: kernels limit ICMP errors to one per
+/// second for each sender, and a thousand per second in total.
 const REFUSED_FOR: Duration = Duration::from_secs(10);
 /// How long a queue overflow keeps the agent unready: four scrapes at a typical Prometheus interval.
 const FULL_FOR: Duration = Duration::from_secs(60);
@@ -49,7 +50,7 @@ struct Since {
 #[derive(Debug)]
 struct PollsterFacts {
     started: Instant,
-    /// The polling interval, and the time since which the next round has been awaited.
+    /// The polling interval, and the time at which the last round ended or the interval was set.
     expected: (Duration, Instant),
     has_ended_a_round: bool,
     failing: BTreeMap<FailReason, Failing>,
@@ -311,8 +312,8 @@ impl PublisherFacts {
     }
 }
 
-/// Whether a persistent failure makes the agent unready, because the agent, its host or its configuration is at fault.
-/// The other reasons describe a monitored target.
+/// Whether a persistent failure with this reason makes the agent unready. This is true for faults of the agent, its
+/// host or its configuration. It is false for faults of a monitored target.
 pub fn makes_unready(reason: FailReason) -> bool {
     !matches!(
         reason,
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn pollster_is_ready_after_first_round_until_two_consecutive_failures() {
+    fn pollster_is_unready_before_its_first_round_and_after_two_failed_rounds() {
         let start = clock::now();
         let mut readiness = Readiness::default();
         readiness.expect_pollster(STORAGE, SECOND, start);
@@ -497,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn retimed_or_removed_pollster_is_not_falsely_stuck() {
+    fn pollster_is_not_reported_as_stuck_after_an_interval_change_or_removal() {
         let start = clock::now();
         let mut readiness = Readiness::default();
         readiness.expect_pollster(STORAGE, SECOND * 3600, start);

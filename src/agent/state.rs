@@ -39,10 +39,10 @@ const SAVE_PERIOD: Duration = Duration::from_millis(250);
 pub(super) struct Start {
     /// The epoch of this run.
     pub epoch: u64,
-    /// The memory restored from the state file.
+    /// The gateway and libvirt state restored from the state file.
     pub memory: SharedMemory,
-    /// The file to save changes to, or the reason why saving is disabled: the file could not be loaded or updated, and
-    /// must not be overwritten.
+    /// The file to save changes to, or the reason why saving is disabled. Saving is disabled if the file could not be
+    /// loaded or updated, because the file must then not be overwritten.
     pub file: Result<PathBuf, String>,
 }
 
@@ -78,7 +78,7 @@ pub(super) fn start(state_path: &Path, tolerance: Option<Duration>) -> Start {
     }
 }
 
-/// Loads the saved memory without writing anything. Returns empty memory on a read error or timeout.
+/// Loads the saved state without writing anything. Returns empty state on a read error or timeout.
 pub(crate) fn peek(state_path: &Path) -> SharedMemory {
     let path = state_path.join(FILE);
     let found = within("state-peek", DISK_LIMIT, move || read(&path));
@@ -99,7 +99,7 @@ pub(crate) fn check(state_path: &Path) -> (PathBuf, io::Result<String>) {
     (path, summary)
 }
 
-/// Saves changes to the memory and the epoch until `stop` is set. Passes the result of each save to `on_saved`.
+/// Saves changes to the gateway state and the epoch until `stop` is set. Passes the result of each save to `on_saved`.
 pub(super) fn save_changes(
     path: &Path,
     epoch: impl Fn() -> u64,
@@ -154,9 +154,9 @@ fn load_and_mark(path: &Path, now: UtcTime, tolerance: Option<Duration>) -> io::
 /// Returns the maximum of `last + 1` and the Unix time in milliseconds. The epoch therefore increases even if the clock
 /// was set back slightly or the state file was lost.
 ///
-/// `last` is ignored if it is ahead of the clock by more than the collectors' tolerance. Either it came from a wrong
-/// clock and collectors rejected it, or the clock is wrong at present and readings are not current until it is
-/// corrected.
+/// `last` is ignored if it is ahead of the clock by more than the collectors' tolerance. There are two possible causes.
+/// If the previous run had a wrong clock, collectors rejected that epoch anyway. If the clock is wrong now, readings do
+/// not count as current until the clock is corrected.
 pub(super) fn next_epoch(last: u64, now: UtcTime, tolerance: Option<Duration>) -> u64 {
     let now = now.unix_millis();
     let ahead = Duration::from_millis(last.saturating_sub(now));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn saved_memory_survives_a_restart() {
+    fn saved_state_survives_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         let first = start(directory.path(), TOLERANCE);
         first.memory.hypervisor_answers("qemu:///system");
@@ -268,7 +268,8 @@ mod tests {
         assert!(second.memory.hypervisor_answered("qemu:///system"));
     }
 
-    /// The state file after an agent has started on `text` twice, with its clock at zero.
+    /// Simulates two agent starts on a state file that contains `text`, with the clock at zero. Returns the resulting
+    /// file.
     fn upgraded(text: &str) -> serde_json::Value {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(FILE);
@@ -280,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn released_state_files_keep_their_epoch_and_gateways() {
+    fn state_files_of_earlier_releases_keep_their_epoch_and_gateways() {
         /// The structure that release 0.2 deserializes.
         #[derive(serde::Deserialize)]
         struct Released {
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_kept_without_a_new_format_version() {
+    fn saved_storage_paths_survive_a_restart_in_format_version_2() {
         let text = r#"{"version": 2, "epoch": 1, "gateways":
             {"paths": {"path:/mnt/a": {"mount_point": "/mnt", "disks": ["nfs:filer:/a"]}}}}"#;
         let (old, new) = (text.parse::<serde_json::Value>().unwrap(), upgraded(text));
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn version_1_keeps_resolved_names_and_hypervisors() {
+    fn upgrade_from_format_1_keeps_resolved_names_and_hypervisors() {
         let new = upgraded(
             r#"{"epoch": 1, "gateways": {"names": {"gw": "192.0.2.1"}, "hypervisors": ["qemu:///system"]}}"#,
         );

@@ -7,8 +7,8 @@
 //! | 1 | `answered`: the interface name | `names`: one address |
 //! | 2 | `routes`: route type and subnet | `addresses`: several |
 //!
-//! Early files of both formats have no `version` field. Their keys don't collide, so one reader handles both.
-//! Readers ignore unknown keys: raise the version only for a change that older agents would misread.
+//! Early files of both formats have no `version` field. The two formats use different keys, so one parser handles both.
+//! The parser ignores unknown keys, so raise the version only for a change that older agents would misread.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -81,7 +81,7 @@ impl Saved {
         })
     }
 
-    /// The file in the current format.
+    /// Encodes the state in the current format.
     pub(super) fn encode(&self) -> serde_json::Result<String> {
         serde_json::to_string_pretty(&Document {
             version: Some(VERSION),

@@ -1,7 +1,7 @@
-//! Marks a lost storage verdict with the UDP publishers that send over the storage network.
+//! When storage is lost, adds to the verdict a list of the UDP publishers that send over the storage network.
 //!
-//! If their readings still arrive, that network works although pings fail. Only routing table lookups are made here:
-//! the publishers resolve names, and report the addresses that they use.
+//! If readings from those publishers still arrive, the storage network works although pings fail. This module only
+//! looks up routes. The publishers resolve names themselves and report the addresses that they use.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -17,7 +17,7 @@ use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;
 
-/// Adds `storage_network_paths` to a verdict of 0 that rests on pings alone.
+/// Adds the `storage_network_paths` metadata to a storage-lost verdict that is based only on failed pings.
 pub(super) fn annotate(
     samples: &mut [Sample],
     publishers: &[(String, Endpoints)],
@@ -59,7 +59,7 @@ pub(super) fn annotate(
     }
 }
 
-/// The address of a gateway that is lost although the local end of its route is intact.
+/// If the sample reports a gateway as lost while the local end of its route is intact, returns the gateway's address.
 fn unanswered_gateway(sample: &Sample) -> Option<IpAddr> {
     let others = [
         GatewayStatus::Answered,

@@ -1,7 +1,8 @@
 //! Runs one pollster of one source in its own thread, and applies reloads to it.
 //!
 //! The thread polls when a round is due or an event arrives. Between rounds it checks its mailbox for new settings
-//! (interval, meters, publishers, pollster) or a stop request, which a later reload can still withdraw.
+//! (interval, meters, publishers, pollster) or a stop request. A later reload can withdraw a stop request that is still
+//! pending.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -25,7 +26,7 @@ use crate::config::pipeline::MeterFilter;
 use crate::model::{Sample, meters};
 use crate::support::clock;
 
-/// The settings of a task, other than those that its pollster is built from.
+/// The settings of a task, excluding the settings that its pollster is built from.
 pub(super) struct TaskConfig {
     /// The polling interval.
     pub(super) interval: Duration,
@@ -147,7 +148,8 @@ impl Task {
                     continue;
                 }
             }
-            // The old pollster receives events up to this point, and is dropped after the round.
+            // Switch to the new pollster only now, so that the old pollster keeps receiving events until the round
+            // starts. The old pollster is dropped after the round.
             let before = next_pollster
                 .take()
                 .map(|next| std::mem::replace(&mut self.pollster, next));
@@ -179,7 +181,8 @@ impl Task {
         self.task_config = task_config;
     }
 
-    /// Sleeps until the round is due or the task is woken. A pollster's own wake-up time counts as a wake-up.
+    /// Sleeps until the round is due or the task is woken. Reaching the pollster's own `wake_at` time also counts as
+    /// being woken.
     fn wait(&self) -> Woken {
         let due = self.schedule.due;
         let wake_at = self.pollster.wake_at().map_or(due, |at| at.min(due));

@@ -14,7 +14,7 @@ use crate::support::clock;
 /// The pollster's name.
 pub(crate) const NAME: &str = "heartbeat";
 
-/// The heartbeat of one agent.
+/// The pollster that produces the agent's heartbeat.
 pub struct Heartbeat {
     host: String,
     metadata: Metadata,

@@ -95,8 +95,8 @@ pub struct BuiltInPollster {
     pub namespace: Namespace,
     /// The meters that the pollster produces. A source runs it if it selects any of them.
     pub meters: &'static [Meter],
-    /// Whether the pollster must report on time even on a busy node. Such a pollster neither waits for a disk nor
-    /// computes for long.
+    /// Whether the pollster must report on time even on a busy node. Such a pollster does no disk I/O and no long
+    /// computations.
     pub is_urgent: bool,
     /// The constructor.
     pub build: fn(&Context) -> Box<dyn Pollster>,
@@ -190,14 +190,16 @@ pub const TABLE: &[BuiltInPollster] = &[
     },
 ];
 
-/// Meters that accompany another one, so that pipelines need not name them.
+/// Pairs of a companion meter and its main meter. Selecting the main meter also selects the companion, so pipelines
+/// need not list the companion.
 const COMPANIONS: [(Meter, Meter); 3] = [
     (meters::HOST, meters::HEARTBEAT),
     (meters::SHUTDOWN, meters::HEARTBEAT),
     (meters::GATEWAY_MTU, meters::STORAGE_CONNECTIVITY),
 ];
 
-/// Whether a source selects a meter, directly or as a companion that it does not exclude.
+/// Whether a source selects a meter. A companion meter (see [`COMPANIONS`]) is also selected through its main meter,
+/// unless the source excludes the companion by name.
 pub(crate) fn selects(filter: &MeterFilter, meter: &Meter) -> bool {
     let accompanies =
         |(companion, main): &(Meter, Meter)| companion == meter && filter.wants(&main.name);
@@ -271,7 +273,7 @@ impl<'a> PollsterEntry<'a> {
         matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
     }
 
-    /// Builds the pollster, with the storage probe options that [`Context`] lacks.
+    /// Builds the pollster, and also passes it the storage probe options, which are not part of [`Context`].
     pub(crate) fn build_with(
         self,
         context: &Context,
@@ -313,8 +315,11 @@ pub fn pollsters_of<'a>(
     listed(settings).filter(|pollster| pollster.is_wanted_by(&source.meters))
 }
 
-/// The pollsters that the agent runs for a source: [`pollsters_of`], and on an agent that only probes other hosts,
-/// also those that report on the agent itself. Without probes, a heartbeat would make it look like a compute node.
+/// Returns the pollsters that the agent runs for a source. These are the result of [`pollsters_of`].
+///
+/// An agent that only probes other hosts also runs the heartbeat and host pollsters, which report on the agent itself.
+/// A non-compute agent without external probes does not run them, because a heartbeat would make it look like a compute
+/// node.
 pub(crate) fn active<'a>(
     source: &'a Source,
     pipeline: &Pipeline,

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 /// Maximum start offset of the first round. It is short, so that a started agent is seen promptly.
 const SPREAD_MAX: Duration = Duration::from_millis(500);
 
-/// The schedule of one pollster in one source: a grid of times one interval apart.
+/// The schedule of one pollster in one source. Rounds are due at fixed times, one interval apart.
 #[derive(Debug, Clone, Copy)]
 pub struct Schedule {
     /// When the next round is due.
@@ -29,8 +29,8 @@ impl Schedule {
         }
     }
 
-    /// Advances to the next grid point after a round, and returns the number of missed rounds. If several points have
-    /// already passed, the latest one is due immediately and the earlier ones are missed.
+    /// Advances to the next scheduled time after a round, and returns the number of missed rounds. If several scheduled
+    /// times have already passed, the latest round is due immediately and the earlier rounds count as missed.
     pub fn advance(&mut self, now: Instant) -> u64 {
         let elapsed = now.saturating_duration_since(self.due).as_nanos();
         let passed = elapsed / self.interval.as_nanos().max(1);
@@ -41,8 +41,8 @@ impl Schedule {
 
     /// Changes the interval at `now`. `last` is when the previous round was due, if there was one.
     ///
-    /// The next round is due at the first multiple of the new interval after `last` that has not passed, which keeps a
-    /// fleet staggered. It is never later than under the old interval.
+    /// The next round is due at the first future time that is a multiple of the new interval after `last`. This keeps
+    /// the hosts of a fleet staggered. The round is never due later than it would have been with the old interval.
     pub fn change(&mut self, now: Instant, last: Option<Instant>, interval: Duration) {
         let base = last.unwrap_or(now);
         let elapsed = now.saturating_duration_since(base).as_nanos();
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_that_ends_a_little_late_starts_the_next_at_once() {
+    fn next_round_starts_immediately_after_a_slight_overrun() {
         let mut schedule = Schedule::new(clock::now(), SECOND, "host");
         let first = schedule.due;
         assert_eq!(schedule.advance(first + Duration::from_millis(1005)), 0);

@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! This distinguishes an outage from a configuration that never worked. Losing it is safe: an outage is then reported as
-//! unknown. Routes are identified by subnet, because interface names change.
+//! This state distinguishes an outage from a configuration that never worked. Losing the state is safe, because an
+//! outage is then reported as unknown. Routes are identified by subnet, because interface names can change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,8 +16,8 @@ use super::super::pollsters::ping::path::{Directness, Route, SourceNetwork};
 use crate::config::ComputeSettings;
 use crate::model::storage_probe::LOCAL_DISK;
 
-/// Maximum number of addresses stored and probed per name, lowest first. A gateway typically has an IPv4 and an IPv6
-/// address, or a few. Further ones are ignored.
+/// Maximum number of addresses that are stored and probed per name. The lowest addresses are kept, and the rest are
+/// ignored. A gateway typically has one IPv4 and one IPv6 address, or a few more.
 pub const ADDRESSES_MAX: usize = 8;
 
 /// The state that is saved under `state_path`.
@@ -39,7 +39,8 @@ pub struct AgentMemory {
 pub(crate) struct MemorySnapshot {
     #[serde(flatten)]
     pub(crate) memory: AgentMemory,
-    /// Format 1 recorded only the interface on which a gateway answered. An entry stays until its route is known.
+    /// Entries from a state file in format 1, which recorded only the interface on which a gateway answered. Each entry
+    /// is kept until the gateway's route is known.
     #[serde(
         default,
         rename = "answered",
@@ -67,14 +68,15 @@ impl PathLocation {
             || self.disks.iter().all(|disk| disk.starts_with(LOCAL_DISK))
     }
 
-    /// Whether this earlier location was a mount that covered `local`, where the path resolves at present.
+    /// Whether a file system has been unmounted from the path. `self` is the path's previous location, and `local` is
+    /// the local location to which the path now resolves.
     pub(crate) fn hid(&self, local: &PathLocation) -> bool {
         !self.is_local() || self.mount_point != local.mount_point
     }
 }
 
-/// Returns the key for a gateway's address together with its probe settings, because replies under other settings are
-/// not evidence.
+/// Returns the key under which a gateway's route is saved. The key includes the probe settings, because a reply
+/// received with other settings does not show that the current settings work.
 pub fn gateway_key(gateway: IpAddr, settings: &ComputeSettings) -> String {
     let interface = settings.storage_interface.as_deref();
     let interface = interface.map_or_else(String::new, |name| format!(" by {name}"));
@@ -99,7 +101,7 @@ pub enum Compared {
     Better,
     /// Equally direct, and from the same local subnet.
     Same,
-    /// Less direct, and through another local network: a detour, so the best route's link is gone.
+    /// Less direct, and through another local network. This indicates that the link of the best route is down.
     Around,
     /// A different route that cannot be ranked against the best one.
     Changed,
@@ -118,7 +120,7 @@ impl BestRoute {
     }
 }
 
-/// A handle to the memory, shared by the pollsters, the resolver and the thread that saves it.
+/// A handle to the persistent state, shared by the pollsters, the resolver and the thread that saves the state.
 #[derive(Debug, Clone, Default)]
 pub struct SharedMemory {
     inner: Arc<Mutex<VersionedMemory>>,
@@ -133,7 +135,7 @@ struct VersionedMemory {
 }
 
 impl SharedMemory {
-    /// Creates a handle from saved memory.
+    /// Creates a handle from saved state.
     pub fn new(memory: AgentMemory) -> Self {
         Self::restore(MemorySnapshot {
             memory,
@@ -163,7 +165,7 @@ impl SharedMemory {
         self.inner.lock().legacy_interfaces.get(&gateway).cloned()
     }
 
-    /// Drops a format 1 entry that a route has replaced.
+    /// Removes a gateway's entry from a format 1 state file, after a saved route has replaced it.
     pub(super) fn remove_legacy_interface(&self, gateway: IpAddr) {
         let mut inner = self.inner.lock();
         if inner.legacy_interfaces.remove(&gateway).is_some() {
@@ -225,13 +227,13 @@ impl SharedMemory {
         self.change(|memory| memory.hypervisors.insert(uri.to_owned()));
     }
 
-    /// Returns the current version and the memory to save, if it has changed since version `seen`.
+    /// Returns the current version and the state to save, if the state has changed since version `seen`.
     pub fn changed_since(&self, seen: u64) -> Option<(u64, AgentMemory)> {
         let (version, snapshot) = self.snapshot_since(seen)?;
         Some((version, snapshot.memory))
     }
 
-    /// Like [`Self::changed_since`], with the format 1 entries.
+    /// Like [`Self::changed_since`], but also includes the path locations and the entries from a format 1 state file.
     pub(crate) fn snapshot_since(&self, seen: u64) -> Option<(u64, MemorySnapshot)> {
         let inner = self.inner.lock();
         let snapshot = || MemorySnapshot {

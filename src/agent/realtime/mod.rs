@@ -1,7 +1,7 @@
 //! Gives the probe, heartbeat and publisher threads real-time priority, so that a busy node still reports on time.
 //!
-//! They use the lowest `SCHED_RR` priority, below corosync and sbd. Each thread requests it at startup; its children
-//! revert to normal scheduling.
+//! These threads use the lowest `SCHED_RR` priority, below corosync and sbd. Each thread requests the priority when it
+//! starts. Its child threads and processes use normal scheduling.
 
 mod sys;
 
@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Maximum CPU time that a real-time thread may use without sleeping. The longest legitimate burst signs and encodes a
-/// publisher's whole queue: some ten thousand readings at a few microseconds each. A longer burst is a bug that starves
-/// a core, so the kernel kills the process (`SIGXCPU`). The system-wide limit, `kernel.sched_rt_runtime_us`, may be
-/// disabled and kills nothing.
+/// Maximum CPU time that a real-time thread may use without sleeping. At this limit, the kernel kills the process with
+/// `SIGXCPU`.
+///
+/// The longest legitimate burst is signing and encoding a publisher's whole queue, which is about ten thousand readings
+/// at a few microseconds each. A longer burst is a bug that starves a core. The system-wide limit,
+/// `kernel.sched_rt_runtime_us`, is not enough, because it may be disabled and never kills a process.
 const RUN_LIMIT: Duration = Duration::from_secs(10);
 
 /// Real-time scheduling policy for the agent's latency-critical threads.

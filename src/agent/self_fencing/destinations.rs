@@ -22,8 +22,8 @@ const PLAN: Plan = Plan {
     timeout: Duration::from_millis(500),
     enough: 1,
 };
-/// How long a reply is remembered while storage is reachable. A host that has been silent for longer may be up behind a
-/// new ICMP filter.
+/// Time for which a host's last ping reply is remembered while storage is reachable. A host that has not replied for
+/// longer may still be up behind a new ICMP filter, so its missing replies are no longer evidence of an outage.
 const REPLY_RETENTION: Duration = Duration::from_secs(600);
 
 /// The destination of one publisher.
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connection_overrides_pings_and_local_host_is_ignored() {
+    fn broker_connection_counts_as_reachable_and_local_hosts_are_ignored() {
         let to = |host: &str, has_connection| ReportDestination {
             path: host.to_owned(),
             hosts: vec![host.to_owned()],

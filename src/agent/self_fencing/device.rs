@@ -84,7 +84,7 @@ fn describe(sysfs: &Path, number: (u64, u64)) -> Result<WatchdogInfo, &'static s
     let info = if number != LEGACY_DEVICE {
         describe_core(&sysfs.join(format!("dev/char/{}:{}", number.0, number.1)))
     } else if first.exists() {
-        // The core creates `watchdog0` only if it could also claim `/dev/watchdog`.
+        // The kernel's watchdog core creates `watchdog0` only for the driver that also owns `/dev/watchdog`.
         describe_core(&first)
     } else if attribute(&ipmi, "parameters/action").as_deref() == Some("none") {
         return Err("would not reset the node: ipmi_watchdog has action=none; set action=reset");
@@ -135,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_legacy_device_is_described_by_the_driver_that_owns_it() {
+    fn dev_watchdog_properties_come_from_the_driver_that_owns_it() {
         let sysfs = tempfile::tempdir().unwrap();
         let set = |path: &str, value: &str| {
             let path = sysfs.path().join(path);
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn starting_sends_one_keepalive_and_stopping_the_magic_character() {
+    fn start_writes_one_keepalive_and_stop_writes_the_magic_close_character() {
         let device = tempfile::NamedTempFile::new().unwrap();
         let file = start(device.path()).unwrap();
         assert_eq!(fs::read(&device).unwrap(), b"\0");

@@ -9,18 +9,19 @@
 //!     └──── anything else ──────┴───────────────── anything else ───────────────┘
 //! ```
 //!
-//! Watching → Counting: the latest probes found both storage and all publisher destinations unreachable. Counting →
-//! CountingDown: so has every probe since; only now is the watchdog started. Any reply, inconclusive probe or overdue
-//! probe returns to Watching and stops the watchdog.
+//! - Watching → Counting: the latest probes found both storage and all publisher destinations unreachable.
+//! - Counting → CountingDown: every probe during `reset_after` found the same. Only this transition starts the
+//!   watchdog.
+//! - Back to Watching: any reply, inconclusive probe or overdue probe. This stops the watchdog.
 //!
-//! Storage must have been reachable with the current settings, or a mistyped address would count as an outage. The
-//! publishers must fail soon after storage did: a node that has long been reporting a storage outage was deliberately
-//! left running.
+//! Two more conditions apply. First, storage must have been reachable with the current settings, or a mistyped address
+//! would count as an outage. Second, the publishers must fail soon after storage failed, because a node that has been
+//! reporting a storage outage for a long time was deliberately left running.
 
 use std::time::{Duration, Instant};
 
-/// Maximum time between the last successful storage probe and the loss of the publishers. After that, the node has been
-/// reporting its storage outage for a long time and does not reset itself.
+/// Maximum time between the last successful storage probe and the loss of the publishers. If the publishers fail later
+/// than this, the node has been reporting its storage outage for a long time, and does not reset itself.
 const APART_MAX: Duration = Duration::from_secs(600);
 
 /// The result of a probe.
@@ -75,7 +76,7 @@ struct Loss {
 }
 
 impl Judge {
-    /// Creates a judge that starts the watchdog after `reset_after` of continuous isolation.
+    /// Creates a state machine that starts the watchdog after `reset_after` of continuous isolation.
     pub(super) fn new(reset_after: Duration) -> Self {
         Judge {
             reset_after,
@@ -165,7 +166,7 @@ mod tests {
     /// Validity period of both storage and publisher probe results.
     const VALID_FOR: Duration = Duration::from_secs(2);
 
-    /// A judge with a simulated clock.
+    /// The state machine under test, with a simulated clock.
     struct Case {
         judge: Judge,
         now: Instant,
@@ -277,7 +278,7 @@ mod tests {
         assert_eq!(case.pass(1, Reachable, Lost), [(1, CANCELLED)]);
     }
 
-    /// An input to the judge.
+    /// An input to the state machine.
     #[derive(Debug, Clone, Copy)]
     enum Event {
         Storage(Observation),
@@ -297,8 +298,9 @@ mod tests {
         prop::collection::vec((0..600u64, event), 1..300)
     }
 
-    /// Whether, at every moment of the last ten seconds, the latest of these probes had found a loss and had not
-    /// expired. Checking just before each probe and at the end is sufficient.
+    /// Returns whether these probes show a continuous loss over the last ten seconds. At every moment, the latest probe
+    /// must have found a loss and must not have expired. It is sufficient to check the moment before each probe and the
+    /// end of the period.
     fn was_lost(probes: &[(Instant, Observation)], now: Instant) -> bool {
         let from = now.checked_sub(RESET_AFTER).unwrap();
         let Some(first) = probes.iter().rposition(|(at, _)| *at <= from) else {
@@ -311,8 +313,8 @@ mod tests {
 
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(300))]
-        /// After each decision, the watchdog is open if and only if storage was once reachable and evidence of both
-        /// losses covers the whole preceding `RESET_AFTER` period.
+        /// After each decision, the watchdog is open if and only if two conditions hold. Storage was reachable at some
+        /// point, and both storage and the publishers have been lost for the whole preceding `RESET_AFTER` period.
         #[test]
         fn watchdog_is_open_exactly_after_continuous_isolation(events in events()) {
             let Case { mut judge, mut now } = Case::new();

@@ -1,10 +1,11 @@
 //! Optional self-fencing: resets a node that has lost both its storage and every collector and broker.
 //!
-//! The watchdog stays closed until the node has been isolated for `reset_after`; then it is started and not fed. An agent
-//! crash before that point cannot reset the node, and one after it cannot prevent the reset.
+//! The watchdog stays closed until the node has been isolated for `reset_after`. The agent then starts the watchdog and
+//! never feeds it. An agent crash before that point therefore cannot reset the node, and a crash after that point
+//! cannot prevent the reset.
 //!
-//! [`judge`] decides when, [`destinations`] pings the collectors and brokers, [`reach`] interprets the results and
-//! [`device`] controls the watchdog.
+//! [`judge`] decides when to start and stop the watchdog, [`destinations`] pings the collectors and brokers,
+//! [`reachability`] interprets the results and [`device`] controls the watchdog.
 
 mod destinations;
 mod device;
@@ -39,12 +40,13 @@ use crate::support::metrics::metrics;
 
 /// Interval between destination probes while storage is reachable: enough to track which hosts answer.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
-/// Interval while storage is reachable but a destination's state is unknown. It is short, so that one failed probe, as
-/// on a busy machine at boot, does not disable self-fencing for long.
+/// Interval between destination probes while storage is reachable but a destination's state is unknown. The interval is
+/// short, so that one failed probe (for example on a busy machine at boot) does not disable self-fencing for long.
 const UNCERTAIN_INTERVAL: Duration = Duration::from_secs(5);
-/// Interval while storage is lost.
+/// Interval between destination probes while storage is lost.
 const ALARMED_INTERVAL: Duration = Duration::from_secs(1);
-/// Validity period of a destination probe. A probe without replies takes 0.7 s, and one may be late.
+/// Time for which the result of a destination probe stays valid. This allows for a probe that gets no replies, which
+/// takes 0.7 s, and for one late probe.
 const PROBE_VALID_FOR: Duration = Duration::from_secs(3);
 /// Maximum storage polling interval for self-fencing. A recovery goes unnoticed between rounds, so a source with a
 /// longer interval never triggers a reset.
@@ -151,7 +153,8 @@ impl SelfFencing {
         let (finding, now) = (finding(samples), clock::now());
         let mut judge = self.judge.lock();
         let was_alarmed = judge.is_alarmed(now);
-        // Allow two intervals, because the next round may run until the end of its own.
+        // Keep the result valid for two intervals, because the next round starts after one interval and may take
+        // another.
         judge.storage(finding, now, interval.min(INTERVAL_MAX) * 2);
         let has_changed = judge.is_alarmed(now) != was_alarmed;
         drop(judge);
@@ -179,7 +182,7 @@ impl SelfFencing {
     fn watch(&self) {
         let (mut hosts, mut unmonitored) = (ReportHosts::default(), None::<Vec<String>>);
         loop {
-            // Act first, because resolving and probing can block.
+            // Run the pending action first, because resolving and probing can block.
             self.act();
             let now = clock::now();
             let is_alarmed = self.judge.lock().is_alarmed(now);
@@ -213,7 +216,7 @@ impl SelfFencing {
         }
     }
 
-    /// Executes the judge's next action, if any.
+    /// Executes the state machine's next action, if any.
     fn act(&self) {
         let step = self.judge.lock().decide(clock::now());
         match step {
@@ -254,7 +257,7 @@ impl SelfFencing {
                 );
             }
             Err(error) => {
-                // Retried every second.
+                // Make the next decision retry opening the watchdog. This happens every second.
                 self.judge.lock().not_opened();
                 STAGE.set(&[], 1_u32);
                 if let Some(kept_back) = now_and_then("watchdog", "", clock::now()) {

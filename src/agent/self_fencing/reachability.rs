@@ -2,9 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! UDP has no acknowledgements, so the evidence is a host that has stopped answering pings. That alone could be an ICMP
-//! filter that still lets readings through. The route or link must also be down, or the next hop must not answer ARP or
-//! NDP.
+//! UDP has no acknowledgements, so the first sign of a loss is that a host stops answering pings. An ICMP filter has
+//! the same effect but still lets readings through. A host therefore counts as lost only if the route or link is also
+//! down, or if the next hop does not answer ARP or NDP.
 
 use super::judge::Observation;
 use crate::agent::pollsters::ping::path::PathState;
@@ -27,8 +27,8 @@ pub(super) struct PingEvidence {
     pub(super) answered_before: bool,
 }
 
-/// Evaluates a host that was sent `count` pings. Any doubt prevents a reset: a reply counts however late it is and on
-/// whichever interface it arrives, and an ICMP error that a filter may have sent is not evidence of a loss.
+/// Evaluates a host that was sent `count` pings. Any doubt prevents a reset. A reply counts even if it is late or
+/// arrives on another interface. An ICMP error that a filter may have sent does not count as a loss.
 pub(super) fn host(evidence: &PingEvidence, count: u16) -> Observation {
     let tally = evidence.tally.unwrap_or_default();
     let refusals = tally.prohibited + tally.time_exceeded + tally.path_error;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use crate::model::{Sample, Volume, meters};
 
-/// The instances that have a live guest; unknown until a poll completes, and after one fails.
+/// The IDs of the running instances. `None` until a poll completes, and after a poll fails.
 #[derive(Debug, Default)]
 pub(in crate::agent) struct RunningInstances(Option<BTreeSet<String>>);
 
@@ -22,7 +22,8 @@ impl RunningInstances {
             } else if sample.meter == meters::INSTANCE_ROUND
                 && let Volume::Int(count) = sample.volume
             {
-                // Earlier states come from events, and may concern instances that are gone.
+                // Keep only the last `count` states, which belong to the poll. Earlier states come from events, and may
+                // refer to instances that no longer exist.
                 let count = usize::try_from(count).unwrap_or_default();
                 states.drain(..states.len().saturating_sub(count));
                 self.0 = Some(BTreeSet::new());
@@ -51,7 +52,7 @@ mod tests {
     use crate::model::UtcTime;
 
     #[test]
-    fn the_count_follows_polls_events_and_failures() {
+    fn running_instance_count_is_updated_by_polls_events_and_failures() {
         let at = UtcTime::from_unix_micros(0);
         let state = |uuid, code| Sample::of_host(meters::INSTANCE_STATE, code, uuid, at);
         let round = |count| Sample::of_host(meters::INSTANCE_ROUND, count, "n", at);

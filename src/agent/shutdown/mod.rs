@@ -14,11 +14,14 @@ use crate::model::{Sample, meters};
 use crate::support::clock;
 use crate::transport::publisher::queue::Batch;
 
-/// How long the announcement waits for systemd and for polls in progress. Later samples are discarded.
+/// Maximum time that the announcement waits for systemd and for polls in progress. Samples from polls that finish later
+/// are discarded.
 const WAIT_LIMIT: Duration = Duration::from_secs(1);
-/// The reading is sent only once, so it declares the longest interval that collectors honour.
+/// The polling interval that the shutdown reading declares. No later reading replaces it, so it uses the longest
+/// interval that collectors accept.
 const INTERVAL: Duration = Duration::from_secs(60);
-/// UDP is not acknowledged, so the reading is repeated. Collectors store one copy.
+/// Number of extra copies of the reading that are sent over UDP, which has no acknowledgements. Collectors store only
+/// one copy.
 const REPEATS: usize = 4;
 const REPEAT_SPACING: Duration = Duration::from_millis(25);
 
@@ -53,7 +56,8 @@ impl Announcement {
             publisher_handle.push(Arc::clone(&batch), &common.health);
         }
         for _ in 0..REPEATS {
-            #[allow(clippy::disallowed_methods)] // the spacing lets a burst of loss pass
+            #[allow(clippy::disallowed_methods)]
+            // spaced so that one loss burst cannot drop every copy
             std::thread::sleep(REPEAT_SPACING);
             for publisher_handle in self
                 .publisher_handles

@@ -53,7 +53,8 @@ pub(super) fn from_systemd(deadline: Instant) -> Reason {
         exec::run(&order, &AtomicBool::new(false))
     };
     let mut report = list_jobs();
-    // systemd signals the whole control group, which can include a child that has only just started.
+    // Retry once if `systemctl` was killed. When stopping the agent, systemd signals the whole control group, which can
+    // include this newly started child.
     if matches!(report.end, CommandEnd::Died(_)) {
         report = list_jobs();
     }

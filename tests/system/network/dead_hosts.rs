@@ -1,4 +1,4 @@
-//! When a host is reported as dead, on real daemons with one or several controllers.
+//! Tests when a host is reported as dead, using real daemons and one or several controllers.
 
 use std::fs;
 use std::process::Command;
@@ -15,7 +15,7 @@ use crate::support::store::block;
 use crate::support::{program, query, run, wait_for};
 
 #[test]
-fn a_dead_node_stays_dead_with_two_collectors_and_when_one_of_them_fails() {
+fn dead_node_stays_dead_when_one_of_two_collectors_fails() {
     let mut cloud = Cloud::new(5, 2).start();
     assert_eq!(cloud.dead_hosts(), [""; 0]);
     cloud.power_off("node-3");
@@ -71,7 +71,7 @@ fn aliases_maintenance_and_the_documented_query_work_on_mariadb() {
 }
 
 #[test]
-fn blocking_udp_on_both_controllers_makes_no_node_silent() {
+fn blocking_udp_on_both_controllers_does_not_mark_nodes_as_silent() {
     let mut cloud = Cloud::new(4, 2).start();
     let firewall = |cloud: &Cloud, action: &str| {
         for controller in ["ctl-1", "ctl-2"] {
@@ -102,7 +102,7 @@ fn blocking_udp_on_both_controllers_makes_no_node_silent() {
 }
 
 #[test]
-fn a_node_that_dies_with_its_collector_is_dead_in_a_two_node_cloud() {
+fn node_that_also_runs_a_collector_is_reported_dead_in_a_two_node_cloud() {
     let mut cloud = Cloud::new(2, 0).start();
     // Make node-1's own collector the last one to store its readings.
     cloud.take("node-2", COLLECTOR).kill();
@@ -129,7 +129,7 @@ fn losing_all_nodes_is_urgent_although_the_controller_still_reports() {
 }
 
 #[test]
-fn a_host_is_dead_only_since_both_its_agent_and_its_pings_stopped() {
+fn dead_since_time_is_when_both_the_agent_and_ping_replies_had_stopped() {
     let mut cloud = Cloud::new(3, 1).start();
     assert!(cloud.take("node-1", AGENT).terminate().success());
     let silent = cloud.wait_for_problem("host_silent node-1");
@@ -144,7 +144,7 @@ fn a_host_is_dead_only_since_both_its_agent_and_its_pings_stopped() {
 }
 
 #[test]
-fn a_controller_without_nodes_is_an_observer_and_refusals_are_urgent() {
+fn lone_controller_is_listed_as_observer_and_rejected_datagrams_are_urgent() {
     let cloud = Cloud::new(0, 1).start();
     let status = cloud.wait_for_status("the observer", |it| {
         it["observers"][0]["observer"] == "ctl-1"
@@ -165,7 +165,7 @@ fn a_controller_without_nodes_is_an_observer_and_refusals_are_urgent() {
 }
 
 #[test]
-fn a_stopped_collector_makes_no_observer_silent() {
+fn stopped_collector_does_not_make_reporting_hosts_count_as_silent() {
     let mut cloud = Cloud::new(3, 1).start();
     let collector = cloud.take("ctl-1", COLLECTOR);
     collector.signal(Signal::SIGSTOP);

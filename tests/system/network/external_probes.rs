@@ -546,7 +546,8 @@ fn wait_ms(ms: u64) {
     wait_for("time to pass", || (clock::now() >= until).then_some(()));
 }
 
-/// The observer's outages begin and end within a round, on both networks at once, with at most one per round.
+/// Interrupts both of the observer's networks at once. The outages begin and end in the middle of rounds, with at most
+/// one outage per round.
 #[test]
 fn short_observer_outages_mark_no_host_as_lost() {
     let (lab, _collector, _agent) = start_lab(60);
@@ -559,7 +560,8 @@ fn short_observer_outages_mark_no_host_as_lost() {
         (500, 450),
         (650, 300),
         (650, 500),
-        // Probe retries can bridge all outages above. This one covers a whole round, so it must be noticed.
+        // The outages above are short enough for probe retries to hide them. This outage covers a whole round, so the
+        // observer must notice it.
         (250, 2200),
     ] {
         let before = lab.rounds();
@@ -615,7 +617,8 @@ fn under_packet_loss_a_dead_host_stays_down_and_live_hosts_stay_up() {
     assert_eq!(lab.zeros(), expected.map(str::to_owned).into());
 }
 
-/// Agents in the farms, and a controller with the shipped pipeline and no list of hosts.
+/// Helpers that run agents in the `farm` namespaces, and a controller that uses the shipped pipeline without a hosts
+/// file.
 impl ProbeLab {
     fn start_shipped(&self, name: &str, namespace: &str, host: &str, more: &str) -> Process {
         let pipeline = self.path("shipped.yaml");
@@ -654,9 +657,10 @@ impl ProbeLab {
 }
 
 #[test]
-fn targets_are_learned_from_agents_until_they_are_forgotten() {
+fn probe_targets_are_learned_from_agents_and_removed_by_the_forget_command() {
     let lab = ProbeLab::new(0);
-    // Both nodes have one address in common, and a subnet that only the controller's default route leads to.
+    // Give both nodes one identical address, and an address in a subnet that the controller can reach only through its
+    // default route.
     for n in 0..2 {
         let own = format!("10.79.0.{}/24", n + 1);
         let add = format!("ip addr add 10.78.9.9/16 dev mg0; ip addr add {own} dev st0");
@@ -708,7 +712,7 @@ fn targets_are_learned_from_agents_until_they_are_forgotten() {
 }
 
 #[test]
-fn single_dead_node_is_detected_with_host_keys_and_a_router() {
+fn sole_node_is_detected_as_dead_while_a_router_replies_and_with_host_keys() {
     let lab = ProbeLab::new(0);
     lab.inside("ctl", "ip route add default via 10.78.0.3");
     let keys = format!("{CENTRAL}\n[collector]\nhost_keys_file = host_keys\n");
@@ -733,7 +737,7 @@ fn single_dead_node_is_detected_with_host_keys_and_a_router() {
 }
 
 #[test]
-fn single_host_loss_is_unknown_as_the_observer_is_no_witness() {
+fn only_probed_host_is_unknown_when_silent_because_no_other_host_replies() {
     let lab = ProbeLab::new(1);
     let list = format!(
         "{OBSERVER} management 10.78.0.1\n{} management {}\n",

@@ -244,9 +244,9 @@ fn paused_agent_is_not_a_storage_loss() {
     );
 }
 
-/// A round that spans a process pause is void, regardless of its replies.
+/// If the process is paused during a round, the round's results are discarded, regardless of any replies.
 #[test]
-fn pause_during_a_round_voids_the_round() {
+fn process_pause_during_a_round_discards_its_results() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let [first, _] = Family::V4.gateways();
@@ -503,7 +503,7 @@ fn blocked_stderr_does_not_delay_polling() {
 
 /// Another process holds the database lock for longer than the busy timeout.
 #[test]
-fn locked_database_blocks_no_reception_and_loses_no_readings() {
+fn collector_keeps_receiving_and_loses_no_readings_while_database_is_locked() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let agent = lab.agent(&AgentConfig::new(&Family::V4.gateways()));

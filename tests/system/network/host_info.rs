@@ -79,7 +79,7 @@ fn the_host_reports_its_identity_and_only_its_own_addresses() {
 }
 
 #[test]
-fn an_observer_reports_on_itself_without_becoming_a_compute_node() {
+fn observer_reports_its_host_info_but_is_not_listed_as_a_compute_node() {
     let lab = Lab::new();
     let _collector = lab.collector();
     let mut wanted = AgentConfig::new(&[]);

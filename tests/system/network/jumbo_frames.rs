@@ -37,7 +37,7 @@ fn verdicts_arrive_when_the_switch_drops_jumbo_frames() {
 }
 
 #[test]
-fn full_size_pings_find_dropped_jumbo_frames_and_their_repair() {
+fn full_size_pings_detect_dropped_jumbo_frames_and_the_recovery() {
     let mut lab = lab_with_jumbo_frames();
     lab.join("gw3", "13");
     lab.silence("gw3", true);

@@ -17,7 +17,7 @@ use crate::support::{program, query, run_unchecked, wait_for, wait_for_value};
 
 const GATEWAY: &str = "10.77.1.11";
 
-/// A configuration that probes `mnt/probe`, and the probe's name.
+/// Returns an agent configuration that probes `mnt/probe`, and the name of that probe.
 fn probing(lab: &Lab, more: &str) -> (AgentConfig, String) {
     let path = lab.path("mnt/probe").display().to_string();
     let lines = format!("storage_paths = {path}\n{more}");
@@ -66,7 +66,7 @@ fn a_hung_or_failing_mount_is_lost_and_a_replaced_one_recovers() {
 }
 
 #[test]
-fn local_faults_of_a_path_are_unknown() {
+fn path_probe_reports_unknown_on_local_faults() {
     let lab = Lab::new();
     let mount = HangingMount::at(&lab.path("mnt"));
     let (config, name) = probing(
@@ -74,7 +74,7 @@ fn local_faults_of_a_path_are_unknown() {
         "storage_probe_interval = 1\nstorage_probe_timeout = 2",
     );
     let config = lab.agent_config(&config);
-    // An ordinary user without capabilities, as under the shipped unit.
+    // Run the agent as an ordinary user without capabilities, as the shipped systemd unit does.
     for path in [lab.folder.path(), &config, &lab.path("pipeline_ha.yaml")] {
         fs::set_permissions(path, Permissions::from_mode(0o777)).unwrap();
     }
@@ -104,8 +104,8 @@ fn local_faults_of_a_path_are_unknown() {
     fs::remove_file(&file).unwrap();
     expect_unknown("No such file", &restore);
 
-    // A helper that is stopped is replaced, even after an upgrade has removed the program's file.
-    // The replacement cannot start at first; otherwise it could succeed before a round reports the failure.
+    // The agent replaces a stopped helper, even after an upgrade has removed the program's file. Make the program
+    // non-executable at first. Otherwise the new helper could succeed before any round reports the failure.
     let executable = fs::File::open(lab.path("program")).unwrap();
     let set_mode = |mode| {
         executable
@@ -126,7 +126,7 @@ fn local_faults_of_a_path_are_unknown() {
 }
 
 #[test]
-fn only_a_path_on_shared_storage_vetoes_lost_pings() {
+fn only_a_readable_path_on_shared_storage_overrides_failed_pings() {
     let lab = Lab::new();
     let mount = HangingMount::at(&lab.path("mnt"));
     let (mut config, name) = probing(&lab, "");
@@ -200,7 +200,7 @@ mod long {
         assert!(pings()[before..].iter().all(|loss| *loss == 0.0));
         assert!(!agent.log()[log..].contains("rounds skipped"));
         assert_eq!(children(&agent), helper);
-        // The main thread and the stuck read, between requests.
+        // Between requests, the helper has two threads: the main thread and the thread of the hung read.
         wait_for_value("the helper's threads", &2, || {
             let tasks = fs::read_dir(format!("/proc/{}/task", helper[0]));
             tasks.unwrap().count()

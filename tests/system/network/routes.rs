@@ -1,5 +1,5 @@
-//! Storage verdicts on real links and routes. A 0 requires that the gateway has answered this node before, and a 1
-//! requires a route as good as before. See docs/reference/evidence.md.
+//! Tests storage verdicts on real links and routes. Storage counts as lost (0) only if the gateway has answered this
+//! node before. It counts as reachable (1) only over a route as direct as before. See docs/reference/evidence.md.
 
 use std::fs;
 
@@ -100,7 +100,8 @@ fn silence(lab: &Lab, silent: bool) {
     lab.silence("gw2", silent);
 }
 
-/// Adds a storage address behind the first gateway. A default route over management provides a detour to it.
+/// Adds a storage address behind the first gateway. The address is also reachable indirectly, through a default route
+/// over the management network.
 fn add_routed_storage(lab: &Lab) {
     lab.inside("gw1", &format!("ip addr add {ROUTED}/32 dev lo"));
     lab.inside("ctl", &format!("ip route add 10.9.0.0/24 via {FIRST}"));
@@ -205,7 +206,8 @@ fn misconfiguration_causes_no_false_storage_verdict() {
                 "1 answered",
                 "never_answered never_answered",
             ),
-            // Names: one that has moved to another address, one with a dead address, and one for a known address.
+            // Three gateway names: one resolves to a new, unassigned address, one has an additional dead address, and
+            // one resolves to a known address.
             (
                 &["moved.example"],
                 "",
@@ -298,7 +300,7 @@ fn assert_renaming_is_not_a_loss(compute: &str) {
     }
     assert_eq!(lab.failures(), []);
 
-    // The storage link goes down, leaving only a detour over the management network.
+    // The storage link goes down, leaving only an indirect route over the management network.
     lab.inside("node", "ip link set bond0 down");
     lab.wait_for_node("storage to be lost", |node| verdict(node) == "lost");
 }
@@ -313,7 +315,7 @@ fn renaming_an_unconfigured_interface_is_not_a_loss() {
     assert_renaming_is_not_a_loss("");
 }
 
-/// Waits until a 0 is stored after `since`. `benches/cut.rs` measures how long that takes.
+/// Waits until a storage-lost verdict (0) is stored after `since`. `benches/cut.rs` measures how long that takes.
 #[track_caller]
 fn expect_a_zero(lab: &Lab, since: f64, what: &str) {
     let sql = first_zero_after(since);
@@ -325,7 +327,8 @@ fn restart(lab: &Lab, agent: Process, wanted: &AgentConfig) -> Process {
     lab.agent(wanted)
 }
 
-/// Checks that losing the local end of the path is a storage loss, with and without a detour.
+/// Checks that losing the local link, address or route is a storage loss, even if an indirect route to the gateways
+/// remains.
 fn assert_local_path_failure_is_a_loss(family: Family) {
     let lab = Lab::new();
     let _collector = lab.collector();
@@ -381,9 +384,9 @@ fn local_path_failure_is_a_storage_loss_v6() {
     assert_local_path_failure_is_a_loss(Family::V6);
 }
 
-/// The storage link comes up after the agent has reached the gateways over management. Later its NIC fails.
+/// The agent first reaches the gateways over the management network. The storage link then comes up, and later fails.
 #[test]
-fn gateway_first_seen_over_a_detour_is_lost_with_its_direct_link() {
+fn gateway_first_reached_indirectly_is_lost_when_its_direct_link_fails() {
     let lab = Lab::new();
     add_routed_storage(&lab);
     let _collector = lab.collector();
@@ -452,7 +455,7 @@ fn reply_counts_on_any_interface() {
 }
 
 #[test]
-fn outage_during_an_upgrade_is_reported_from_released_state_files() {
+fn outage_during_an_upgrade_is_reported_with_an_older_state_file() {
     let lab = Lab::new();
     let wanted = AgentConfig::new(&[FIRST]).compute("ping_interval = 0.02\nping_timeout = 0.2\n");
     fs::create_dir_all(lab.path("agent")).unwrap();

@@ -1,4 +1,4 @@
-//! When the agent opens and closes the watchdog, tested quickly with a dummy device. `tests/hosts/watchdog.rs` uses a
+//! Tests when the agent opens and closes the watchdog, using a dummy device for speed. `tests/hosts/watchdog.rs` uses a
 //! real watchdog on a machine that is reset.
 
 use std::fs;
@@ -80,8 +80,8 @@ fn wait_until_ready(lab: &Lab) {
     });
 }
 
-/// Isolates a node that has already lost storage until the watchdog opens, then reconnects it and waits for the
-/// watchdog to close.
+/// Isolates a node that has already lost storage, and waits for the watchdog to open. Then reconnects the node and
+/// waits for the watchdog to close.
 fn cut_off(lab: &Lab, agent: &Process, device: &Path) {
     let cut = clock::now();
     lab.inside("node", "ip link set mg0 down");
@@ -137,7 +137,8 @@ fn icmp_filter_does_not_start_the_watchdog_but_a_dead_switch_does() {
     });
 }
 
-/// The broker connection is the only evidence. After the cut, it lasts until the publisher's broker timeout.
+/// The node publishes only to the broker. After the network is cut, the broker connection counts as alive until the
+/// publisher's broker timeout expires.
 #[test]
 fn losing_storage_and_the_broker_starts_the_watchdog() {
     let (lab, server) = (Lab::new(), Server::start());

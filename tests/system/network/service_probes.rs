@@ -15,7 +15,8 @@ const GATEWAY: &str = "10.77.1.11";
 const NFS: &str = "nfs://10.77.1.11:2049";
 const DROP_PINGS: &str = "INPUT -p icmp -j DROP";
 
-/// The metadata `lost_storage` of the newest verdict: null if absent, and `"up"` if the verdict is 1.
+/// Returns the `lost_storage` metadata of the newest storage verdict. Returns null if that metadata is absent, and
+/// `"up"` if storage is reachable.
 pub(super) fn lost_storage(lab: &Lab) -> Value {
     let sql = "SELECT s.volume, r.resource_metadata AS metadata FROM sample s \
         JOIN meter m ON m.id = s.meter_id JOIN resource r ON r.internal_id = s.resource_id \
@@ -39,7 +40,8 @@ pub(super) fn wait_until_up(lab: &Lab, names: &[&str]) {
     });
 }
 
-/// Causes a fault, waits for this `lost_storage`, and prints the time until the first stored 0.
+/// Injects a fault and waits until `lost_storage` equals `lost`. Prints the time until the first storage-lost verdict
+/// was stored.
 #[track_caller]
 pub(super) fn expect_loss(lab: &Lab, what: &str, lost: &Value, fault: impl FnOnce()) {
     let since = wall_clock();
@@ -55,7 +57,7 @@ fn survive_faults(lab: &Lab, server: &Process, name: &str, lost: &Value) -> Proc
     wait_until_up(lab, &[name]);
     let log = server.log();
     lab.wait_for_rounds(4);
-    // Ceph logs its own work at any time, and mentions a peer by its address.
+    // Ceph logs unrelated activity all the time, so look only for lines that contain the node's address.
     let logged = server.log().split_off(log.len());
     let is_quiet = match name.starts_with("ceph") {
         true => !logged.contains("10.77.1.2:"),
@@ -134,12 +136,12 @@ fn majority_quorum_detects_the_loss_of_ceph_quorum() {
     lab.wait_for_node("one loss", |it| gateway_status(it, &local) == "silent");
     assert!(!lab.verdicts().contains(&0.0), "{:?}", lab.verdicts());
     expect_loss(&lab, "two of three frozen", &json!(["rbd:"]), || stop(1));
-    // The last monitor has no quorum, and its banner does not show that.
+    // The last monitor has lost quorum but still sends its banner, so its probe succeeds.
     assert_eq!(gateway_status(&lab.node().unwrap(), &first), "answered");
 }
 
 #[test]
-fn a_responding_service_vetoes_lost_pings_but_not_a_cut_cable() {
+fn responding_service_overrides_failed_pings_but_a_cut_cable_is_a_loss() {
     let lab = Lab::new();
     let (_collector, nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
     // The interval is so long that only the lost pings can trigger a probe.
@@ -163,7 +165,8 @@ fn a_responding_service_vetoes_lost_pings_but_not_a_cut_cable() {
     lab.inside("gw1", &format!("iptables -D {DROP_PINGS}"));
     wait_until_up(&lab, &[GATEWAY, NFS]);
 
-    // The first round without pings is already 0: the service's earlier replies are no veto.
+    // The first round with failed pings already reports storage as lost. Replies that the service sent before that
+    // round do not override the pings.
     let since = wall_clock();
     expect_loss(&lab, "cut", &everything, || cable("down"));
     let first = |meter: &str, condition: &str| {
@@ -179,7 +182,7 @@ fn a_responding_service_vetoes_lost_pings_but_not_a_cut_cable() {
 }
 
 #[test]
-fn a_service_alone_detects_a_cut_cable_and_a_detour() {
+fn service_probe_without_pings_detects_a_cut_cable_and_an_indirect_route() {
     let lab = Lab::new();
     let (_collector, _target) = (lab.collector(), Iscsi::start(&lab.network("gw1")));
     let name = "tcp://10.77.1.11:3260";
@@ -198,7 +201,7 @@ fn a_service_alone_detects_a_cut_cable_and_a_detour() {
 }
 
 #[test]
-fn a_failure_counts_only_after_a_success_even_across_restarts() {
+fn service_is_lost_only_if_it_responded_before_even_in_an_earlier_run() {
     let lab = Lab::new();
     fs::write(lab.private_etc("node").join("hosts"), "10.77.1.11 filer\n").unwrap();
     let (_collector, nfs) = (lab.collector(), Nfs::start(&lab.network("gw1")));
@@ -212,7 +215,7 @@ fn a_failure_counts_only_after_a_success_even_across_restarts() {
     has_failed(wrong, "never_answered");
     wait_until_up(&lab, &[name]);
 
-    // A local rule is no evidence about the server.
+    // A local routing rule blocks the probe, which must not count as a failure of the server.
     lab.inside("node", "ip rule add prohibit ipproto tcp");
     has_failed(name, "output_blocked");
     lab.inside("node", "ip rule del prohibit ipproto tcp");

@@ -38,7 +38,7 @@ fn agent(lab: &Lab, systemctl: &str) -> Process {
     agent
 }
 
-/// Waits until the newest of all readings is this announcement.
+/// Waits until the newest reading is a shutdown announcement with this value and reason.
 #[track_caller]
 fn wait_for_announcement(lab: &Lab, value: u8, reason: &str) {
     let sql = "SELECT meter, CAST(value AS INTEGER) AS value, metadata ->> 'reason' AS reason, \

@@ -1,4 +1,4 @@
-//! `storage_network_paths`: the publishers that share the network of a lost gateway.
+//! Tests `storage_network_paths`, which lists the publishers that send over the same network as a lost gateway.
 
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn check_storage_network_paths(family: Family, on_storage: &str) {
     lab.silence("gw1", false);
     wait_for_verdict(&lab, 1, None);
 
-    // Without a carrier the route remains, but the loss is certain.
+    // Without a carrier the route remains, but the loss is certain, so the verdict lists no publishers.
     lab.inside("switch", "ip link set node down");
     wait_for_verdict(&lab, 0, None);
     lab.inside("switch", "ip link set node up");

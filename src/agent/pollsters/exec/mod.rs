@@ -30,14 +30,14 @@ use crate::support::clock;
 /// Bytes of stderr that are kept for the log. The rest is read and discarded.
 const ERRORS_KEPT_MAX: usize = 2048;
 
-/// Maximum stderr output in bytes. It is only logged, and a command that prints more is killed like one that floods
-/// stdout.
+/// Maximum stderr output in bytes. Stderr is used only for logging. A command that exceeds this limit is killed, as it
+/// is for too much output on stdout.
 const ERRORS_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum sleep while supervising a command. Output wakes the thread at once, but an exit must be polled for.
 const EXIT_POLL_MAX: Duration = Duration::from_millis(10);
 
-/// Bytes per read, and the number of reads between deadline checks.
+/// Bytes per read. `CHUNKS_AT_ONCE` is the number of reads between deadline checks.
 const CHUNK: usize = 8192;
 const CHUNKS_AT_ONCE: usize = 32;
 
@@ -54,8 +54,9 @@ pub struct CommandOrder<'a> {
     pub command: &'a CommandLine,
     /// Additional arguments, appended to the configured ones.
     pub more: &'a [&'a str],
-    /// The user to run as if the agent is root; otherwise the command runs as the agent's user without capabilities. In
-    /// both cases it cannot gain privileges. With `None` it keeps all privileges of the agent.
+    /// The user that runs the command if the agent is root. If the agent is not root, the command runs as the agent's
+    /// user without capabilities. In both cases the command cannot gain privileges. With `None`, the command keeps all
+    /// privileges of the agent.
     pub user: Option<&'a str>,
     /// Resource limits.
     pub limits: CommandLimits,

@@ -1,7 +1,7 @@
 //! Spawns commands and finds the processes they leave behind.
 //!
-//! The agent is a child subreaper, so orphans are reparented to it. A child outside the agent's session must come from a
-//! command, because nothing else that the agent starts changes session.
+//! The agent is a child subreaper, so orphaned processes are reparented to it. Commands are the only children of the
+//! agent that create a new session. Any child outside the agent's session therefore comes from a command.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::support::clock;
 
 /// Time limit for killing a command's leftover processes. Killing takes a millisecond, unless a process is blocked in
-/// the kernel or forks faster than it is found. Survivors are swept again after the next run.
+/// the kernel or forks faster than the scan finds it. The agent tries again to kill survivors after the next command.
 const SWEEP_MAX: Duration = Duration::from_millis(500);
 /// Pause between scans for orphans.
 const SWEEP_PAUSE_MS: u8 = 2;
@@ -60,7 +60,7 @@ fn reap_from(killed: Pid, deadline: Instant) -> bool {
         let guard = RUNNING.lock();
         match waitpid(killed, Some(WaitPidFlag::WNOHANG)) {
             Ok(status) if status.pid().is_none() => {}
-            // Reaped, here or by another sweep.
+            // The process has been reaped, either by this call or by a concurrent `sweep`.
             Ok(_) | Err(_) => return true,
         }
         drop(guard);
@@ -101,8 +101,8 @@ fn sweep(deadline: Instant) -> bool {
     }
 }
 
-/// Returns the pid and process group of each child that is neither in the agent's session nor in that of a running
-/// command.
+/// Returns the pid and process group of each orphan. An orphan is a child that belongs neither to the agent's session
+/// nor to the session of a running command.
 fn orphans(running: &BTreeSet<i32>) -> Vec<(Pid, Pid)> {
     let runs = |pid: Pid| running.contains(&pid.as_raw());
     let orphan = |pid: Pid| {

@@ -11,8 +11,8 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 /// Maximum number of open files. Beyond it, `open` fails inside the command.
 const OPEN_FILES_MAX: u64 = 256;
 
-/// Maximum number of processes and threads of the command's user; beyond it, `fork` fails inside the command. All of
-/// that user's processes count, so this guards only against fork bombs.
+/// Maximum number of processes and threads of the command's user. Beyond this limit, `fork` fails inside the command.
+/// The kernel counts all processes of that user, so the limit only protects against fork bombs.
 const PROCESSES_MAX: u64 = 512;
 
 /// Nice value of a command, so that it yields the CPU to other work, especially the agent's probes.

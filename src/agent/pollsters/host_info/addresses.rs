@@ -1,7 +1,7 @@
 //! Lists the addresses that identify this host to external probes.
 //!
-//! A reply from one of them counts as evidence that the host is alive, so addresses that can move to another machine,
-//! or also exist there, are left out.
+//! A ping reply from one of these addresses counts as evidence that the host is alive. The list therefore omits
+//! addresses that can move to another machine or that also exist on other machines.
 
 use std::io;
 use std::net::IpAddr;
@@ -29,7 +29,8 @@ impl Addresses {
         let mut routes = Routes::open()?;
         let mut current = routes.addresses()?;
         current.retain(|address| is_stable(address) && !is_on_nat_bridge(address));
-        // NetworkManager and systemd-networkd remove the addresses of a link that loses its carrier.
+        // Keep the previous addresses of a link without carrier, because NetworkManager and systemd-networkd remove
+        // them.
         for previous in &self.0 {
             let is_present = current.iter().any(|one| one.address == previous.address);
             if !is_present && routes.lacks_carrier(previous.interface)? {
@@ -47,7 +48,8 @@ impl Addresses {
     }
 }
 
-/// Whether this is a global unicast address that neither looks like a virtual IP nor changes by itself.
+/// Returns whether the address is a stable global unicast address: it is not temporary and does not look like a virtual
+/// IP.
 fn is_stable(one: &KernelAddress) -> bool {
     // For IPv6, the secondary flag marks temporary addresses. Cluster managers add IPv6 virtual IPs as deprecated.
     let excluded = libc::IFA_F_SECONDARY | libc::IFA_F_DEPRECATED | libc::IFA_F_DADFAILED;

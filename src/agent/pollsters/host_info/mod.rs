@@ -17,7 +17,7 @@ pub(crate) const INTERVAL: Duration = Duration::from_secs(30);
 /// How often the addresses are checked for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Describes this host.
+/// The pollster that reports this host's identity and addresses.
 pub(crate) struct HostInfo {
     host: String,
     metadata: Metadata,
@@ -43,7 +43,7 @@ impl HostInfo {
         }
     }
 
-    /// Reads the addresses and returns whether they changed. After an error, the previous list stays.
+    /// Reads the addresses and returns whether they changed. On error, keeps the previous list.
     fn refresh(&mut self) -> bool {
         let now = clock::now();
         self.next_check = Some(now + CHECK_INTERVAL);

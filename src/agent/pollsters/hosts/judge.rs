@@ -7,9 +7,11 @@ use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
 use crate::model::{FailReason, GatewayStatus};
 
-/// Evaluates the `count` probes of one address in isolation: the address is up if lost/sent is at most `accepted_loss`.
-/// `tally` is `None` if there was no path to send on. If any probe was lost, `path` is the state rechecked after
-/// probing.
+/// Evaluates the `count` probes of one address, without regard to other addresses. The address is up if the ratio of
+/// lost to sent probes is at most `accepted_loss`.
+///
+/// `tally` is `None` if there was no route for sending the probes. If any probe was lost, `path` is the state of the
+/// route as rechecked after probing.
 pub fn address(
     path: PathState,
     tally: Option<&ProbeTally>,
@@ -22,7 +24,7 @@ pub fn address(
     }
 }
 
-/// Like [`address`], but any reply makes the address up, even a late one.
+/// Like [`address`], but the address counts as up if it sent any reply, even a late one.
 pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16) -> PingVerdict {
     match tally {
         Some(tally) if tally.answered + tally.too_late > 0 => Ok(PingResult {
@@ -34,8 +36,10 @@ pub(super) fn any_reply(path: PathState, tally: Option<&ProbeTally>, count: u16)
     }
 }
 
-/// The single-round witness rule, kept as released API but unused by the pollster: a loss stands only if most other
-/// responding addresses on its interface answered every probe.
+/// Checks lost addresses against the other results of the same round, to rule out a local fault. An address counts as
+/// lost only if most other responding addresses on its interface answered every probe.
+///
+/// The pollster does not use this function. It is kept because it is part of the released API.
 #[doc(hidden)]
 pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     let checked = verdicts.iter().map(|(interface, verdict)| match verdict {
@@ -47,8 +51,8 @@ pub fn network(verdicts: &[(Option<u32>, PingVerdict)]) -> Vec<PingVerdict> {
     checked.collect()
 }
 
-/// Returns the reasons for a network's missing readings. Each has the index of the affected host, or `None` for the
-/// whole network, which is reported once.
+/// Returns the reasons why a network has missing readings. Each reason is paired with the index of the affected host. A
+/// reason that affects the whole network is returned once, with `None` as the index.
 pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
     let failures = || {
         let numbered = verdicts.iter().enumerate();
@@ -57,7 +61,7 @@ pub fn missing(verdicts: &[PingVerdict]) -> Vec<(Option<usize>, FailReason)> {
     let is_local_fault = |failure: &(Option<usize>, FailReason)| failure.1 != FailReason::NoWitness;
     let unwitnessed = failures().find(|failure| !is_local_fault(failure));
     if verdicts.iter().all(Result::is_err) {
-        // Prefer a known local fault to the mere absence of witnesses.
+        // Report a known local fault if there is one, because it is more specific than `NoWitness`.
         let reported = failures().find(is_local_fault).or(unwitnessed);
         return reported
             .map(|(_, reason)| (None, reason))
@@ -221,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_loss_needs_witnesses() {
+    fn address_is_lost_only_if_other_addresses_answer_reliably() {
         for (what, answered, expected) in [
             ("all well", &[4, 4, 4][..], "111"),
             ("one lost", &[4, 0, 4], "101"),
@@ -253,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn witness_must_reply_on_the_same_interface() {
+    fn replies_on_another_interface_do_not_confirm_a_loss() {
         let seen = [of(0, Some(2)), of(4, Some(3)), of(0, Some(3))];
         let letters: String = network(&seen).iter().map(letter).collect();
         assert_eq!(letters, "x10");

@@ -5,8 +5,9 @@
 //! Entries are `HOST NETWORK ADDRESS` lines in `hosts_file`, or pipeline resources such as
 //! `icmp://10.0.0.21?host=compute-1&network=management`.
 //!
-//! A network is one failure domain whose hosts are compared with each other. It must have one address family, since IPv4
-//! and IPv6 can fail independently. Addresses must be unique, or one host's reply would count for another.
+//! A network is one failure domain, and the probe results of its hosts are compared with each other. Each network must
+//! use a single address family, because IPv4 and IPv6 can fail independently. Addresses must be unique, so that a reply
+//! from one host never counts for another host.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,7 +20,8 @@ use crate::config::{FILE_BYTES_MAX, Problem, Severity, is_dns_name};
 /// Maximum number of addresses that one observer probes in a round; the prober was benchmarked at this size. A longer
 /// list is rejected and must be split among observers.
 pub const ADDRESSES_MAX: usize = 1_000;
-/// Maximum number of networks. A real cloud has a handful; more suggests swapped columns, so the list is rejected.
+/// Maximum number of networks. A real cloud has only a few. A list with more networks probably has swapped columns, and
+/// is rejected.
 const NETWORKS_MAX: usize = 32;
 /// Maximum length of a host or network name, equal to Linux's host name limit. Both names form a resource ID, which the
 /// database limits to 255 characters. A longer name is rejected.
@@ -254,7 +256,8 @@ fn is_network(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.'))
 }
 
-/// Parses a unicast address that another host can have, and returns its canonical form.
+/// Parses an address and returns its canonical form. Fails unless it is a unicast address that could belong to a remote
+/// host.
 pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
     let Ok(address) = text.parse::<IpAddr>() else {
         let found = quoted(text);
@@ -404,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_bounded() {
+    fn host_list_size_limits_are_enforced() {
         let line = |n: usize| format!("h{n} net 10.0.{}.{}\n", n / 250, n % 250 + 1);
         let full: String = (0..ADDRESSES_MAX).map(line).collect();
         let (list, problems) = read(&full);

@@ -3,8 +3,9 @@
 //! Each round probes all addresses concurrently. It also yields two meters per host and network, and `pollster.failed`
 //! for inconclusive results.
 //!
-//! [`list`] parses the configured targets, and `watcher` and `targets` add the learned ones. [`ping`](super::ping) probes
-//! them. `networks`, `silence` and [`judge`] evaluate the rounds.
+//! [`list`] parses the configured targets. `watcher` and `targets` add the learned targets, which are the addresses
+//! that agents report. [`ping`](super::ping) probes all targets, and `networks`, `silence` and [`judge`] evaluate the
+//! results.
 
 pub mod judge;
 pub mod list;
@@ -74,7 +75,7 @@ impl HostsPollster {
                 count: compute.ping_count,
                 spacing: compute.ping_interval,
                 timeout: config::effective_timeout(context.interval, compute),
-                // The probes after the first reply measure the packet loss.
+                // Send all probes even after the first reply, in order to measure packet loss.
                 enough: compute.ping_count,
             },
             interval: context.interval,
@@ -143,8 +144,8 @@ impl Pollster for HostsPollster {
         );
         let tallies = attempts.iter().map(|attempt| attempt.tally);
         self.probes = count_probes(self.plan.count, tallies, void.is_some());
-        // A void round does not restart the silence counts: a busy host may have one every few seconds, and would
-        // never report a real loss.
+        // A void (inconclusive) round does not reset the count of silent rounds. An overloaded observer may have a void
+        // round every few seconds, and would otherwise never report a real loss.
         if void.is_some() {
             self.networks.void_round(&attempts);
             return self.round_failed(void);
@@ -166,7 +167,8 @@ impl Pollster for HostsPollster {
     }
 }
 
-/// Looks up the path to each target. The observer's own addresses are left out, so that one list serves all observers.
+/// Looks up the route to each target. Skips the observer's own addresses, so that all observers can use the same host
+/// list.
 fn attempts(targets: Vec<&Target>) -> Vec<Attempt<&Target>> {
     let mut routes = Routes::open();
     let attempts = targets.into_iter().map(|target| {
@@ -212,7 +214,8 @@ mod tests {
 
     #[test]
     fn local_path_is_rechecked_after_probe_loss() {
-        // A loopback address, so the second route lookup finds another interface on any test machine.
+        // With a loopback address, the second route lookup returns a different interface than the first on any test
+        // machine.
         let target = Target {
             host: Some("a".into()),
             network: "m".into(),

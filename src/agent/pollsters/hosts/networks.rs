@@ -1,9 +1,11 @@
-//! Remembers each network's recent rounds: which addresses to probe, how often, and what their results mean.
+//! Tracks the recent probe rounds of each network. Decides which addresses to probe and how often, and evaluates the
+//! results.
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Agents also report subnets that the observer cannot reach or that have no witness. Silence on a learned network
-//! therefore matters for a host only once another machine has replied on it. A reply always counts.
+//! Learned networks are the subnets that agents report. The observer may be unable to reach such a subnet, or the
+//! subnet may contain no other machine to compare with. A host's missing replies on a learned network therefore count
+//! only after another machine has replied on that network. A reply always counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,9 +19,11 @@ use super::silence::{Observation, SilenceTracker};
 use super::targets::Target;
 use crate::model::FailReason;
 
-/// How often a learned network that has never replied is tried again, after its first [`SETTLE`].
+/// Interval between probes of a learned network on which no address has ever replied. During the first [`SETTLE`], the
+/// network is probed in every round.
 const RETRY_EVERY: Duration = Duration::from_secs(30);
-/// With fewer addresses, each gets all `ping_count` probes in every round so that the loss can be measured.
+/// Minimum number of addresses in a network for probing to stop at an address's first reply. In a smaller network,
+/// every address gets all `ping_count` probes in every round, so that packet loss can be measured.
 const SPARING_ADDRESSES_MIN: usize = 16;
 
 /// One host's result on one network.
@@ -27,7 +31,7 @@ const SPARING_ADDRESSES_MIN: usize = 16;
 pub(super) struct Finding {
     pub(super) host: String,
     pub(super) address: IpAddr,
-    /// `None` while the silence is not yet significant.
+    /// `None` if the host does not reply, but has not yet been silent long enough to count as down.
     pub(super) verdict: Option<PingVerdict>,
 }
 
@@ -35,9 +39,9 @@ pub(super) struct Finding {
 #[derive(Debug, Default)]
 pub(super) struct Networks {
     networks: BTreeMap<String, Network>,
-    /// Addresses for which one reply is enough, because they lost nothing in the last round.
+    /// Addresses that lost no probe in the last round. One reply from such an address is enough.
     lossless: BTreeSet<IpAddr>,
-    /// The last local fault on a network that has never replied.
+    /// The last local fault on a network on which no address has ever replied.
     fault: Option<FailReason>,
 }
 
@@ -45,7 +49,7 @@ pub(super) struct Networks {
 struct Network {
     /// When the network was first and last probed.
     probed: Option<(Instant, Instant)>,
-    /// Up to two machines that have replied; `None` is a router or storage gateway.
+    /// Up to two machines that have replied. `None` stands for a router or storage gateway.
     responders: BTreeSet<Option<String>>,
     by_interface: BTreeMap<Option<u32>, SilenceTracker>,
 }
@@ -77,7 +81,7 @@ impl Networks {
         self.lossless.contains(&address)
     }
 
-    /// Records only the replies of a void round, whose missing replies are not evidence.
+    /// Records the replies of a void (inconclusive) round. Missing replies in such a round are ignored.
     pub(super) fn void_round(&mut self, attempts: &[Attempt<&Target>]) {
         let has_reply = |one: &&Attempt<_>| one.tally.is_some_and(|tally| tally.answered > 0);
         for attempt in attempts.iter().filter(has_reply) {
@@ -258,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_that_never_replied_is_retried_rarely() {
+    fn unresponsive_learned_network_is_probed_only_every_30_seconds() {
         let (targets, start) = (learned(&[("a", "m")]), clock::now());
         let mut networks = Networks::default();
         let is_due = |second: &u32| !networks.due(&targets, start + SECOND * *second).is_empty();

@@ -1,4 +1,5 @@
-//! Defines [`SETTLE`], the minimum silence before a host is down. [`SettleTimer`] remains only as a released item.
+//! Defines [`SETTLE`], the minimum time without replies before a host counts as down. [`SettleTimer`] is kept only
+//! because it is part of the released API.
 //!
 //! Pure: no I/O and no clock.
 //!
@@ -19,7 +20,7 @@ pub use self::SettleTimer as Sight;
 /// Duration of Linux's neighbour resolution before it fails: three requests, one second apart.
 pub const SETTLE: Duration = Duration::from_secs(3);
 
-/// Tracks since when the observer has had a working view of each network.
+/// Tracks the time at which each network last became observable, meaning that probes of it gave valid results.
 #[derive(Debug, Clone, Default)]
 pub struct SettleTimer {
     clear_since: BTreeMap<String, Instant>,

@@ -2,9 +2,12 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Any reply makes an address up. Silence counts only in rounds with a witness: another address that replied on the same
-//! network and interface. The witnesses also measure the packet loss, and the more they lose, the longer the silence has
-//! to last. An address that is down stays down until it replies or the witnesses fall silent too.
+//! An address is up if it sends any reply. Missing replies count only in rounds that have a witness, which is another
+//! address that replied on the same network and interface.
+//!
+//! The replies of the witnesses also provide an estimate of packet loss. The higher the loss, the longer an address
+//! must be silent before it counts as down. The address then stays down until it replies or the witnesses also stop
+//! replying.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -15,21 +18,25 @@ use super::super::ping::verdict::PingVerdict;
 use super::settle::SETTLE;
 use crate::model::FailReason;
 
-/// Silence is significant once packet loss alone would cause it with at most this probability.
+/// Significance level. Missing replies count as an outage once the probability that packet loss alone caused them is at
+/// most this value.
 const CHANCE: f64 = 1e-6;
-/// The minimum number of silent rounds, since a local outage can begin or end within one.
+/// Minimum number of silent rounds before an address counts as down. One round is not enough, because an outage of the
+/// observer can begin or end in the middle of a round.
 const ROUNDS_MIN: u32 = 2;
-/// The weight of a round's loss in the estimate. It rises quickly and falls slowly, so that it errs on the high side.
+/// Weights of the latest round in the packet loss estimate: `RISE` if the loss increased, otherwise `FALL`. The
+/// estimate rises quickly and falls slowly, so that it tends to be too high rather than too low.
 const RISE: f64 = 0.5;
 const FALL: f64 = 0.1;
-/// The minimum loss assumed when all witnesses are silent, so that a lone witness may miss a round as loss sets in.
+/// Minimum packet loss that is assumed when no witness replies. This lets a single witness miss a round when packet
+/// loss begins, without the network counting as unreachable.
 const WITNESS_LOSS_MIN: f64 = 0.2;
 
 /// The result of one round for one address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Observation {
     pub(super) address: IpAddr,
-    /// Up after any reply, down after none, or the local fault.
+    /// Up if the address sent any reply, down if it sent none, or an error for a local fault.
     pub(super) verdict: PingVerdict,
     pub(super) tally: ProbeTally,
 }
@@ -45,9 +52,9 @@ impl Observation {
 pub(super) struct SilenceTracker {
     /// The estimated probability that a probe of a live address gets no reply.
     loss: f64,
-    /// The addresses that replied in the last round with any reply; 0 while the network is unreachable.
+    /// Number of addresses that replied in the most recent round with replies. Zero while the network is unreachable.
     witnesses: u32,
-    /// The probes that those witnesses have missed since that round.
+    /// Number of unanswered probes to the witnesses since the most recent round with replies.
     missed_by_witnesses: u32,
     silent: BTreeMap<IpAddr, Silence>,
 }
@@ -89,7 +96,7 @@ impl SilenceTracker {
         verdicts.collect()
     }
 
-    /// Records a reply that arrived in a round that is otherwise void.
+    /// Records a reply that arrived in a void (inconclusive) round.
     pub(super) fn replied(&mut self, address: IpAddr) {
         self.silent.remove(&address);
     }
@@ -157,7 +164,7 @@ mod tests {
         letters.collect()
     }
 
-    /// The verdicts of the first address.
+    /// Runs the given rounds and returns the verdict of the first address in each round.
     fn history(rounds: &[&[u32]], interval: Duration) -> String {
         let mut tracker = SilenceTracker::default();
         let first = |replies: &&[u32]| round(&mut tracker, replies, interval).remove(0);
@@ -165,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_needs_witnesses_and_a_reply_resets_it() {
+    fn silent_address_is_down_only_if_others_reply_and_recovers_on_any_reply() {
         let (healthy, dead, blind): (&[u32], &[u32], &[u32]) = (&[4, 4], &[0, 4], &[0, 0]);
         for (rounds, expected) in [
             (vec![healthy, dead, dead, dead, dead], "1..00"),
@@ -184,7 +191,7 @@ mod tests {
         assert_eq!(history(&[healthy, dead, dead], SECOND * 30), "1.0");
     }
 
-    /// Replies to one round's probes with 30 % loss in each direction.
+    /// Simulates one round with 30 % packet loss in each direction, and returns the number of replies.
     fn lossy(random: &mut u64) -> u32 {
         let mut passes = || {
             *random = random
@@ -196,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn under_loss_a_dead_host_goes_down_and_stays_down_and_no_live_host_does() {
+    fn packet_loss_neither_hides_a_dead_host_nor_marks_a_live_host_as_down() {
         for (seed, hosts) in (0..200).zip([2, 3, 5, 20].into_iter().cycle()) {
             let (mut random, mut tracker) = (seed, SilenceTracker::default());
             let mut dead = String::new();
@@ -222,7 +229,7 @@ mod tests {
     }
 
     proptest! {
-        /// The outage may cover any stretch of several rounds, at any polling interval.
+        /// The outage may start and end at any point within several rounds, and the polling interval varies.
         #[test]
         fn a_local_outage_marks_no_host_as_down(
             hosts in 1usize..60, from in 0.0..3.0, length in 0.0..5.0, seconds in 1u32..6,

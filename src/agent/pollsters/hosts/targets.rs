@@ -10,10 +10,11 @@ use ipnet::IpNet;
 use super::list::{HostAddress, usable};
 use crate::model::is_host_name;
 
-/// Maximum number of learned addresses that one observer probes. Further hosts are skipped entirely, because a host
-/// that is probed on only some of its networks could be reported as down while it is running.
+/// Maximum number of learned (agent-reported) addresses that one observer probes. A host whose addresses do not all fit
+/// is skipped entirely. If it were probed on only some of its networks, it could be reported as down while it is
+/// running.
 pub(super) const LEARNED_ADDRESSES_MAX: usize = 5_000;
-/// The longest learned host name that leaves room for the observer and the network in a resource ID.
+/// Maximum length of a learned host name. The limit leaves room for the observer and network names in a resource ID.
 const HOST_BYTES_MAX: usize = 128;
 /// A subnet with fewer host bits is a host route or a point-to-point link, not a shared network.
 const HOST_BITS_MIN: u8 = 3;
@@ -21,11 +22,12 @@ const HOST_BITS_MIN: u8 = 3;
 /// An address to probe.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Target {
-    /// `None` for a router or storage gateway, which is probed only as a witness.
+    /// The host that has this address. `None` for a router or storage gateway, which is probed only to show that the
+    /// network works.
     pub(super) host: Option<String>,
     pub(super) network: String,
     pub(super) address: IpAddr,
-    /// Whether the operator named its network, which must therefore be reachable.
+    /// Whether the address is in a network that the operator configured. Such a network is expected to be reachable.
     pub(super) is_configured: bool,
 }
 
@@ -45,11 +47,12 @@ pub(super) struct Observer {
     pub(super) capacity: usize,
 }
 
-/// A reported address, with its subnet if other hosts can share that.
+/// An address reported by an agent, and its subnet. The subnet is `None` if it is too small to be shared with other
+/// hosts.
 type Reported = (IpAddr, Option<IpNet>);
 
-/// Selects the targets. `witnesses` are used where they lie in a learned subnet, and `is_local` recognises the
-/// observer's own addresses.
+/// Selects the addresses to probe. An address in `witnesses` (routers and storage gateways) is included if it is in a
+/// subnet that an agent reported. `is_local` returns true for the observer's own addresses.
 pub(super) fn select(
     observer: &Observer,
     reported: &BTreeMap<String, Vec<String>>,
@@ -108,7 +111,8 @@ pub(super) fn select(
     Selection { targets, skipped }
 }
 
-/// The other hosts that the configuration does not cover, each with the addresses that identify it.
+/// Returns the reported hosts that are neither configured nor the observer itself, each with the addresses that belong
+/// only to that host.
 fn candidates<'a>(
     observer: &Observer,
     reported: &'a BTreeMap<String, Vec<String>>,
@@ -144,7 +148,8 @@ fn parse(text: &str) -> Option<Reported> {
     Some((subnet.addr(), is_shared.then(|| subnet.trunc())))
 }
 
-/// The network's name, and whether it is that of a configured address in the same subnet.
+/// Returns the network name for an address, and whether that name is configured. A configured name is used if a
+/// configured address is in the same subnet.
 fn network_name(
     subnet: Option<IpNet>,
     address: IpAddr,
@@ -224,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_configured_host_or_address_replaces_the_reported_host() {
+    fn reported_host_is_ignored_if_its_name_or_address_is_configured() {
         let configured = [
             "icmp://10.0.0.31?host=A&network=management",
             "icmp://10.0.0.22?host=b.example&network=management",

@@ -1,4 +1,5 @@
-//! Keeps the targets up to date from the collector's file, on its own thread so that no probe waits for a disk.
+//! Reloads the probe targets from the file that the collector writes. Runs on a separate thread, so that disk I/O never
+//! delays a probe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,18 +16,19 @@ use crate::support::clock;
 use crate::support::log::now_and_then;
 
 const READ_EVERY: Duration = Duration::from_secs(1);
-/// How long the start waits for the first read, so that the first round normally has all targets.
+/// Maximum time that startup waits for the first read of the file, so that the first round normally has all targets.
 const FIRST_READ_WAIT: Duration = Duration::from_millis(500);
 /// Maximum size of the targets file, ample for ten thousand hosts. A longer file is reported as invalid.
 const TARGETS_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The number of skipped hosts that the log names.
+/// Maximum number of skipped hosts that are listed by name in the log.
 const NAMED: usize = 10;
 
 /// The current targets.
 #[derive(Debug)]
 pub(super) struct TargetList {
     pub(super) targets: Vec<Target>,
-    /// Whether a collector maintains the file, so that an empty list only means that no host has reported yet.
+    /// Whether a collector maintains the targets file. If it does, an empty list is not an error: no host has reported
+    /// yet.
     pub(super) is_learning: bool,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    /// Starts the watcher thread. `gateways` are the storage gateways, which serve as witnesses.
+    /// Starts the watcher thread. `gateways` are the storage gateways, which are probed to show that their network
+    /// works.
     pub(super) fn start(observer: Observer, state_path: &Path, gateways: BTreeSet<IpAddr>) -> Self {
         let configured = select(&observer, &BTreeMap::new(), &BTreeSet::new(), |_| false);
         let list = Shared::new(TargetList {
@@ -77,7 +80,7 @@ struct Reader {
     path: PathBuf,
     gateways: BTreeSet<IpAddr>,
     list: Shared<TargetList>,
-    /// The file's text and the witnesses that the list was made from.
+    /// The inputs from which the current list was built: the file contents, and the router and gateway addresses.
     last: Option<(Option<String>, BTreeSet<IpAddr>)>,
 }
 

@@ -40,7 +40,8 @@ impl AccessProblem {
         } else if has(&["authentication failed: authentication failed"]) {
             Some(Self::Rejected(path))
         } else if has(&["the cause is unknown", &format!("'{path}'")]) {
-            // libvirt sets no error when it cannot load the file. It skips an unreadable default file.
+            // libvirt reports no specific error when it cannot load the auth file. An unreadable default file is not
+            // the cause, because libvirt skips it.
             let cause = match has_byte_order_mark(&path) {
                 Ok(true) => "it starts with a byte order mark".to_owned(),
                 Ok(false) => "invalid syntax".to_owned(),
@@ -80,7 +81,8 @@ impl AccessProblem {
     }
 }
 
-/// The auth file for `uri`, in libvirt's order of precedence. The service user has no home, and so no per-user file.
+/// Returns the auth file for `uri`, using libvirt's order of precedence. The per-user file is not considered, because
+/// the service user has no home directory.
 fn auth_file(uri: &str) -> String {
     let from_uri = || {
         let mut parameters = uri.split_once('?')?.1.split(['&', ';']);

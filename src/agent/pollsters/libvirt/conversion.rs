@@ -10,7 +10,7 @@ use super::report::Counters;
 use crate::model::MeterType::{Cumulative, Gauge};
 use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata as metadata_of};
 
-/// Every meter that statistics yield.
+/// All meters that are derived from domain statistics.
 pub const METERS: &[Meter] = &[
     Meter::new("cpu", Cumulative, "ns"),
     Meter::new("vcpus", Gauge, "vcpu"),

@@ -29,8 +29,8 @@ const ATTRIBUTES_MAX: usize = 512;
 /// namespace with all those in scope.
 const NAMESPACES_MAX: usize = 256;
 
-/// Maximum length in characters of a name, ID or property, matching Nova's columns. Longer text is truncated; a longer
-/// ID, or a property with a longer name, is dropped.
+/// Maximum length in characters of a name, ID or property, matching Nova's database columns. Longer text is truncated,
+/// with two exceptions: an overlong ID is dropped, and so is a property with an overlong name.
 const TEXT_CHARS_MAX: usize = 255;
 
 /// Maximum number of image or flavor properties, matching Nova's limit. The rest, in document order, are dropped.
@@ -67,8 +67,8 @@ pub struct Domain {
     pub interfaces: Vec<Interface>,
     /// The writable disks, without the config drive.
     pub(super) disk_sources: Vec<DiskSource>,
-    /// The writable disks that are neither Cinder volumes nor swap. Nova rebuilds them on a host that does not have
-    /// them.
+    /// The writable disks that are neither Cinder volumes nor swap. During an evacuation, Nova rebuilds these disks if
+    /// the destination host cannot access them.
     pub(super) nova_disks: Vec<DiskSource>,
     /// The number of Cinder volumes.
     pub(super) volumes: usize,
@@ -376,13 +376,15 @@ fn disk(node: Node<'_, '_>) -> Option<String> {
     attribute(child(node, "target")?, "dev").filter(|device| !device.is_empty())
 }
 
-/// Nova gives a volume its ID as the serial number, and its other disks none.
+/// Returns whether the disk is a Cinder volume. Nova sets a volume's serial number to the volume ID, and gives other
+/// disks no serial number.
 fn is_volume(disk: &Node<'_, '_>) -> bool {
     let serial = child(*disk, "serial").and_then(|serial| serial.text());
     serial.is_some_and(|serial| uuid::Uuid::try_parse(serial).is_ok())
 }
 
-/// QEMU decrypts LUKS version 1 itself. For other formats, os-brick points its link to a dm-crypt device.
+/// Returns whether the disk is encrypted. QEMU decrypts LUKS version 1 itself, which shows as an `<encryption>`
+/// element. For other formats, the disk's path is an os-brick symlink to a dm-crypt device.
 fn is_encrypted(disk: &Node<'_, '_>) -> bool {
     let device = child(*disk, "source").and_then(|source| source.attribute("dev"));
     disk.descendants().any(|it| it.has_tag_name("encryption"))
@@ -625,7 +627,8 @@ mod tests {
             too_long.to_string(),
             "failed to parse the domain XML: 1048577 bytes exceed the limit of 1048576"
         );
-        // Six nodes are fixed: the root, `domain`, and `name` and `uuid` with their texts.
+        // Every document already has six nodes: the root, `domain`, `name`, `uuid`, and the text nodes of `name` and
+        // `uuid`.
         let with = |count: usize| parse(&document(&"<a/>".repeat(count)));
         let most = usize::try_from(NODES_MAX).unwrap() - 6;
         assert!(with(most).is_ok());
@@ -742,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_at_its_bounds_fits_into_a_datagram() {
+    fn maximum_size_metadata_fits_into_a_datagram() {
         let wide = "\u{10ffff}".repeat(TEXT_CHARS_MAX);
         let list = |element: &str| -> String {
             let properties = (0..PROPERTIES_MAX)

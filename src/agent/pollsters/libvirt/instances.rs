@@ -1,7 +1,7 @@
 //! Reports the states of this node's instances, periodically and on libvirt events.
 //!
-//! Events can overtake responses, so each event triggers a new query. The last reading therefore always reflects the
-//! state after the last event.
+//! An event can arrive before the response to an earlier query, so each event triggers a new query. The last reading
+//! therefore always reflects the state after the last event.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -110,7 +110,8 @@ impl Instances {
             let definitions = self.link.ask(move |connection| {
                 let read = uuids.iter().map(|uuid| {
                     let xml = connection.xml_of(*uuid)?;
-                    // The flag only feeds a warning, so an error must not lose the definition.
+                    // The autostart flag is used only for a warning, so failing to read it must not discard the
+                    // definition.
                     let autostart = matches!(connection.autostart_of(*uuid), Ok(Some(true)));
                     Ok((*uuid, xml, autostart))
                 });
@@ -121,7 +122,7 @@ impl Instances {
                 self.round_at = self.round_at.or(self.link.retry_at);
                 return;
             };
-            // A domain without XML has vanished in the meantime.
+            // A domain has no XML if it was removed after the domains were listed.
             for (uuid, xml, autostart) in definitions {
                 if let Some(definition) = xml.and_then(|xml| read_definition(uuid, &xml)) {
                     self.inventory.set_disks(uuid, resolver.report(&definition));
@@ -209,7 +210,7 @@ impl Pollster for Instances {
         if self.round_at.is_some_and(|at| at <= clock::now()) {
             match self.round() {
                 Ok(round) => samples.extend(round),
-                // Report a failure once here; the scheduled rounds repeat it.
+                // Report only a new failure here. The scheduled rounds report it again while it lasts.
                 Err(reason) if self.failed != Some(reason) => samples.push(self.failure(reason)),
                 Err(_) => {}
             }

@@ -22,7 +22,8 @@ const REPEAT: Duration = Duration::from_secs(600);
 /// Interval at which a domain definition is re-read without a change event, because events can be lost.
 const REREAD: Duration = Duration::from_secs(600);
 
-/// How long after its latest I/O error a guest is still reported as having them: two polls at the default interval.
+/// Time for which a guest is still reported as having I/O errors after its latest error. This covers two polls at the
+/// default interval.
 const IO_ERROR_SECONDS: f64 = 60.0;
 
 /// The instances of one node.
@@ -158,7 +159,8 @@ impl Inventory {
         let names = match event {
             DomainEvent::Lifecycle(event, detail) => {
                 let (name, detail, state) = lifecycle(event, detail);
-                // A start applies pending changes, and its volumes are attached only then.
+                // Re-read the definition after a start too, because pending changes are applied and volumes are
+                // attached only at that point.
                 if matches!(name, "defined" | "started") {
                     instance.read_at = None;
                 }
@@ -198,8 +200,9 @@ impl Inventory {
         now: Instant,
         at: UtcTime,
     ) -> Vec<Sample> {
-        // Repeat early if the next round would be too late. The margin is capped: long intervals repeat everything in
-        // each round anyway, and must not cause a repeat at every event in between.
+        // Repeat a sample early if waiting for the next round would exceed `REPEAT`. The margin is capped at half of
+        // `REPEAT`. With a long polling interval, every round repeats all samples anyway, and an uncapped margin would
+        // also repeat them at every event.
         let ahead = self.interval.min(REPEAT / 2);
         let mut samples = Vec::new();
         for uuid in uuids {
@@ -417,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn instance_and_power_state_come_on_change_and_every_ten_minutes() {
+    fn instance_and_power_state_are_emitted_on_change_and_every_ten_minutes() {
         let (mut inventory, start) = (inventory(), clock::now());
         let mut reported_at = Vec::new();
         for round in 0..200 {

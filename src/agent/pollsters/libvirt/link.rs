@@ -22,8 +22,8 @@ use crate::model::FailReason;
 use crate::support::clock;
 use crate::support::metrics::metrics;
 
-/// Maximum number of threads per link: the active one and those blocked in a call. At the limit, only the reconnection
-/// attempt is skipped.
+/// Maximum number of worker threads per link, counting the active thread and those blocked in a call. At the limit, the
+/// link does not try to reconnect.
 pub const THREADS_MAX: usize = 4;
 
 /// Extra time to wait for a response after its timeout.
@@ -45,8 +45,8 @@ metrics! {
         "Threads connected to libvirt, including those blocked in a call");
 }
 
-/// A request that sends its own response. The flag allows a retry on a new connection, and the job returns false if it
-/// needs one.
+/// A libvirt request for the worker thread. The job sends its response to the caller itself. The `bool` argument allows
+/// a retry on a new connection, and the job returns false to ask for that retry.
 type Job = Box<dyn FnMut(&Result<LibvirtConnection, LibvirtFailure>, bool) -> bool + Send>;
 
 /// A client for one libvirt URI that reconnects and enforces timeouts.
@@ -55,7 +55,8 @@ pub struct LibvirtLink {
     uri: String,
     timeout: Duration,
     memory: SharedMemory,
-    /// Receives events, including those from an abandoned thread's connection while libvirt keeps it open.
+    /// The listener for libvirt events. It also receives events from the connection of an abandoned thread while that
+    /// connection stays open.
     pub(super) listener: Option<Arc<EventListener>>,
     /// The job channel of the active worker thread.
     jobs: Option<Sender<Job>>,
@@ -158,7 +159,8 @@ impl LibvirtLink {
         let limit = until.min(deadline).saturating_duration_since(clock::now());
         let mut answer = pending.answer.recv_timeout(limit);
         if matches!(answer, Err(RecvTimeoutError::Timeout)) && clock::now() >= deadline {
-            // If this process was paused rather than libvirtd, the response is about to arrive.
+            // The timeout may have expired because this process was paused, not libvirtd. In that case the response is
+            // about to arrive, so wait a little longer.
             answer = pending.answer.recv_timeout(GRACE);
         }
         let failure = match answer {
@@ -267,7 +269,8 @@ fn serve(
     };
     let (mut connection, mut has_answered) = (open(), false);
     while let Ok(mut job) = jobs.recv() {
-        // Retry on a new connection if one that worked before has closed, because libvirtd may have been restarted.
+        // If a previously working connection has closed, retry on a new connection, because libvirtd may have been
+        // restarted.
         if !job(&connection, has_answered) {
             connection = open();
             job(&connection, false);

@@ -21,7 +21,8 @@ const PMSUSPENDED: i64 = 7;
 /// The name of any unlisted code.
 const UNKNOWN: &str = "unknown";
 
-/// Space-separated reason names for each `virDomainState`, in the order of `virDomainRunningReason` and its siblings.
+/// Space-separated reason names for each `virDomainState`, in the order of `virDomainRunningReason` and the
+/// corresponding enums of the other states.
 const REASONS: [&str; 8] = [
     "unknown",
     "unknown booted migrated restored from_snapshot unpaused migration_canceled save_canceled wakeup \
@@ -89,7 +90,7 @@ const EVENTS: [EventDetail; 42] = [
 ];
 
 /// A decoded lifecycle event: its name (such as `stopped`), its detail (such as `crashed`), and the resulting state and
-/// reason. The last is `None` if the event is unknown or changes neither.
+/// reason. The third element is `None` if the event is unknown or changes neither state nor reason.
 pub type Lifecycle = (&'static str, &'static str, Option<(i64, i64)>);
 
 /// The name of a state's reason.

@@ -1,9 +1,11 @@
 //! Polls Ceilometer's instance statistics over a dedicated libvirt connection.
 //!
-//! These calls contact each guest's QEMU and block if it is frozen, so guests are queried one at a time. After
-//! [`GUEST_LIMIT`], or half of `libvirt_timeout` if less, the thread is abandoned and that guest is skipped until it
-//! responds. Each blocked call also occupies one of libvirtd's twenty workers, so polling pauses while [`THREADS_MAX`]
-//! guests are hung.
+//! These calls contact each guest's QEMU and block if it is frozen, so guests are queried one at a time. A query times
+//! out after [`GUEST_LIMIT`] or half of `libvirt_timeout`, whichever is shorter. Its thread is then abandoned, and the
+//! guest is skipped until it responds.
+//!
+//! Each blocked call also occupies one of libvirtd's twenty workers, so polling pauses while [`THREADS_MAX`] guests are
+//! hung.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,13 +20,13 @@ use super::{conversion, read_definition};
 use crate::model::{FailReason, Sample};
 use crate::support::clock;
 
-/// The pollster's name, also used in `pollster.failed`. A single guest's failure appends its UUID.
+/// The pollster's name, also used in `pollster.failed`. For a failure of a single guest, the guest's UUID is appended.
 pub const NAME: &str = "instance.statistics";
 
 /// Timeout for one guest's QEMU, which normally responds within milliseconds.
 const GUEST_LIMIT: Duration = Duration::from_secs(2);
-/// Maximum fraction of `libvirt_timeout` that one guest may use. A slower guest is abandoned before libvirtd itself
-/// would count as unresponsive, which would delay all guests.
+/// Maximum fraction of `libvirt_timeout` that the query of one guest may take. This limit expires before libvirtd
+/// itself would count as unresponsive, which would delay the queries of all guests.
 const GUEST_TIMEOUT_FRACTION: f64 = 0.5;
 /// The domain states that have a QEMU process: running, blocked, paused, shutting down, suspended by power management.
 const WITH_QEMU: [i64; 5] = [1, 2, 3, 4, 7];
@@ -74,8 +76,8 @@ impl Statistics {
         self.link.abandon();
         self.stuck.insert(uuid, pending);
         if !self.is_full() {
-            // Reconnect here, so that the next guest's timeout does not include connecting. This also shows whether
-            // libvirtd hangs rather than the guest.
+            // Reconnect now, so that the time to connect does not count against the next guest's timeout. The ping also
+            // shows whether it is libvirtd that hangs, rather than the guest.
             self.link.ask(LibvirtConnection::ping)?;
         }
         Err(FailReason::InstanceSilent)

@@ -1,4 +1,4 @@
-//! Takes each target through a probe round: route lookup, probing, and a second lookup after packet loss.
+//! Runs the steps of a probe round for each target: route lookup, probing, and a second route lookup after packet loss.
 //!
 //! Pure: no I/O and no clock.
 //!
@@ -60,8 +60,8 @@ impl<T> Attempt<T> {
     }
 }
 
-/// Probes every attempt that has a path, and stores its tally. Returns a reason if the whole round is void. `is_well`
-/// reports whether an address had no loss in its previous round.
+/// Probes every attempt that has a path, and stores its tally. Returns a reason if the round is void, meaning that all
+/// its results must be discarded. `is_well` returns whether an address had no packet loss in its previous round.
 pub fn probe<T>(
     attempts: &mut [Attempt<T>],
     is_well: impl Fn(IpAddr) -> bool,
@@ -131,8 +131,8 @@ pub fn count_probes(
     probes
 }
 
-/// Splits a target's `due` probes by result. Most labels are the names of
-/// [`GatewayStatus`](crate::model::GatewayStatus), applied to single probes instead of rounds.
+/// Counts a target's `due` scheduled probes by result label. Most labels are the names of
+/// [`GatewayStatus`](crate::model::GatewayStatus) values, applied here to single probes instead of rounds.
 fn results(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
     let responses = tally.answered + errors + tally.too_late;

@@ -154,7 +154,8 @@ fn decode(from: IpAddr, kind: SocketKind, bytes: &[u8]) -> Option<(IpAddr, u16, 
     };
     match from {
         IpAddr::V4(from) => {
-            // The destination is only copied into the result, which doesn't use it.
+            // The destination argument is a placeholder. The decoder only stores it in the packet, and nothing here
+            // reads it.
             let packet = Icmpv4Packet::decode(bytes, socket_type, from, from).ok()?;
             let (ident, seq) = (packet.get_identifier(), packet.get_sequence());
             let (target, code) = (packet.get_real_dest(), packet.get_icmp_code().0);

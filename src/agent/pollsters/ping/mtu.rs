@@ -11,8 +11,9 @@ pub(crate) const AT_ONCE: usize = 8;
 /// The size of the largest IP packet.
 pub(crate) const PACKET_BYTES_MAX: u32 = 65_535;
 
-/// Whether each target answers unfragmentable pings of this size, or ordinary pings if there is none. A late reply
-/// counts. The result is `None` where a local fault may explain a missing reply.
+/// Returns whether each target answers unfragmentable pings of `packet_bytes` bytes. With `None` as the size, sends
+/// ordinary pings. A late reply counts as an answer. A target's result is `None` if a local fault may explain its
+/// missing reply.
 pub(crate) fn answers(
     packet_bytes: Option<u32>,
     plan: Plan,

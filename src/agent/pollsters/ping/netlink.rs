@@ -111,7 +111,7 @@ pub(crate) fn read_addresses(mut datagram: &[u8], addresses: &mut Vec<KernelAddr
 fn read_address(message: &[u8]) -> Option<KernelAddress> {
     let body = body_of(message, libc::RTM_NEWADDR)?;
     let (&[_family, prefix, flags, scope], all) = (body.first_chunk()?, body.get(ADDRESS_LEN..)?);
-    // On a point-to-point link, IFA_ADDRESS is the peer's.
+    // Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS holds the peer's address.
     let local = value_of(all, libc::IFA_LOCAL).or_else(|| value_of(all, libc::IFA_ADDRESS))?;
     Some(KernelAddress {
         address: address(local)?,

@@ -25,7 +25,8 @@ pub enum PathState {
 }
 
 impl PathState {
-    /// Whether probes can be sent. They are sent even if the link is down, because a reply overrides the link state.
+    /// Whether probes can be sent. Probes are sent even if the link is reported as down, because a reply would prove
+    /// that the path works.
     pub fn can_send(self) -> bool {
         matches!(self, PathState::Usable | PathState::LinkDown)
     }

@@ -165,11 +165,12 @@ mod tests {
 
     /// Opens a real ICMP socket, and so needs root or a group within net.ipv4.ping_group_range.
     #[test]
-    fn receive_buffer_overflow_voids_the_round() {
+    fn receive_buffer_overflow_invalidates_the_probe_round() {
         if overflow_voids_the_round() == SocketKind::Raw
             && unshare(CloneFlags::CLONE_NEWNET).is_ok()
         {
-            // Root repeats it with an unprivileged socket, which reports drops differently.
+            // When running as root, repeat the test with an unprivileged socket, which reports dropped packets
+            // differently.
             let allow = "ip link set lo up && echo 0 0 >/proc/sys/net/ipv4/ping_group_range";
             let mut shell = std::process::Command::new("sh");
             assert!(shell.args(["-c", allow]).status().unwrap().success());

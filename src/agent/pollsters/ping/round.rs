@@ -23,13 +23,14 @@ use crate::model::{FailReason, GatewayStatus};
 #[deprecated(note = "renamed to `ProbeTarget`")]
 pub use self::ProbeTarget as Aim;
 
-/// Maximum timer lateness before a round is void. Beyond it the process was paused or starved of CPU, so missing
-/// replies may be a local fault.
+/// Maximum delay of a timer. A longer delay makes the round void (inconclusive): the process was paused or starved of
+/// CPU, so a local fault may explain missing replies.
 pub const LATENESS_MAX: Duration = Duration::from_millis(100);
 /// Probes sent between two socket reads: about a quarter of the capacity of the smallest default receive buffer, so
 /// that a burst's replies cannot overflow it.
 pub const BURST: usize = 64;
-/// Pause between two bursts of the same phase, so that a thousand targets don't answer at once.
+/// Pause between two bursts within a phase, so that a thousand targets don't answer at once. A phase sends one probe to
+/// every target.
 const BURST_PAUSE: Duration = Duration::from_millis(1);
 /// Maximum number of probes per round, well within the 16-bit sequence number space. A configuration that needs more is
 /// rejected.
@@ -172,8 +173,8 @@ impl ProbeRound {
         self.settle_due(Probe::Fault(fault));
     }
 
-    /// Records a reply or ICMP error and its arrival time. One that matches no probe of this round, or comes from
-    /// another address, is ignored.
+    /// Records a reply or ICMP error and its arrival time. Ignores a message that matches no probe of this round or has
+    /// the wrong address.
     pub fn heard(&mut self, reply: ProbeReply, arrived: Instant) {
         let seq = usize::from(reply.seq);
         let target = self.targets.get(seq % self.targets.len().max(1));
@@ -415,8 +416,9 @@ mod tests {
         }
     }
 
-    /// Simulates `nodes` that each probe, once a second for ten seconds, a gateway limited to 200 replies a second.
-    /// Returns the number of rounds that find the gateway lost, and the pings that it receives per second.
+    /// Simulates a gateway that is limited to 200 replies per second. Each of `nodes` nodes probes it once a second for
+    /// ten seconds. Returns the number of rounds that report the gateway as lost, and the number of pings that it
+    /// receives per second.
     fn simulate_rate_limit(nodes: u32, plan: Plan, skips_probes: bool) -> (usize, usize) {
         let (start, second, tick) = (clock::now(), MS * 1000, MS * 5);
         let (mut lost, mut pings, mut answered) = (0, 0, [0; 12]);
@@ -480,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn timeout_is_judged_by_arrival_time() {
+    fn reply_that_arrives_after_the_timeout_counts_as_too_late() {
         let start = clock::now();
         let mut round = ProbeRound::new(PLAN, vec![target(1)], start);
         let sent = send_all(&mut round);
@@ -545,7 +547,7 @@ mod tests {
     }
 
     #[test]
-    fn late_timers_are_noticed_from_100_ms_on() {
+    fn timer_delay_above_100_ms_marks_the_round_as_late() {
         let start = clock::now();
         let mut round = ProbeRound::new(PLAN, vec![target(1)], start);
         round.woke(start, start + LATENESS_MAX);
@@ -579,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thousand_targets_are_spread_within_their_phase() {
+    fn probes_of_1000_targets_are_sent_within_20_ms_of_their_schedule() {
         let start = clock::now();
         let targets: Vec<ProbeTarget> = (0..1000).map(|_| target(1)).collect();
         let mut round = ProbeRound::new(PLAN, targets, start);

@@ -143,7 +143,8 @@ impl Routes {
         Some((route.hops.first()?.interface, source.or(route.from)?))
     }
 
-    /// Every address of this host. Fails with `Interrupted` if they changed meanwhile.
+    /// Returns every address of this host. Fails with `Interrupted` if the addresses changed while they were being
+    /// listed.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<KernelAddress>> {
         self.socket.send(&netlink::ask_addresses())?;
         let mut addresses = Vec::new();

@@ -31,7 +31,8 @@ use crate::support::log::now_and_then;
 pub const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
 /// Size of the read buffer. An ICMP error quotes at most the packet that caused it, and probes are small.
 const PACKET_MAX: usize = 1500;
-/// Maximum send attempts that may fail with errors of earlier probes before the error is attributed to this probe.
+/// Maximum number of attempts to send one probe. A send can fail with the pending error of an earlier probe, and is
+/// then retried. After this many attempts, the error is attributed to the current probe.
 const SEND_TRIES_MAX: usize = 32;
 /// Maximum packets read per drain, so that a flood cannot delay the timers. The rest stay in the buffer for the next
 /// drain.
@@ -120,8 +121,8 @@ impl IcmpSocket {
                 return Ok(());
             };
             tries += 1;
-            // An earlier probe's error is returned by the next socket call, which also clears it. The error queue
-            // attributes it to the right probe, so simply retry here.
+            // The next call on a socket returns and clears the pending error of an earlier probe. The error queue still
+            // attributes that error to the right probe, so just retry the send.
             let may_be_stale = errno == Errno::EINTR || self.has_queued_error();
             if tries == SEND_TRIES_MAX || !may_be_stale {
                 return Err(fault_of(errno));
@@ -241,7 +242,8 @@ impl IcmpSocket {
             _ => icmp::error_of(self.family, error.ee_type, error.ee_code),
         });
         let seq = icmp::sequence_of_request(request);
-        // A raw socket's queue has the errors of all pings on this host, and its own errors also arrive as packets.
+        // Use the error queue only on a datagram socket. A raw socket's queue holds the errors of all pings on this
+        // host, and a raw socket also receives its own errors as packets.
         if self.kind == SocketKind::Datagram
             && let (Some(address), Some(seq), Some(_)) = (target, seq, error)
         {
@@ -280,8 +282,9 @@ impl IcmpSocket {
 
 /// Keeps kernel receive timestamps enabled by holding one permanent socket, which is unbound and needs no privilege.
 ///
-/// The kernel timestamps arrivals only while some socket requests it, and starts with a delay; earlier packets are
-/// stamped when read. The per-round sockets would hit that delay every time.
+/// The kernel timestamps arriving packets only while some socket requests timestamps, and enabling them takes a moment.
+/// Packets that arrive before then get the time at which they are read. Without a permanent socket, this would happen
+/// in every round, because each round opens new sockets.
 fn keep_timestamps() {
     static KEPT: OnceLock<nix::Result<OwnedFd>> = OnceLock::new();
     KEPT.get_or_init(|| {
@@ -297,8 +300,8 @@ pub(crate) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
 
-/// Converts a kernel receive timestamp to the monotonic clock. A packet must have arrived after the previous read; if a
-/// wall clock step suggests otherwise, the current time is used.
+/// Converts a kernel receive timestamp to the monotonic clock. A packet must have arrived between the previous read and
+/// now. A timestamp outside that range indicates a wall clock step, and is replaced by the current time.
 fn arrival(last_read: Instant, stamp: Option<Duration>) -> Instant {
     let now = clock::now();
     let age = stamp.and_then(|stamp| clock::wall().checked_sub(stamp));
@@ -387,7 +390,7 @@ fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
     // `errors_end` is the first ICMP type after the error types.
     let (first, errors_end) = match family {
         Family::V4 => (Some((X_IS_IP_HEADER, 0, 0, 0)), 13),
-        // No IP header comes with the packet, and X is 0.
+        // IPv6 packets are delivered without their IP header, so the BPF index register X stays 0.
         Family::V6 => (None, 128),
     };
     let steps = [

@@ -16,7 +16,7 @@ const RATIO_EPSILON: f64 = 1e-9;
 /// A conclusive probe result for one target.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PingResult {
-    /// The status that makes the target up or down.
+    /// The probe status, which determines whether the target is up or down.
     pub status: GatewayStatus,
     /// Lost probes divided by sent probes.
     pub loss_ratio: f64,

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use crate::model::{Metadata, MeterType, Volume};
 
-/// Maximum number of samples per run; further ones are rejected and counted. The output size limit alone would allow
-/// more.
+/// Maximum number of samples per run. Additional samples are rejected and counted. The limit on output size alone would
+/// allow more samples than this.
 pub(super) const ITEMS_MAX: usize = 1000;
 /// Maximum length of a meter name, as limited by the database. An item with a longer name is rejected.
 pub(super) const METER_CHARS_MAX: usize = 255;

@@ -250,7 +250,8 @@ mod tests {
         }
     }
 
-    /// A valid sample in which one part has a random length, often beyond its limit.
+    /// Generates a valid sample and then gives one of its fields a random length, which often exceeds that field's
+    /// limit.
     fn stretched_sample() -> impl Strategy<Value = String> {
         let parts = vec!["wear", "%", "sda", "model", "X25", "volume"];
         (

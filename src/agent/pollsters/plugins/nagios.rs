@@ -11,7 +11,8 @@ use crate::model::{MeterType, Value, Volume, metadata};
 /// Status names, indexed by exit code.
 const STATUS: [&str; 4] = ["ok", "warning", "critical", "unknown"];
 
-/// Maximum length of a number in performance data. Any further digits are parsed as an invalid unit.
+/// Maximum length of a number in performance data. Any additional digits are parsed as the unit, which makes the value
+/// invalid.
 const DIGITS_MAX: usize = 64;
 
 /// Parses the exit status and output of one run of plug-in `name`.
@@ -171,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_is_the_first_sample() {
+    fn exit_status_is_reported_as_the_first_sample() {
         for (status, word) in [(0, "ok"), (1, "warning"), (2, "critical"), (3, "unknown")] {
             let found = read("p", status, b"TEXT - whatever");
             let [item] = &found.items[..] else {

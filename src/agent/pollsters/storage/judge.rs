@@ -2,9 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! A local fault or configuration error must not look like a storage outage, or a healthy node is fenced. A real outage
-//! must not look like a local fault, or a failed node keeps running. So 0 requires that the gateway has answered this
-//! node before, and 1 requires a reply over a route as direct as the best one seen. See docs/reference/evidence.md.
+//! A local fault or configuration error must not look like a storage outage, or a healthy node would be fenced. A real
+//! outage must not look like a local fault, or a failed node would keep running.
+//!
+//! A gateway is therefore reported as lost (0) only if it has answered this node before. It is reported as up (1) only
+//! if it replies over a route as direct as the best route seen so far. See docs/reference/evidence.md.
 
 use std::net::IpAddr;
 
@@ -30,9 +32,11 @@ pub struct GatewayVerdict {
     pub has_answered: bool,
 }
 
-/// Evaluates the `count` probes over one route: up if lost/sent is at most `accepted_loss`. `tally` is `None` if there
-/// was no path to send on. If any probe was lost, `path` was rechecked after probing. `best` is the most direct route
-/// over which the address has ever answered.
+/// Evaluates the `count` probes sent over one route. The address is up if the ratio of lost to sent probes is at most
+/// `accepted_loss`.
+///
+/// `tally` is `None` if there was no route for sending the probes. If any probe was lost, `path` holds the state after
+/// probing. `best` is the most direct route over which the address has ever answered.
 pub fn route(
     path: &LocalPath,
     tally: Option<&ProbeTally>,
@@ -59,9 +63,11 @@ pub fn route(
     }
 }
 
-/// Combines the verdicts of an address that was probed both with and without `storage_interface`. A reply without it
-/// overrides a loss, and a local fault without it makes the loss inconclusive. Otherwise the verdict with the interface
-/// stands.
+/// Combines the verdicts of an address that was probed twice: through `storage_interface`, and through the interface
+/// that the kernel chose.
+///
+/// The first verdict is used, unless it is not up and the second probe got a reply. If the first verdict is a loss and
+/// the second probe had a local fault, the result is inconclusive.
 pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> PingVerdict {
     match (by_interface, without) {
         (Ok(result), _) if result.is_up() => by_interface,
@@ -71,8 +77,12 @@ pub fn without_interface(by_interface: PingVerdict, without: PingVerdict) -> Pin
     }
 }
 
-/// Selects the address that represents a gateway. In order of preference: one that is up; one that answered before and
-/// is unknown; one that answered before and is lost; the first.
+/// Selects the address whose verdict represents the gateway. In order of preference:
+///
+/// 1. an address that is up,
+/// 2. an address that has answered before and whose state is unknown,
+/// 3. an address that has answered before and is lost,
+/// 4. the first address.
 pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
     addresses.iter().min_by_key(|judged| match judged.verdict {
         Ok(result) if result.is_up() => 0,
@@ -83,8 +93,8 @@ pub fn speaker(addresses: &[GatewayVerdict]) -> Option<&GatewayVerdict> {
 }
 
 /// Returns the storage verdict: true if enough gateways are up for `quorum`, false if too many are down to reach it,
-/// and otherwise `None`. A gateway without a reading counts as neither. One that has never answered is excluded
-/// entirely, because its address may be mistyped.
+/// and otherwise `None`. A gateway without a reading counts as neither up nor down. A gateway that has never answered
+/// is excluded from the quorum, because its address may be mistyped.
 pub fn storage(gateways: &[GatewayVerdict], quorum: Quorum) -> Option<bool> {
     let known = gateways.iter().filter(|gateway| gateway.has_answered);
     let n = known.clone().count();
@@ -161,8 +171,8 @@ mod tests {
         })
     }
 
-    /// Returns the status for two gateways: one that has so far been on-link in the storage network, and one that has
-    /// never answered.
+    /// Returns the status that these probe results give for two gateways. The first gateway has previously answered
+    /// on-link in the storage network, and the second has never answered.
     fn statuses(
         tally: Option<ProbeTally>,
         path: PathState,
@@ -422,7 +432,7 @@ mod tests {
     };
 
     #[test]
-    fn probe_without_the_interface_can_only_override_a_loss() {
+    fn probe_without_storage_interface_never_turns_an_up_gateway_down() {
         let blocked = Err(OutputBlocked);
         for (by_interface, without, expected) in [
             (UP.verdict, DOWN.verdict, UP.verdict),
@@ -436,7 +446,7 @@ mod tests {
     }
 
     #[test]
-    fn named_gateway_is_lost_only_if_all_known_addresses_are() {
+    fn gateway_with_several_addresses_is_lost_only_if_all_known_ones_are_lost() {
         for (addresses, expected) in [
             (vec![DOWN, UP], Some(UP)),
             (vec![NEVER, UP], Some(UP)),
@@ -450,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn quorum_is_three_valued_and_ignores_never_seen_gateways() {
+    fn quorum_is_met_missed_or_unknown_and_ignores_gateways_that_never_answered() {
         use Quorum::{All, Any, AtLeast, Majority};
         for (gateways, quorum, expected) in [
             (vec![UP, DOWN], Any, Some(true)),

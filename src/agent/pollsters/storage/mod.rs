@@ -3,9 +3,9 @@
 //! Each round probes all gateways concurrently. It also yields three meters per gateway, and `pollster.failed` for
 //! inconclusive results.
 //!
-//! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates the
-//! results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` adds the services, which speak a [`protocol`], and the
-//! paths, which `io_probe` reads.
+//! [`names`] resolves gateway names, [`round`] selects the routes, [`ping`](super::ping) probes, [`judge`] evaluates
+//! the results and [`storage_memory`](super::storage_memory) holds the persistent state. `probes` runs the service
+//! probes (see [`protocol`]) and the path probes (see `io_probe`).
 
 pub(crate) mod io_probe;
 pub mod judge;
@@ -118,8 +118,8 @@ impl StoragePollster {
         judge::storage(gateways, quorum).ok_or_else(|| judge::why_no_verdict(gateways))
     }
 
-    /// Returns how long after its start a round may wait for service and path probes: no longer than unanswered pings
-    /// take, and less than the interval.
+    /// Returns how long a round may wait for service and path probes, measured from the start of the round. The limit
+    /// is the time that unanswered pings take, capped at 80 % of the polling interval.
     fn wait_limit(&self) -> Duration {
         let gaps = u32::from(self.plan.count.saturating_sub(1));
         (self.plan.spacing * gaps + self.plan.timeout).min(self.interval * 4 / 5)
@@ -141,7 +141,8 @@ impl StoragePollster {
         sample
     }
 
-    /// Like a gateway's samples, with the error and without a loss ratio.
+    /// Builds the samples of a service or path probe. They are the same as a gateway's samples, but include the error
+    /// and omit the loss ratio.
     fn probe_samples(&self, probe: &ProbeReport, at: UtcTime) -> Vec<Sample> {
         let mut samples = self.gateway_samples(&probe.name, &probe.result, at);
         samples.retain(|sample| !probe.is_pending && sample.meter != meters::GATEWAY_LOSS_RATIO);
@@ -243,8 +244,8 @@ impl Network for LocalNetwork<'_> {
     fn path(&mut self, target: IpAddr, interface: Option<&str>) -> Result<LocalPath, FailReason> {
         let to_reason = |error: io::Error| reason_of(&error);
         let mut routes = Routes::open().map_err(to_reason)?;
-        // An isolated node may have taken over the address, and would answer its own pings. Loopback addresses are
-        // allowed for single-machine trials.
+        // Reject the node's own addresses: an isolated node may have taken over the gateway's address, and would then
+        // answer its own pings. Loopback addresses are allowed for trials on a single machine.
         if !target.is_loopback() && routes.is_ours(target).map_err(to_reason)? {
             return Err(FailReason::OwnAddress);
         }

@@ -23,14 +23,14 @@ pub(crate) const NAME: &str = "storage_gateway.mtu";
 /// How often the gateways are probed.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
 
-/// One attempt. It ends at the first reply, so a healthy gateway gets one ping per poll.
+/// The ping parameters of one attempt. An attempt ends at the first reply, so a healthy gateway gets one ping per poll.
 const PLAN: Plan = Plan {
     count: 5,
     spacing: Duration::from_millis(100),
     timeout: Duration::from_millis(400),
     enough: 1,
 };
-/// Consecutive failed attempts before a reading of 0.
+/// Number of consecutive failed attempts after which the MTU check reports failure (a reading of 0).
 const ATTEMPTS: usize = 3;
 
 /// Probes the gateways with full-size packets.
@@ -67,7 +67,8 @@ impl MtuPollster {
         })
     }
 
-    /// Whether full-size packets reach each of these targets, which have the same MTU. Inconclusive ones are omitted.
+    /// Checks whether full-size packets reach each of these targets, which all have the same MTU. Targets with an
+    /// inconclusive result are omitted.
     fn check<'t, 'a>(&self, mut suspects: Vec<&'t Target<'a>>) -> Vec<(&'t Target<'a>, bool)> {
         let mtu = suspects.first().map(|target| target.mtu);
         let mut results = Vec::new();
@@ -80,7 +81,8 @@ impl MtuPollster {
             let answered = small.filter(|(_, answer)| *answer == Some(true));
             suspects = answered.map(|(target, _)| target).collect();
         }
-        // A router's "packet too big" lowers the route's MTU, which is no fault: the next poll uses the new one.
+        // Skip targets whose route has changed. An ICMP "packet too big" message from a router lowers the route's MTU.
+        // That is not a fault, and the next poll uses the new MTU.
         suspects.retain(|old| {
             let new = self.target(old.gateway, old.probe.address);
             new.is_some_and(|new| (new.mtu, new.probe) == (old.mtu, old.probe))

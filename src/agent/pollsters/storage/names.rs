@@ -32,7 +32,7 @@ pub fn names_in(configured: &[String]) -> Vec<String> {
         .collect()
 }
 
-/// The host name or address of a gateway or service, without brackets. A path has none.
+/// Returns the host name or address of a gateway or service, without brackets. Returns `None` for a storage path.
 pub(crate) fn host_of(entry: &str) -> Option<&str> {
     Some(storage_probe::server(entry)?.trim_matches(['[', ']']))
 }

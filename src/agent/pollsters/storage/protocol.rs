@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! Each exchange needs no credentials and changes nothing on the server. A refusal in the protocol's own terms, such as
-//! a demand for authentication, is a valid reply: only a running server can send it.
+//! Each exchange needs no credentials and changes nothing on the server. A protocol-level refusal, such as a demand for
+//! authentication, counts as a valid reply, because only a running server can send it.
 
 /// Maximum bytes read from a server. An iSCSI login response has at most 8 KiB of text; a longer reply is invalid.
 pub const REPLY_BYTES_MAX: usize = 16 * 1024;
@@ -14,11 +14,11 @@ const RPC_LAST_FRAGMENT: u32 = 1 << 31;
 const ISCSI_HEADER_BYTES: usize = 48;
 const ISCSI_LOGIN_KEYS: &[u8] = b"InitiatorName=iqn.2010-10.org.openstack:ceilometer-ha\0\
     SessionType=Discovery\0HeaderDigest=None\0DataDigest=None\0";
-/// The transit bit, from operational negotiation to the full feature phase.
+/// Login flags that request a transition from the operational negotiation stage to the full feature phase.
 const ISCSI_LOGIN_FLAGS: u8 = 0x87;
 
 const CEPH_V1_BANNER: &[u8] = b"ceph v027";
-/// The server's and the client's address follow a msgr1 banner.
+/// Size of the server and client addresses that follow a msgr1 banner.
 const CEPH_V1_ADDRESS_BYTES: usize = 2 * 136;
 const CEPH_V2_BANNER: &[u8] = b"ceph v2\n";
 
@@ -75,7 +75,8 @@ impl Protocol {
     }
 }
 
-/// A valid reply, once all of its `length` bytes have arrived. Closing with unread data would reset the connection.
+/// Returns a valid reply once all of its `length` bytes have arrived. The whole reply must be read, because closing a
+/// socket with unread data resets the connection.
 fn complete(bytes: &[u8], length: usize, logout: Option<Vec<u8>>) -> Option<Reply> {
     if length > REPLY_BYTES_MAX {
         return Some(Reply::Invalid);
@@ -119,7 +120,7 @@ fn rpc_reply(token: u32, bytes: &[u8]) -> Option<Reply> {
     Some(if is_valid { valid } else { Reply::Invalid })
 }
 
-/// A PDU from the first eight words of its header, and its data.
+/// Builds an iSCSI PDU from the first eight words of its header and its data segment.
 fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
     let mut pdu: Vec<u8> = fields.into_iter().flat_map(u32::to_be_bytes).collect();
     pdu.resize(ISCSI_HEADER_BYTES, 0);
@@ -131,7 +132,8 @@ fn iscsi_pdu(fields: [u32; 8], data: &[u8]) -> Vec<u8> {
 fn iscsi_login(token: u32) -> Vec<u8> {
     let opcode = u32::from_be_bytes([0x43, ISCSI_LOGIN_FLAGS, 0, 0]);
     let length = u32::try_from(ISCSI_LOGIN_KEYS.len()).unwrap_or_default();
-    // All nodes share the initiator name. A random ISID keeps one login from replacing another's session.
+    // All nodes use the same initiator name. A random session ID (ISID) prevents one node's login from replacing
+    // another node's session.
     let isid = [0x8000_0000 | (token >> 16), token << 16];
     let fields = [opcode, length, isid[0], isid[1], token, 0, 1, 0];
     iscsi_pdu(fields, ISCSI_LOGIN_KEYS)
@@ -165,7 +167,7 @@ mod tests {
         words.iter().flat_map(|word| word.to_be_bytes()).collect()
     }
 
-    /// Parses a reply, after checking that no prefix of a valid one is decided early.
+    /// Parses a reply. For a valid reply, also asserts that every shorter prefix is parsed as incomplete.
     fn parse(protocol: Protocol, bytes: &[u8]) -> Reply {
         let reply = protocol.reply(TOKEN, bytes);
         for end in (0..bytes.len()).filter(|_| reply != Reply::Invalid) {
@@ -175,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn rpc_replies_count_unless_the_server_lacks_nfs() {
+    fn rpc_reply_is_valid_unless_it_is_malformed_or_the_server_lacks_nfs() {
         for (body, expected) in [
             (&[TOKEN, 1, 0, 0, 0, 0][..], VALID),
             (&[TOKEN, 1, 0, 0, 4, 9, 0], VALID),
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ceph_banners_are_read_to_their_end() {
+    fn ceph_msgr1_and_msgr2_banners_are_read_completely() {
         let v2 = [CEPH_V2_BANNER, &[16, 0], &[0; 16]].concat();
         let v1 = [CEPH_V1_BANNER, &[0; CEPH_V1_ADDRESS_BYTES]].concat();
         assert_eq!(parse(Protocol::Ceph, &v2), VALID);
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn echoes_and_other_protocols_are_invalid() {
+    fn echoed_requests_and_replies_in_other_protocols_are_invalid() {
         for protocol in [Protocol::Ceph, Protocol::Nfs, Protocol::Iscsi] {
             for other in [&b"SSH-2.0-OpenSSH_9.2\r\n"[..], b"HTTP/1.1 400 Bad Request"] {
                 assert_eq!(parse(protocol, other), Reply::Invalid, "{protocol:?}");

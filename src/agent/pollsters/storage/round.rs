@@ -109,8 +109,9 @@ impl Rounds {
         attempts
     }
 
-    /// Returns the kernel's own choice of path if it uses another interface than `storage_interface` and is as good as
-    /// the best route. That happens when the interface was renamed or added to a bond.
+    /// Returns the path that the kernel would choose without `storage_interface`. Returns `None` unless that path uses
+    /// a different interface and is at least as direct as the best route. Such a path exists after the configured
+    /// interface was renamed or added to a bond.
     fn without_interface(
         &self,
         address: IpAddr,
@@ -131,8 +132,8 @@ impl Rounds {
         self.memory.best_route(&key)
     }
 
-    /// Infers the best route of a gateway for which a format 1 state file names only the interface. It is used until
-    /// the gateway next answers, so that an outage during the upgrade is still reported.
+    /// Infers a gateway's best route from a state file in format 1, which recorded only the interface name. The
+    /// inferred route is used until the gateway next answers, so that an outage during the upgrade is still reported.
     fn legacy_route(&self, address: IpAddr, network: &mut impl Network) -> Option<BestRoute> {
         let interface = self.memory.legacy_interface(address)?;
         let configured = self.settings.storage_interface.as_ref();
@@ -143,11 +144,12 @@ impl Rounds {
         let no_subnet = SourceNetwork::of(Ipv4Addr::UNSPECIFIED.into(), 32);
         let (directness, subnet) = match (path.route, path.state) {
             (Some(route), _) => (route.directness, network.subnet_of(route.from)),
-            // The pinned interface may have been renamed, and its subnet is not known.
+            // The configured interface may have been renamed, and its subnet is unknown.
             (None, PathState::NoInterface) if configured.is_some() => return None,
-            // Renamed or removed: a reply over a default route is inconclusive.
+            // The interface was renamed or removed. With this value, a reply over a default route is inconclusive.
             (None, PathState::NoInterface) => (Directness::DefaultRoute, no_subnet),
-            // Down: a reply over a default route is a detour.
+            // The interface is down. With this value, a reply over a default route counts as arriving through another
+            // network.
             (None, _) => (Directness::OwnRoute, no_subnet),
         };
         Some(BestRoute { directness, subnet })
@@ -182,7 +184,7 @@ impl Rounds {
         }
     }
 
-    /// Evaluates an address, and records its route if that is the most direct one over which it has answered.
+    /// Evaluates an address. If it answered over a more direct route than ever before, saves that route.
     fn address(
         &self,
         by_settings: &Attempt<GatewayRoute>,

@@ -1,6 +1,7 @@
 //! Tests the storage pollster on a simulated node with a storage and a management network.
 //!
-//! One gateway is on the storage subnet and one behind a router. The management network can offer a detour to both.
+//! One gateway is on the storage subnet, and the other is behind a router. The management network can provide an
+//! indirect route to both gateways.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -203,8 +204,8 @@ struct Agent {
     interface: Option<&'static str>,
     memory: SharedMemory,
     rounds: Rounds,
-    /// For each gateway and `storage_interface`: true if the gateway has answered over the storage network, false if
-    /// only over the detour.
+    /// The gateways that have answered, keyed by gateway and `storage_interface`. The value is true if the gateway has
+    /// answered over the storage network, and false if it has answered only over the management network.
     seen: BTreeMap<(usize, Option<&'static str>), bool>,
 }
 
@@ -350,8 +351,8 @@ fn any_step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    /// A gateway is never 0 while it answers over a route as direct as before, and never 1 while it does not. No real
-    /// loss is reported as unknown.
+    /// A gateway is never reported as lost (0) while it answers over a route as direct as before, and is never reported
+    /// as up (1) otherwise. A real loss is never reported as unknown.
     #[test]
     fn random_network_changes_cause_no_false_storage_verdict(
         steps in proptest::collection::vec(any_step(), 1..60),

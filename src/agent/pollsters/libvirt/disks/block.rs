@@ -1,6 +1,7 @@
 //! Traces a block device through sysfs to the disks or remote targets behind it.
 //!
-//! The agent's sandbox hides the device nodes and udev's links, so their names are interpreted instead.
+//! The agent's sandbox hides the device nodes and udev's symlinks, so this module derives the device from the path name
+//! instead.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ const LAYERS_MAX: usize = 8;
 /// The block devices in sysfs.
 pub(super) struct BlockDevices {
     sys: PathBuf,
-    /// Kernel names by the last part of udev's links.
+    /// Maps the file name of each udev symlink to the kernel's device name.
     aliases: OnceCell<BTreeMap<String, String>>,
 }
 
@@ -37,7 +38,7 @@ impl BlockDevices {
         let parts: Vec<&str> = path.split('/').collect();
         let alias = |alias: &str| self.aliases().get(alias).cloned();
         let name = match parts[..] {
-            // ip-PORTAL-iscsi-IQN-lun-N, perhaps after a PCI address
+            // The link name is `ip-PORTAL-iscsi-IQN-lun-N`, optionally preceded by a PCI address.
             ["", "dev", "disk", "by-path", link] => {
                 let rest = link.split_once("-iscsi-").map(|(_, rest)| rest);
                 match rest.and_then(|rest| rest.rsplit_once("-lun-")) {
@@ -46,7 +47,7 @@ impl BlockDevices {
                 }
             }
             ["", "dev", "rbd", pool, _, ..] => return vec![Backing::Rbd(pool.to_owned())],
-            // The link of an encrypted volume spells the device's path with `+` for `/`.
+            // For an encrypted volume, the link name contains the device path, with each `/` replaced by `+`.
             ["", "dev", "disk", "by-id", link] => match link.strip_prefix("os-brick+") {
                 Some(device) => return self.by_path(&format!("/{}", device.replace('+', "/"))),
                 None => alias(link),
@@ -93,7 +94,8 @@ impl BlockDevices {
         }
         let name = name_of(&device);
         let lower = entries(&device.join("slaves"));
-        // DRBD has a lower device too, but replicates it.
+        // Follow only device-mapper and RAID devices. DRBD also has an underlying device, but replicates it to other
+        // hosts.
         if !lower.is_empty() && (name.starts_with("dm-") || name.starts_with("md")) {
             return lower.iter().flat_map(|it| self.trace(it, left)).collect();
         }

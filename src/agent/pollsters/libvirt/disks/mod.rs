@@ -19,11 +19,12 @@ pub(super) use self::nova_storage::HostStorage;
 use super::domain::{DiskSource, Domain};
 use crate::agent::pollsters::mounts::Mount;
 
-/// Maximum size of one instance's list, so that its state fits a small datagram. An `unknown` entry replaces the rest.
+/// Maximum size in bytes of one instance's storage list, so that its state reading fits into a small datagram. Entries
+/// beyond the limit are replaced by one `unknown` entry.
 const LIST_BYTES_MAX: usize = 320;
 /// Maximum number of symbolic links to follow in one path.
 const LINKS_MAX: usize = 8;
-/// Where Nova mounts volumes, and only while they are in use.
+/// The directory in which Nova mounts volumes. They are mounted only while in use.
 const NOVA_MOUNTS: &str = "/var/lib/nova/mnt";
 
 /// The backing storage of a disk.
@@ -68,8 +69,8 @@ pub(crate) fn of_device(number: &str) -> Vec<String> {
     backings.iter().map(Backing::text).collect()
 }
 
-/// Returns the backing storage of these domains' disks, each with the `HOST[:PORT]` of the servers that the domains
-/// name.
+/// Returns the backing storage of these domains' disks. Each entry maps to the `HOST[:PORT]` of its servers, as given
+/// in the domain XML.
 pub(crate) fn with_servers(domains: &[Domain]) -> BTreeMap<String, BTreeSet<String>> {
     let resolver = Resolver::new();
     let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
@@ -100,7 +101,7 @@ pub(super) struct DiskReport {
     pub(super) rbd_monitors: Vec<String>,
     /// Locations of the disks that an evacuation rebuilds unless the new host can access them.
     pub(super) nova_storage: Vec<String>,
-    /// Locations of only those disks that Nova created, which show where it keeps disks on this host.
+    /// Locations of the disks that Nova itself created. They show where Nova stores disks on this host.
     pub(super) host_storage: Vec<String>,
 }
 
@@ -145,7 +146,7 @@ impl Resolver {
         }
     }
 
-    /// The distinct backings of these disks, sorted, without that of a local swap disk.
+    /// Returns the backing storage of these disks, sorted and deduplicated. Local swap disks are omitted.
     fn describe(&self, disks: &[DiskSource]) -> Vec<String> {
         let backings = disks.iter().flat_map(|disk| {
             let backings = self.resolve(disk).into_iter();
@@ -174,15 +175,16 @@ impl Resolver {
         }
     }
 
-    /// The path after following the links on local disks. None if it seems local but does not exist: libvirt may run in
-    /// a container, where the same path means something else.
+    /// Resolves the symlinks in `path`, following only links that are on local disks. Returns `None` if the path
+    /// appears to be local but does not exist. libvirt may run in a container, where the same path refers to a
+    /// different file.
     fn locate(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
         let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
         let mut components = path.components();
         while let Some(component) = components.next() {
             if component == Component::ParentDir {
-                // The part already walked has no links.
+                // The prefix resolved so far contains no symlinks, so `..` refers to its parent directory.
                 let parent = walked.parent().unwrap_or(&walked);
                 return self.locate(&parent.join(components), links_left);
             }

@@ -1,4 +1,4 @@
-//! Reads from nova-compute's configuration where it keeps the disks that are not volumes.
+//! Reads nova-compute's configuration to find where Nova stores instance disks other than Cinder volumes.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -29,7 +29,8 @@ pub(super) enum ImageBackend {
 }
 
 impl NovaConfig {
-    /// Reads Nova's configuration files or, since few users may read them, the excerpt that the systemd unit creates.
+    /// Reads Nova's configuration files. Few users may read them, so this falls back to an excerpt that the systemd
+    /// unit creates.
     pub(in crate::agent::pollsters::libvirt) fn read() -> Option<Self> {
         let excerpt = env::var_os("RUNTIME_DIRECTORY").map(|it| Path::new(&it).join("nova.conf"));
         Self::read_from(Path::new("/etc/nova"), excerpt.as_deref())
@@ -72,7 +73,8 @@ fn value<'a>(entries: &'a [Entry], section: &str, key: &str) -> Option<&'a str> 
     value.filter(|value| !value.is_empty())
 }
 
-/// The files that nova-compute reads, in its order. Fails if one is unreadable, since it might override the others.
+/// Concatenates the configuration files in the order in which nova-compute reads them. Fails if any file is unreadable,
+/// because it might override the other files.
 fn read_all(directory: &Path) -> io::Result<String> {
     let mut further = Vec::new();
     for entry in existing(fs::read_dir(directory.join("nova.conf.d")))?

@@ -1,4 +1,5 @@
-//! Names the places where Nova keeps the disks that are not volumes, so that two hosts can be compared.
+//! Identifies where Nova stores instance disks other than Cinder volumes, so that the locations on two hosts can be
+//! compared.
 //!
 //! An evacuation keeps such a disk only if the new host has the same RBD pool or the same shared directory.
 
@@ -19,8 +20,8 @@ pub(in crate::agent::pollsters::libvirt) struct HostStorage {
 }
 
 impl Resolver {
-    /// Determines where Nova keeps disks on this host. Existing guest disks take precedence; Nova's configuration is
-    /// the fallback on a host without any.
+    /// Determines where Nova stores disks on this host. Uses the locations of existing guest disks, or Nova's
+    /// configuration if the host has no guest disks.
     pub(in crate::agent::pollsters::libvirt) fn host_storage<'a>(
         &self,
         of_guests: impl Iterator<Item = &'a String>,
@@ -70,7 +71,8 @@ impl Resolver {
     }
 }
 
-/// A file system or a logical volume belongs to one host, even if it is on a LUN or a mapped image.
+/// Formats the backing storage as local. A file system or logical volume belongs to a single host, even if it is on a
+/// LUN or a mapped RBD image.
 fn unshared(backing: &Backing) -> String {
     match backing {
         Backing::Local(_) | Backing::Unknown(_) => backing.text(),

@@ -1,20 +1,24 @@
-//! Names the Ceph clusters of an instance's RBD disks by their monitors, since pool names are not unique.
+//! Identifies the Ceph clusters of an instance's RBD disks by their monitor addresses, because pool names are not
+//! unique.
 
 use std::collections::BTreeSet;
 
 use super::{Backing, Resolver};
 use crate::agent::pollsters::libvirt::domain::DiskSource;
 
-/// Maximum size of one instance's list, so that its state fits a small datagram. A longer list becomes `unknown`.
+/// Maximum size in bytes of one instance's monitor list, so that its state reading fits into a small datagram. A longer
+/// list is replaced by `unknown`.
 const LIST_BYTES_MAX: usize = 200;
 
-/// Maximum number of monitors listed per disk. One that is still in the cluster is enough to identify it.
+/// Maximum number of monitors listed per disk. A single monitor that still belongs to the cluster is enough to identify
+/// the cluster.
 const MONITORS_MAX: usize = 3;
 
 const UNKNOWN: &str = "unknown";
 
 impl Resolver {
-    /// Returns one entry for each distinct list of monitors, sorted. A kernel-mapped disk names no monitors.
+    /// Returns one entry for each distinct list of monitors, sorted. A kernel-mapped disk has no monitors in the domain
+    /// XML and yields `unknown`.
     pub(super) fn rbd_monitors(&self, disks: &[DiskSource]) -> Vec<String> {
         let is_rbd = |disk: &&DiskSource| {
             let mut backings = self.resolve(disk).into_iter();
@@ -70,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_that_is_too_long_is_unknown() {
+    fn oversized_monitor_list_is_reported_as_unknown() {
         let sources = (0..30).map(|n| source("rbd", &[&format!("name='10.0.0.{n}'")]));
         assert_eq!(monitors(&Vec::from_iter(sources)), ["unknown"]);
     }

@@ -110,7 +110,7 @@ impl Host {
         self.resolver().report(&with_devices(disks))
     }
 
-    /// The list for a domain with these `<disk>` elements.
+    /// Returns the backing storage list of a domain with these `<disk>` elements.
     fn describe(&self, disks: &str) -> Vec<String> {
         self.report(disks).disks
     }
@@ -129,7 +129,7 @@ fn files_are_local_only_if_found_on_a_local_disk() {
     host.link("to-nfs", "nfs/instances");
     host.link("to-local", "local");
     host.link("loop", "loop");
-    // A link that would be followed if the mount were accessed.
+    // The resolver must not access the NFS mount. If it did, it would follow this link and report a local disk.
     host.link("nfs/instances", "local");
     for (path, expected) in [
         ("local/disk", "local:sda"),
@@ -184,7 +184,7 @@ fn block_devices_are_traced_to_their_disks_or_targets() {
 }
 
 #[test]
-fn network_disks_are_listed_once_without_read_only_media() {
+fn network_disk_list_omits_duplicates_and_read_only_media() {
     let disks = "
         <disk type='network'><auth username='nova'/><source protocol='rbd' name='vms/a_disk'/></disk>
         <disk type='network'><source protocol='rbd' name='vms/a_disk.eph0'/></disk>

@@ -32,8 +32,8 @@ pub(super) fn start_event_loop() -> Result<(), LibvirtFailure> {
     STARTED.get_or_init(start).clone()
 }
 
-/// Frees a callback's opaque data. libvirt may never call this: a driver without close events keeps the data of the
-/// close callback.
+/// Frees a callback's opaque data. libvirt does not always call this function: a driver that does not support close
+/// events never releases the data of the close callback.
 pub(super) unsafe extern "C" fn release(opaque: *mut c_void) {
     // SAFETY: libvirt calls this once per registration, with the pointer that was registered.
     drop(unsafe { Box::from_raw(opaque.cast::<Weak<EventListener>>()) });

@@ -34,16 +34,16 @@ pub type EventListener = dyn Fn(Event) + Send + Sync;
 /// omits domains would be incomplete.
 pub const DOMAINS_MAX: usize = 10_000;
 
-/// The statistics groups needed for Ceilometer's meters. All but the last query the guest's QEMU, and block until it
-/// responds.
+/// The statistics groups needed for Ceilometer's meters. All groups except the interface group query the guest's QEMU,
+/// and block until it responds.
 const GROUPS: u32 = sys::VIR_DOMAIN_STATS_CPU_TOTAL
     | sys::VIR_DOMAIN_STATS_BALLOON
     | sys::VIR_DOMAIN_STATS_VCPU
     | sys::VIR_DOMAIN_STATS_BLOCK
     | sys::VIR_DOMAIN_STATS_INTERFACE;
 
-/// Keepalive interval on an idle connection, and the number of messages that may go unanswered. A hung libvirtd is
-/// detected after three seconds, even without requests.
+/// Keepalive interval on an idle connection. `KEEPALIVE_COUNT` keepalive messages may go unanswered, so a hung libvirtd
+/// is detected after three seconds, even without requests.
 const KEEPALIVE_SECONDS: i32 = 1;
 const KEEPALIVE_COUNT: u32 = 2;
 
@@ -189,14 +189,15 @@ impl LibvirtConnection {
         }
     }
 
-    /// Returns the last error. A dead connection takes precedence over the error's own code.
+    /// Returns the last error. If the connection is dead, the reason is `HypervisorSilent` regardless of the error
+    /// code.
     fn failure(&self) -> LibvirtFailure {
         let LibvirtFailure { reason, text } = last_failure();
         // SAFETY: the connection is valid.
         let is_alive = unsafe { sys::virConnectIsAlive(self.ptr()) } != 0;
         let reason = match reason {
             _ if !is_alive => FailReason::HypervisorSilent,
-            // On an open connection, these two reasons concern only the request.
+            // The connection is alive, so these errors mean only that this request failed.
             FailReason::HypervisorUnusable | FailReason::HypervisorNeverSeen => {
                 FailReason::HypervisorError
             }

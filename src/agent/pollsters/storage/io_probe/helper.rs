@@ -1,7 +1,8 @@
 //! Implements the I/O probe process: direct reads with a timeout, at most one at a time for each path.
 //!
-//! A read that timed out keeps its thread, and further requests time out at once until it returns. It is abandoned only
-//! if the path has moved to another mount, since a replaced mount may hang forever.
+//! The thread of a timed-out read stays blocked. Until that read returns, new requests for the same path time out
+//! immediately. If the path has moved to another mount, the blocked read is abandoned instead, because a read on a
+//! replaced mount may hang forever.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -29,9 +30,11 @@ pub(super) const NAME: &str = "ha-io-probe";
 
 /// The size and alignment of a read, which suits 512-byte and 4 KiB sectors.
 const BLOCK_BYTES: usize = 4096;
-/// Maximum number of reads of one path that may hang on replaced mounts. Beyond this, the path is unknown.
+/// Maximum number of abandoned reads of one path that may still hang on replaced mounts. At this limit, probes of the
+/// path are inconclusive.
 const ABANDONED_READS_MAX: usize = 8;
-/// A timeout is waited out in this many steps, so that a pause of this process uses up only one.
+/// Number of shorter waits into which a timeout is divided. If this process is paused, the pause consumes only one wait
+/// instead of the whole timeout.
 const TIMEOUT_STEPS: u32 = 10;
 
 /// The probe state of one path.
@@ -159,8 +162,8 @@ fn read(path: &Path) -> io::Result<Opened> {
     })
 }
 
-/// Whether an error comes from the storage: besides EIO, the forms that it takes in the block layer, on soft NFS
-/// mounts, for blocklisted Ceph clients and after the exit of a FUSE daemon.
+/// Returns whether an error indicates a storage failure. Besides `EIO`, this covers the errors from the block layer,
+/// soft NFS mounts, blocklisted Ceph clients and FUSE mounts whose daemon has exited.
 fn is_io_error(error: &io::Error) -> bool {
     matches!(
         Errno::from_raw(error.raw_os_error().unwrap_or_default()),

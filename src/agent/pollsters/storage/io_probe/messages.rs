@@ -31,6 +31,6 @@ pub(crate) enum ReadResult {
     TimedOut,
     /// The storage reported this error.
     IoError(String),
-    /// The result is not evidence about the storage, for this reason.
+    /// The probe gave no information about the storage. The string is the reason.
     Inconclusive(String),
 }

@@ -1,7 +1,8 @@
-//! Reads files and block devices through a helper process, so that a read that never returns blocks nothing here.
+//! Reads files and block devices through a helper process, so that a hung read cannot block the agent.
 //!
-//! The helper is this program, started with [`HELPER_FLAG`]. There is only one, for all paths and across reloads: it
-//! is replaced only after it has exited. Requests and results are lines of JSON on its standard input and output.
+//! The helper is this program, started with [`HELPER_FLAG`]. A single helper serves all paths and survives reloads. A
+//! new helper is started only after the previous one has exited. Requests and results are lines of JSON on the helper's
+//! standard input and output.
 
 pub(crate) mod helper;
 mod messages;
@@ -23,12 +24,13 @@ use self::messages::{Request, Response};
 /// The only argument of the helper process.
 pub(crate) const HELPER_FLAG: &str = "--io-probe-helper";
 
-/// The helper reports timeouts itself. If it is silent for this much longer, the fault is local.
+/// Additional time to wait for the helper's response after a read's timeout. The helper reports timeouts itself, so a
+/// missing response indicates a local fault.
 const HELPER_GRACE: Duration = Duration::from_secs(5);
 
 static HELPER: Mutex<Option<Helper>> = Mutex::new(None);
 
-/// The receivers of results by request ID; None once the helper's output has ended.
+/// The result channel of each pending request, keyed by request ID. `None` once the helper's output has ended.
 type Waiting = Arc<Mutex<Option<BTreeMap<u64, Sender<ReadResult>>>>>;
 
 struct Helper {
@@ -55,7 +57,7 @@ pub(crate) fn read(path: &Path, timeout: Duration) -> ReadResult {
         })
 }
 
-/// Sends a request, starting the helper if needed. Returns its PID and the receiver of the result.
+/// Sends a request, starting the helper if needed. Returns the helper's PID and the channel that receives the result.
 fn send(path: &Path, timeout: Duration) -> io::Result<(u32, Receiver<ReadResult>)> {
     let mut slot = HELPER.lock();
     slot.take_if(|helper| matches!(helper.child.try_wait(), Ok(Some(_))));

@@ -1,8 +1,10 @@
 //! Schedules the service and path probes around each ping round, and reports their latest results.
 //!
-//! While pings succeed, probes run at their own interval and no round waits for them. When pings fail, only a probe
-//! that starts afterwards can tell an ICMP filter from a cut cable. So every round schedules one to start shortly after
-//! its first ping, and cancels it if the pings succeed. The result is then ready when the pings time out.
+//! While pings succeed, the probes run at their own interval and no round waits for them. When pings fail, only a fresh
+//! probe can distinguish an ICMP filter from a real network failure.
+//!
+//! Every round therefore schedules a probe to start shortly after the first ping, and cancels the probe if the pings
+//! succeed. If the pings time out, the probe's result is already available.
 
 mod path;
 mod service;
@@ -29,7 +31,8 @@ use crate::model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping}
 use crate::model::{FailReason, GatewayStatus};
 use crate::support::clock;
 
-/// How long after the start of a round its probes start, unless the pings have ended by then.
+/// Delay from the start of a round to the start of its service and path probes. The delay does not apply if the pings
+/// finish earlier.
 const PING_HEAD_START: Duration = Duration::from_millis(150);
 
 /// The service and path probes of one pollster.
@@ -39,7 +42,8 @@ pub(crate) struct Probes {
     settings: StorageProbeSettings,
     memory: SharedMemory,
     poll_interval: Duration,
-    /// Probes that reached their target since this time veto lost pings.
+    /// The time at which the pings started failing. A probe that has reached its target since then overrides the failed
+    /// pings.
     pings_lost_at: Option<Instant>,
     is_first_round: bool,
 }
@@ -47,7 +51,8 @@ pub(crate) struct Probes {
 /// A configured service or path.
 struct Entry {
     name: String,
-    /// One for each address of a service, and one without an address for a path.
+    /// The probe workers, keyed by address. A service has one worker per address. A path has a single worker with the
+    /// key `None`.
     workers: BTreeMap<Option<IpAddr>, io::Result<Worker>>,
 }
 
@@ -73,7 +78,7 @@ impl Probes {
         }
     }
 
-    /// Call before the pings of a round.
+    /// Starts any missing workers and schedules their probes. Call this before the pings of a round.
     pub(crate) fn begin(&mut self, started: Instant) {
         let mut entries = std::mem::take(&mut self.entries);
         for entry in &mut entries {
@@ -91,7 +96,8 @@ impl Probes {
         }
     }
 
-    /// Call after the pings, with their verdict. Waits until `deadline` for results that the verdict depends on.
+    /// Returns the probe reports. Call this after the pings, and pass the ping verdict. Waits until `deadline` for the
+    /// results that the storage verdict depends on.
     pub(crate) fn finish(
         &mut self,
         pings: Result<bool, FailReason>,
@@ -140,7 +146,8 @@ impl Probes {
         entries.flat_map(|entry| entry.workers.values().flatten())
     }
 
-    /// A lost target is probed in every round, so that a single failure does not last for several.
+    /// Returns whether the next probe is due. A lost target is probed in every round, so that one failed probe is not
+    /// reported for several rounds.
     fn is_due(&self, progress: &Progress, now: Instant) -> bool {
         let interval = self.settings.storage_probe_interval;
         let nearest = now + self.poll_interval / 2;
@@ -180,7 +187,7 @@ impl Probes {
         Worker::start(move |attempt| probe.run(attempt))
     }
 
-    /// The key of a service's address among the remembered routes.
+    /// Returns the key under which the saved route of a service's address is stored.
     fn route_key(&self, name: &str, ip: IpAddr) -> String {
         let (scheme, gateway) = (ProbeKind::of(name).prefix(), gateway_key(ip, &self.compute));
         format!("{scheme}{gateway} port {}", port_of(name))
@@ -197,7 +204,7 @@ impl Probes {
         self.entries.iter().map(report).collect()
     }
 
-    /// The state of one address or path.
+    /// Builds the report for one service address or one path.
     fn report(
         &self,
         name: &str,
@@ -215,7 +222,8 @@ impl Probes {
                 FailReason::SystemError,
                 &format!("failed to start a thread: {error}"),
             )),
-            // An overloaded server also ignores connection requests, so it has the whole timeout while pings succeed.
+            // A stalled connection counts as a failure only if the pings also fail. While pings succeed, wait for the
+            // full timeout, because an overloaded server also ignores connection requests.
             Ok(_) if progress.is_stalled && !pings_are_up => Some(Outcome::failed(
                 GatewayStatus::Silent,
                 NO_CONNECTION,
@@ -240,7 +248,8 @@ impl Probes {
         }
     }
 
-    /// Merges the reports of an entry's addresses, by the same rule as for a named gateway.
+    /// Merges the reports of a service's addresses into one. Uses the same rule as for a gateway with several
+    /// addresses.
     fn merge(&self, name: &str, addresses: &[ProbeReport]) -> ProbeReport {
         let mut addresses = addresses.to_vec();
         addresses.sort_by_key(|report| (!report.is_reached, report.is_local));

@@ -1,6 +1,6 @@
 //! Probes one address of a storage service over a new TCP connection.
 //!
-//! The route rules of pings apply, so a reply over a detour hides no outage.
+//! The route is checked as it is for pings, so a reply that arrives through another network does not hide an outage.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
@@ -33,7 +33,7 @@ pub(super) const NO_CONNECTION: &str = "connection timed out";
 
 /// One address of a service.
 pub(super) struct ServiceProbe {
-    /// None if connecting is the whole probe.
+    /// The protocol to speak after connecting. `None` if the probe only opens a TCP connection.
     pub(super) protocol: Option<Protocol>,
     pub(super) address: SocketAddr,
     /// The key of this address among the saved routes.
@@ -71,7 +71,7 @@ impl From<io::Error> for Failure {
 }
 
 impl ServiceProbe {
-    /// Makes one attempt. Connecting and the reply may each take the timeout.
+    /// Runs the probe once. The timeout applies separately to connecting and to waiting for the reply.
     pub(super) fn run(&self, attempt: &Attempt) -> Outcome {
         let best = self.memory.best_route(&self.key);
         match self.probe(attempt, best) {
@@ -93,7 +93,8 @@ impl ServiceProbe {
         let ip = self.address.ip();
         let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
         let (interface, route) = match is_local {
-            // Recorded as the least direct route, because a virtual address may move to another host.
+            // Record a local address with the least direct route type, because a virtual IP may later move to another
+            // host.
             true => (None, local_route(ip)),
             false => self.route().inspect_err(|_| attempt.reached(false))?,
         };
@@ -129,8 +130,8 @@ impl ServiceProbe {
         Ok(Outcome::up(rtt, is_local))
     }
 
-    /// The route to use, and the interface to bind to. Routing decides if `storage_interface` no longer leads there,
-    /// as after a rename or bonding.
+    /// Returns the interface to bind to and the route to use. If `storage_interface` no longer has a route to the
+    /// address, for example after a rename or bonding, the kernel chooses the route.
     fn route(&self) -> Result<(Option<&str>, Route), Failure> {
         let (ip, mut routes) = (self.address.ip(), Routes::open()?);
         let pinned = self.settings.storage_interface.as_deref();
@@ -143,7 +144,8 @@ impl ServiceProbe {
         Err(NO_ROUTE)
     }
 
-    /// The outer error is the operating system's; the inner one is a timeout or a firewall on the path.
+    /// Connects to the service. The outer error is an operating system error. The inner error is a timeout or a
+    /// rejection by a firewall on the path.
     fn connect(
         &self,
         interface: Option<&str>,
@@ -152,7 +154,8 @@ impl ServiceProbe {
         let domain = Domain::for_address(self.address);
         let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
         if let Some(interface) = interface {
-            // Before Linux 5.7 this needs CAP_NET_RAW. Routing then decides, as it does for the storage clients.
+            // Before Linux 5.7, binding to a device needs CAP_NET_RAW. If it fails, the routing table selects the
+            // interface, as it does for the storage clients.
             let _ = socket.bind_device(Some(interface.as_bytes()));
         }
         if let Some(source) = self.settings.source_for(self.address.ip()) {
@@ -206,7 +209,7 @@ impl ServiceProbe {
             }
         };
         let now = clock::now();
-        // Targets log sessions that end without a logout.
+        // Log out, because iSCSI targets write a log message for each session that ends without a logout.
         if logout.is_some_and(|logout| socket.write_all(&logout).is_ok()) {
             let _ = is_ready(socket, PollFlags::POLLIN, now + LOGOUT_TIMEOUT);
             let _ = socket.read(&mut chunk);

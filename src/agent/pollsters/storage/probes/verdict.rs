@@ -11,7 +11,7 @@ use crate::config::Quorum;
 use crate::model::storage_probe::{ANY_STORAGE, LOCAL_DISK, ProbeKind, backend};
 use crate::model::{FailReason, GatewayStatus};
 
-/// The result of one attempt, after the rule that only an earlier success makes a failure count.
+/// The result of one probe attempt. A failure counts as a loss only if the target has answered before.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Outcome {
     pub(super) verdict: PingVerdict,
@@ -34,7 +34,7 @@ impl Outcome {
         }
     }
 
-    /// A failure of the target: a loss if it has answered before, else unknown.
+    /// Creates the outcome of a failed probe. The target is lost if it has answered before, and unknown otherwise.
     pub(super) fn failed(status: GatewayStatus, error: &str, has_answered: bool) -> Self {
         let lost = PingResult {
             status,
@@ -74,7 +74,7 @@ pub(crate) struct ProbeReport {
     pub(crate) is_pending: bool,
     /// Whether the target is on this node.
     pub(crate) is_local: bool,
-    /// Whether the target was reached over the network since the pings were lost.
+    /// Whether the probe has reached the target over the network since the pings started failing.
     pub(crate) is_reached: bool,
     /// The entries to add to `lost_storage` if the target is lost.
     pub(crate) storage: Vec<String>,
@@ -104,11 +104,11 @@ impl ProbeReport {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Storage {
     Reachable,
-    /// With the entries of `lost_storage`; none if the verdict rests on pings alone.
+    /// Storage is lost. Holds the entries of `lost_storage`, which are empty if the verdict is based only on pings.
     Lost(BTreeSet<String>),
 }
 
-/// The verdict of a round. `pings` is that of the gateways alone.
+/// Returns the storage verdict of a round. `pings` is the verdict of the gateway pings alone.
 pub(crate) fn combine(
     pings: Result<bool, FailReason>,
     probes: &[ProbeReport],
@@ -124,7 +124,7 @@ pub(crate) fn combine(
     let mut lost: BTreeSet<String> = failed.flat_map(|probe| probe.storage.clone()).collect();
     let any = |is: fn(&ProbeReport) -> bool| probes.iter().any(is);
     if !backends.is_empty() {
-        // The whole network is gone, and with it storage that has no probe of its own.
+        // The whole network is unreachable, so also report all storage that has no probe of its own as lost.
         if pings == Ok(false) && !any(|probe| probe.is_reached) {
             lost.insert(ANY_STORAGE.to_owned());
         }
@@ -132,7 +132,8 @@ pub(crate) fn combine(
     }
     match pings {
         Ok(false) if !any(|probe| probe.is_up() && probe.is_reached) => Ok(Storage::Lost(lost)),
-        // A restart or reload during an outage must not report a recovery.
+        // Give no verdict while the first probe is pending, so that a restart or reload during an outage does not
+        // report a recovery.
         _ if any(|probe| probe.is_pending && probe.result.has_answered) => {
             Err(FailReason::NoQuorum)
         }
@@ -146,8 +147,8 @@ pub(crate) fn combine(
     }
 }
 
-/// Whether a backend misses its quorum. A member on this node, such as a Ceph monitor on a converged host, counts
-/// towards the quorum but cannot satisfy it alone.
+/// Returns whether too few servers of a storage backend respond for its quorum. A server on this node, such as a Ceph
+/// monitor on a converged host, counts towards the quorum but cannot satisfy it alone.
 fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
     let misses = |members: &[&ProbeReport], quorum| {
         let results = Vec::from_iter(members.iter().map(|probe| probe.result));
@@ -164,7 +165,7 @@ mod tests {
 
     const NO_PINGS: Result<bool, FailReason> = Err(FailReason::NotConfigured);
 
-    /// Probes from words such as `nfs=up`.
+    /// Builds probe reports from space-separated `KIND=STATE` pairs, such as `nfs=up`.
     fn probes(text: &str) -> Vec<ProbeReport> {
         let probe = |(index, word): (usize, &str)| {
             let (kind, state) = word.split_once('=').unwrap();
@@ -201,7 +202,7 @@ mod tests {
             (Ok(true), "", Any, "1"),
             (Ok(false), "", Any, "0"),
             (NO_PINGS, "", Any, "not_configured"),
-            // A lost backend decides, whatever else responds.
+            // One lost backend makes storage lost, even if other targets respond.
             (Ok(true), "nfs=frozen ceph=up", Any, "0 nfs"),
             (Ok(true), "path=up path=cut", Any, "0 path"),
             (Ok(false), "nfs=frozen", Any, "0 nfs"),
@@ -214,10 +215,10 @@ mod tests {
             (Ok(true), "nfs=cut", AtLeast(2), "0 nfs"),
             (Ok(true), "nfs=cut nfs=fault", Any, "1"),
             (Ok(true), "nfs=cut nfs=never", Any, "0 nfs"),
-            // A monitor on this node.
+            // One of the Ceph monitors runs on this node.
             (Ok(true), "ceph=local ceph=up ceph=cut", Majority, "1"),
             (NO_PINGS, "ceph=local ceph=cut ceph=cut", Any, "0 ceph"),
-            // Only a recent reply from another machine is a veto.
+            // Failed pings are overridden only by a recent reply from another machine.
             (Ok(false), "nfs=up", Any, "1"),
             (Ok(false), "nfs=stale", Any, "0"),
             (Ok(false), "path=local", Any, "0"),

@@ -18,7 +18,8 @@ pub(super) struct Progress {
     pub(super) last: Option<Outcome>,
     /// When the latest attempt began.
     pub(super) started: Option<Instant>,
-    /// Start time of the latest attempt that reached the server; cleared when a later attempt fails to.
+    /// Start time of the latest attempt that reached the server. Cleared when a later attempt fails to reach the
+    /// server.
     pub(super) contact: Option<Instant>,
     /// The running attempt has had no response to its connection request for an unusually long time.
     pub(super) is_stalled: bool,
@@ -68,7 +69,7 @@ impl Attempt {
     }
 }
 
-/// A probe's thread. It ends after the running attempt when this is dropped.
+/// Handle of a probe's thread. When the handle is dropped, the thread finishes its current attempt and exits.
 #[derive(Debug)]
 pub(super) struct Worker(Arc<Attempt>);
 
@@ -85,7 +86,8 @@ impl Worker {
         Ok(worker)
     }
 
-    /// Sets or cancels the start of the next attempt, which follows a running one.
+    /// Sets the start time of the next attempt, or cancels it with `None`. If an attempt is running, the next attempt
+    /// starts after it ends.
     pub(super) fn schedule(&self, due: Option<Instant>) {
         self.0.progress.lock().due = due;
         if due.is_some() {
@@ -93,7 +95,7 @@ impl Worker {
         }
     }
 
-    /// Waits for the scheduled and the running attempt, while `is_needed` holds and until `deadline` at most.
+    /// Waits until no attempt is running or scheduled. Returns earlier at `deadline` or when `is_needed` returns false.
     pub(super) fn wait(&self, deadline: Instant, is_needed: impl Fn(&Progress) -> bool) {
         let is_open = |it: &mut Progress| (it.is_running || it.due.is_some()) && is_needed(it);
         let mut progress = self.0.progress.lock();
