@@ -326,7 +326,7 @@ fn codes(findings: &[Finding]) -> String {
     Vec::from_iter(findings.iter().map(|it| it.reason.as_str())).join(" ")
 }
 
-/// The protection and reasons of `a1`, with those of its host before a colon.
+/// Returns the protection of `a1` and its reason codes, formatted as `HOST_REASONS:INSTANCE_REASONS`.
 fn outcome(coverage: &Coverage) -> (Protection, String) {
     let mut rows = coverage.hosts.iter();
     let found = rows.find_map(|row| Some((row, row.instances.iter().find(|it| it.id == "a1")?)));
@@ -521,7 +521,7 @@ fn every_reason_is_tested_and_documented() {
 }
 
 #[test]
-fn a_gap_leaves_other_instances_and_hosts_protected() {
+fn coverage_gap_does_not_affect_other_instances_or_hosts() {
     let coverage = report(|site| {
         site.tag("evacuable", "false");
         site.input.facts.devices.remove("b");
@@ -620,9 +620,10 @@ fn missing_data_adds_a_warning_and_leaves_instances_protected() {
     }
 }
 
-/// Searching the host's lists for each instance would take minutes, and exceed the test runner's timeout.
+/// A quadratic implementation that searches the host's lists for each instance would take minutes and exceed the test
+/// timeout.
 #[test]
-fn one_host_with_very_many_instances_takes_linear_time() {
+fn report_for_a_host_with_many_instances_takes_linear_time() {
     let ids = || (0..50_000).map(|number| format!("{number:036}"));
     let coverage = report(|site| {
         site.leave_room(50);

@@ -1,4 +1,4 @@
-//! Defines what the core asks the executor to do, and the executor's replies.
+//! Defines the actions that the core requests from the executor, and the executor's replies.
 //!
 //! Pure: no I/O and no clock.
 
@@ -24,7 +24,8 @@ pub struct Request {
     pub action: Action,
 }
 
-/// An operation for the executor. Each read names its [`Outcome`]; effects reply with [`Outcome::Done`].
+/// An operation for the executor. The comment on each read-only action names the [`Outcome`] that it returns. An action
+/// that changes something (an effect) returns [`Outcome::Done`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "action")]
 pub enum Action {
@@ -36,7 +37,7 @@ pub enum Action {
         nova_host: Option<String>,
         /// Additional instances to read, on whichever host they are.
         instances: Vec<String>,
-        /// The instances whose action history in Nova is also read.
+        /// The instances to trace, which means that their action history is also read from Nova.
         traced: Vec<String>,
     },
     /// Reads the host's guests from the database alone: [`Outcome::Guests`].
@@ -60,20 +61,20 @@ pub enum Action {
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](super::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
-    /// Tests rights on these instances without changing anything, and lists the server groups:
+    /// Tests the decider's permissions on these instances without changing anything, and lists the server groups:
     /// [`Outcome::Preflight`].
     CheckRights {
         samples: Samples,
     },
-    /// Switches off every device of a level.
+    /// Powers off every device of a fence level.
     PowerOff {
         level: String,
     },
-    /// Switches on every device of a level.
+    /// Powers on every device of a fence level.
     PowerOn {
         level: String,
     },
-    /// Blocklists every client at these addresses, for decades.
+    /// Blocklists every Ceph client at these addresses. The entries expire only after decades.
     Blocklist {
         cluster: String,
         addresses: BTreeSet<IpAddr>,
@@ -186,7 +187,7 @@ pub struct Reply {
     pub result: Result<Outcome, Failure>,
 }
 
-/// What a successful action returned.
+/// The result of a successful action.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
@@ -247,7 +248,7 @@ codes! {
         ListGuests = "list_guests",
     }
 
-    /// What a failed action may have changed.
+    /// Whether a failed action may have taken effect.
     FailureKind {
         /// The request was never sent.
         NotSent = "not_sent",
@@ -257,7 +258,7 @@ codes! {
         Unknown = "unknown",
     }
 
-    /// The power state of a level, which is off only if all its devices are.
+    /// The power state of a fence level. A level is off only if all its devices are off.
     Power {
         On = "on",
         Off = "off",
@@ -269,20 +270,22 @@ codes! {
 pub struct Survey {
     /// Nova's records; None if Nova was not queried. If the query fails, the whole action fails.
     pub nova: Option<Inventory>,
-    /// The guests that the host's agent last reported, and every other agent's reports of the instances in `nova`.
+    /// The guests that the host's agent last reported. Also includes what other agents report about the instances in
+    /// `nova`.
     pub guests: Vec<Guest>,
-    /// When each destination host of the traced instances' migrations last delivered a complete and current guest list.
+    /// The time of the latest complete and current guest list, by host. Covers the destination hosts of the traced
+    /// instances' migrations.
     pub polled_at: BTreeMap<String, UtcTime>,
 }
 
-/// What one host's agent last reported about its guests.
+/// The latest guest report of one host's agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct GuestList {
     pub guests: Vec<Guest>,
     /// Whether the agent's current run has listed all guests, and that list is current.
     pub is_complete: bool,
-    /// The instances whose guests have stopped since [`SHUTDOWN_SLACK`](super::SHUTDOWN_SLACK) before the agent's
-    /// previous run ended.
+    /// The instances whose guests stopped when the agent's previous run ended, or later. Stops up to
+    /// [`SHUTDOWN_SLACK`](super::SHUTDOWN_SLACK) before the end of that run also count.
     pub interrupted: BTreeSet<String>,
 }
 
@@ -290,8 +293,8 @@ pub struct GuestList {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct LevelCheck {
     pub level: String,
-    /// The power state, which is off if any device or outlet is off; or the error of a device that reported no state. A
-    /// working storage level counts as on.
+    /// The level's power state, or the error of a device that reported no state. The state is off if any device or
+    /// outlet is off. A working storage level counts as on.
     pub power: Result<Power, String>,
     /// The outlets that are off, if the level has several.
     #[serde(default)]
@@ -303,7 +306,7 @@ pub struct LevelCheck {
     pub ceph: Option<CephCluster>,
 }
 
-/// What a Ceph cluster reports about itself.
+/// The addresses and the blocklist that a Ceph cluster reports.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CephCluster {
     pub monitors: BTreeSet<SocketAddr>,

@@ -1,4 +1,4 @@
-//! Decides which addresses a storage fence must blocklist, and which instances it releases.
+//! Decides which addresses a storage fence must blocklist, and which instances are then safe to evacuate.
 //!
 //! Pure: no I/O and no clock.
 
@@ -37,13 +37,14 @@ impl StorageLevel {
         reported.chain(self.addresses.iter().copied()).collect()
     }
 
-    /// A configured address that the agent does not report, and that may therefore be another machine's.
+    /// Returns a configured address that the agent does not report. Such an address may belong to another machine.
     pub(super) fn unreported(&self, host: &Host) -> Option<IpAddr> {
         let mut addresses = self.addresses.iter().copied();
         addresses.find(|address| !reported(host).any(|subnet| subnet.address() == *address))
     }
 
-    /// Why blocklisting the host's addresses might miss one of its clients, or hit something else.
+    /// Returns the reason why blocklisting the host's addresses is unsafe, if any. It might miss one of the host's Ceph
+    /// clients, or block a Ceph daemon or another host.
     pub(super) fn problem(
         &self,
         (name, host): (&str, &Host),
@@ -121,7 +122,8 @@ impl Blocklist {
     }
 }
 
-/// Why blocklisting a guest's host on the cluster with these monitors leaves one of its disks writable.
+/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted, if any. `monitors`
+/// identifies the Ceph cluster that holds the blocklist.
 pub(super) fn unfenced_disk(
     guest: Option<&Guest>,
     monitors: &BTreeSet<SocketAddr>,

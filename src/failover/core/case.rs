@@ -1,4 +1,4 @@
-//! Defines everything that the verdict table and the gates know about one host.
+//! Defines `Case`, the data about one host that the verdict table and the gates evaluate.
 //!
 //! Pure: no I/O and no clock.
 
@@ -36,7 +36,7 @@ pub struct Case {
     pub power: Option<Power>,
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
-    /// What fencing would recover and stop; None until a survey has succeeded.
+    /// The instances that fencing would recover or stop; None until a survey has succeeded.
     pub stakes: Option<Stakes>,
     pub kdump: KdumpWait,
     /// When the host's cluster entered `auto` mode.
@@ -53,7 +53,7 @@ pub struct NovaView {
     pub history: Option<History>,
     /// The latest report of another host's service.
     pub other_report: Option<ServiceReport>,
-    /// When services began to report again after an outage of all of them.
+    /// When Nova services resumed reporting after an outage that affected all services.
     #[serde(default)]
     pub resumed_at: Option<UtcTime>,
     /// The number of other hosts that are up and enabled.
@@ -129,7 +129,8 @@ impl Case {
         self.peers.observers_required.max(1)
     }
 
-    /// Whether too few observers report the host unreachable only because another observer is itself silent.
+    /// Whether the host is short of observers that report it unreachable, and silent observers account for the
+    /// shortfall.
     pub(super) fn has_lost_an_observer(&self) -> bool {
         let (found, required) = (self.unreachable_since().len(), self.observers_required());
         (1..required).contains(&found) && found + self.peers.observers_silent >= required
@@ -146,8 +147,8 @@ impl Case {
         }
     }
 
-    /// Whether the host has lost a service or path that its witnesses regained only after the loss. It may just be the
-    /// last host to recover from a shared outage.
+    /// Whether the host has lost a storage service or path, and a witness regained access only after that loss. If so,
+    /// the host may just be the last to recover from a shared outage.
     pub(super) fn is_recovering_late(&self) -> bool {
         let Storage::Lost { since, .. } = self.host.storage else {
             return false;
@@ -156,7 +157,7 @@ impl Case {
             && self.peers.witnesses.iter().any(|one| one.since > since)
     }
 
-    /// The fence levels that may be used, in order: that of a drill, and those that are verified.
+    /// Returns the usable fence levels in order: first the level that a drill tests, then the verified levels.
     pub(super) fn levels(&self) -> impl Iterator<Item = &String> {
         let drilled = self
             .incident

@@ -17,7 +17,8 @@ codes! {
         OwnHost = "own_host",
         NoCredentials = "no_credentials",
         OpenStackUnavailable = "openstack_unavailable",
-        /// Nova's services, the host's instances or their rights have not been read yet.
+        /// Nova's services, the host's instances or the decider's permissions on those instances have not been read
+        /// yet.
         AwaitingNova = "awaiting_nova",
 
         NoFenceDevice = "no_fence_device",
@@ -49,21 +50,21 @@ codes! {
         NoStorageObserver = "no_storage_observer",
     }
 
-    /// What opens a closed gate.
+    /// The kind of remedy that opens a closed gate.
     Opener {
-        /// Time, or the recovery of another system.
+        /// The gate opens after some time, or when another system recovers.
         Waiting = "waiting",
         /// `compute-ha approve`.
         Approval = "approval",
-        /// Another action of an operator.
+        /// An operator action other than approval.
         Operator = "operator",
-        /// Credentials or fence devices that are not configured.
+        /// Configuring the missing credentials or fence devices.
         Configuration = "configuration",
     }
 }
 
 impl Cause {
-    /// The cause without numbers or names, so that it stays the same from step to step.
+    /// Describes the cause without numbers or names, so that the text stays the same from step to step.
     #[rustfmt::skip]
     pub(super) fn summary(self) -> &'static str {
         match self {

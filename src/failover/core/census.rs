@@ -1,4 +1,5 @@
-//! Counts, once per step, what the assessment of one host needs to know about the others.
+//! Collects fleet-wide counts once per step. The assessment of each host uses them to learn the state of the other
+//! hosts.
 //!
 //! Pure: no I/O and no clock.
 
@@ -22,23 +23,24 @@ use crate::model::storage_probe::backend;
 /// Storage is lost after this many consecutive failed rounds.
 pub(super) const LOST_ROUNDS: u32 = 3;
 
-/// How many observers and witnesses are required where the cluster has them.
+/// The number of observers, and of witnesses, that must confirm a failure if the cluster has that many.
 const CONFIRMATIONS: usize = 2;
 
-/// How long a fenced host, or a failed one without instances, counts toward a mass failure.
+/// How long a host still counts toward a mass failure after it was fenced, or after it failed without instances.
 const RECENT_FENCE: Duration = seconds(30 * 60);
 
-/// How long a host must have reached its storage to be a witness. Hosts return from a shared outage one by one, and
-/// the first must not make the others look failed.
+/// How long a host must have had access to its storage before it can be a witness. Hosts recover from a shared outage
+/// one by one, and the first to recover must not make the others look failed.
 const WITNESS_AFTER: Duration = seconds(10);
 
 /// How many hosts per gateway are considered when looking for witnesses in another failure domain.
 const WITNESS_CHOICES_MAX: usize = 32;
 
-/// One host's view of the others.
+/// The state of the other hosts, as far as it affects the assessment of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peers {
-    /// The number of compute hosts in the cluster that Nova knows and that are in service or count as failed.
+    /// The number of compute hosts in the cluster. A host counts if Nova knows it and it is either in service or
+    /// failed.
     pub cluster_size: usize,
     /// The number of those hosts that have failed, may be failing, or were fenced recently. Hosts found powered off do
     /// not count.
@@ -59,7 +61,8 @@ pub struct Peers {
     /// The number of the host's observers that are unexpectedly silent.
     #[serde(default)]
     pub observers_silent: usize,
-    /// The lost backend that the witnesses were sought for: the one with the best evidence against the host.
+    /// The lost storage backend to which `witnesses` refers. If several are lost, this is the backend with the
+    /// strongest evidence that the fault is in the host.
     #[serde(default)]
     pub lost_backend: Option<String>,
     /// When `lost_backend` was lost.
@@ -67,7 +70,7 @@ pub struct Peers {
     pub lost_since: Option<UtcTime>,
 }
 
-/// Another host that reaches the storage that this one lost.
+/// Another host that can still reach the storage that the assessed host has lost.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Witness {
     pub host: String,
@@ -214,7 +217,7 @@ impl<'a> Census<'a> {
         cluster.is_some_and(|it| has_companion(&it.outages, name, began))
     }
 
-    /// A host's view of the others, without witnesses.
+    /// Returns the state of the other hosts for assessing `host`. The witnesses are not filled in.
     pub(super) fn peers(&self, name: &str, host: &Host) -> Peers {
         let observers = host.probes.iter().map(|probe| probe.observer.as_str());
         let observers = observers.filter(|observer| self.absent.binary_search(observer).is_err());
@@ -239,7 +242,8 @@ impl<'a> Census<'a> {
         peers
     }
 
-    /// Adds the witnesses of a host that has lost storage. One backend that only this host has lost is enough.
+    /// Adds the witnesses for a host that has lost storage. If the host has lost several backends, witnesses for one
+    /// backend are enough.
     pub(super) fn add_witnesses(&self, peers: &mut Peers, host: &Host, losses: &Losses) {
         let (Storage::Lost { .. }, Some(cluster)) =
             (host.storage, self.clusters.get(&host.cluster_key()))
@@ -276,8 +280,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Whether no further host could be a better witness. All witnesses that reached the storage before the loss are
-    /// equally good.
+    /// Whether the candidate list is complete, so that no additional host could be a better witness. All witnesses that
+    /// had access to the storage before the loss are equally good.
     fn has_full_choice(&self, host: &Host) -> bool {
         let Storage::Lost { since: lost_at, .. } = host.storage else {
             return true;
@@ -302,7 +306,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// The best witnesses for the failed probes of one backend, and how many the host needs.
+    /// Returns the best witnesses for the failed probes of one backend, and the number of witnesses required.
     fn witnesses(
         &self,
         host: &Host,
@@ -332,7 +336,8 @@ impl<'a> Cluster<'a> {
 }
 
 impl<'a> Users<'a> {
-    /// Adds a candidate, keeping the hosts that have reached the storage for longest, longest first.
+    /// Adds a witness candidate. The list keeps the hosts that have had access to the storage the longest, in that
+    /// order.
     fn add_witness(&mut self, since: UtcTime, name: &'a str, host: &'a Host) {
         let place = self.witnesses.partition_point(|other| other.0 <= since);
         if place < WITNESS_CHOICES_MAX {
@@ -342,7 +347,7 @@ impl<'a> Users<'a> {
     }
 }
 
-/// Returns the hosts that may not be healthy and in service, sorted by name.
+/// Returns the hosts that may be unhealthy or out of service, sorted by name.
 fn exceptions<'a>(
     facts: &'a Facts,
     notable: &Notable<'a>,
@@ -382,9 +387,11 @@ fn was_fenced(record: Option<&HostRecord>, timer: Timer) -> bool {
     fences.any(|fence| !fence.was_off && timer.is_within(fence.at, RECENT_FENCE))
 }
 
-/// Whether a host counts as failing. Hosts fail and recover seconds apart in one outage, and neither the first nor the
-/// last may pass as a single failure. So a silent host counts before it has a verdict, and a recovered host counts
-/// until its incident ends.
+/// Whether a host counts as failing.
+///
+/// In a shared outage, hosts fail and recover seconds apart. Neither the first host to fail nor the last to recover may
+/// be mistaken for a single failure. A silent host therefore counts before it has a verdict, and a recovered host
+/// counts until its incident ends.
 fn is_failing(host: &Host, incident: Option<&Incident>, verdict: Option<Verdict>) -> bool {
     let incident = incident.filter(|one| matches!(one.phase, Phase::Failed | Phase::Fencing));
     match incident {

@@ -22,16 +22,17 @@ pub struct Service {
     pub is_forced_down: bool,
     /// Whether the service's `state` is `up`.
     pub is_up: bool,
-    /// By Nova's clock; only compared with its earlier values.
+    /// The time of the service's last report, by Nova's clock. It is only compared with earlier values of this field.
     pub updated_at: Option<UtcTime>,
     #[serde(default)]
     pub zone: Option<String>,
-    /// The cloud has Ironic, whose services look like those of hypervisors.
+    /// Whether the cloud has Ironic, whose compute services look like hypervisor services.
     #[serde(default)]
     pub may_be_ironic: bool,
 }
 
-/// Keys services by the name of their host's agent. One that matches no agent, or not exactly one, keeps its own name.
+/// Indexes the services by the name of the agent on their host. A service without a unique matching agent is indexed by
+/// its host name in Nova.
 pub fn match_services<'a>(
     agents: impl IntoIterator<Item = &'a str>,
     services: Vec<Service>,
@@ -81,7 +82,8 @@ pub struct Server {
     pub evacuation_started_at: Option<UtcTime>,
     /// For a traced instance, the error of its newest `evacuate` action, and where that error is logged.
     pub evacuation_error: Option<String>,
-    /// For a traced instance, whether a user ordered its newest `stop` action. Nova itself stops one whose guest is down.
+    /// For a traced instance, whether a user ordered its newest `stop` action. Nova also stops instances on its own
+    /// when their guest is down.
     pub is_stopped_by_user: Option<bool>,
     /// The instance's fault message, while it is in the `error` state.
     pub fault: Option<String>,
@@ -169,7 +171,7 @@ codes! {
     /// A domain's state.
     GuestState {
         Running = "running",
-        /// Paused by an I/O error, or running and had one within the last minute.
+        /// The guest is paused by an I/O error, or is running and had an I/O error within the last minute.
         IoError = "io_error",
         /// Paused for another reason, including an incoming migration, or in an unrecognised state.
         Paused = "paused",

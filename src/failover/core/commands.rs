@@ -1,4 +1,4 @@
-//! Defines operator commands, which reach the leader through the database, and its answers.
+//! Defines operator commands and the leader's answers. Commands reach the leader through the database.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 use super::explanation::{HostReport, Prospect};
 use crate::model::UtcTime;
 
-/// An operator's command. The step that receives it answers it, except that `Explain` may wait a few seconds for Nova.
+/// An operator's command. It is answered in the step that receives it, except that `Explain` may wait a few seconds for
+/// Nova.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Command {
     pub id: u64,
@@ -17,15 +18,15 @@ pub struct Command {
     pub order: Order,
 }
 
-/// What an operator asks for. Host names may be spelled as in Nova.
+/// The operation that an operator requests. Host names may be spelled as in Nova.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "command")]
 pub enum Order {
     Explain {
         host: String,
     },
-    /// Allows fencing in all these incidents, or in none if one ID is wrong. In an incident whose host is already
-    /// fenced, it retries the evacuations that wait for an operator.
+    /// Approves fencing for all these incidents. If any ID is invalid, nothing is approved. If an incident's host is
+    /// already fenced, the approval retries the evacuations that are waiting for an operator.
     Approve {
         incidents: Vec<u64>,
         until: UtcTime,
@@ -60,7 +61,7 @@ pub struct DrillOrder {
     pub host: String,
     /// The names or UUIDs of all instances on the host.
     pub instances: Vec<String>,
-    /// The fence level to use, from 1.
+    /// The number of the fence level to use, starting at 1.
     pub level: usize,
     /// Whether to stop after the checks.
     pub is_dry_run: bool,
@@ -120,7 +121,7 @@ pub enum Response {
     /// The command changed nothing; the text gives the reason.
     Refused(String),
     Explanation(Box<HostReport>),
-    /// The checks of a drill are running. The same command, sent again, collects their result.
+    /// The checks of a drill are still running. Send the same command again to fetch their result.
     Pending,
     Drill(Box<DrillReport>),
 }

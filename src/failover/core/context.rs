@@ -15,14 +15,15 @@ use super::state::State;
 use super::timer::{Timer, seconds};
 use super::watch::Watch;
 
-/// A bound on the wait for a previous leader, beyond twice the longest effect, in case the clock was set back.
+/// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
+/// The maximum matters if the clock was set back.
 const SETTLE_SLACK: Duration = seconds(60);
 
 /// The data that all hosts share during one step.
 pub(super) struct Context<'a> {
     pub(super) policy: &'a Policy,
     pub(super) facts: &'a Facts,
-    /// The decider, with only those standbys that run on another, healthy host.
+    /// This decider. Its list of standbys is reduced to those that run on a different, healthy host.
     pub(super) decider: Decider,
     pub(super) census: Census<'a>,
     pub(super) timer: Timer,

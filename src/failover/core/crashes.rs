@@ -1,7 +1,7 @@
 //! Restarts crashed guests in place, a limited number of times.
 //!
-//! Nova stops a crashed instance in its records after 15 s at the earliest. Only an instance that is still active there
-//! is rebooted, so one that its owner has stopped stays off.
+//! Nova marks a crashed instance as stopped after 15 s at the earliest. Only an instance that Nova still lists as
+//! active is rebooted, so an instance that its owner has stopped stays off.
 //!
 //! Pure: no I/O and no clock.
 
@@ -28,7 +28,7 @@ impl HostRecord {
     }
 }
 
-/// Decides once about each new crash on a healthy host.
+/// Decides whether to restart each newly crashed guest on a healthy host. Each crash is handled once.
 pub(super) fn handle(turn: &mut Turn<'_>, crashes: &[Crash]) {
     turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
     let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
@@ -93,8 +93,8 @@ fn are_rights_tested(turn: &Turn<'_>, crash: &Crash) -> bool {
     checked.is_some_and(|it| it.sent_at >= crash.at && it.result.is_ok())
 }
 
-/// Returns the missing right that makes a reboot unsafe. During a reboot, Nova deletes the mapping of every volume that
-/// Cinder hides from the requester.
+/// Describes a missing permission that makes a reboot unsafe, if there is one. During a reboot, Nova deletes the block
+/// device mapping of every volume that the requester cannot see in Cinder.
 pub(super) fn missing_right(
     turn: &Turn<'_>,
     server: &Server,

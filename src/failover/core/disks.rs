@@ -1,7 +1,7 @@
 //! Decides whether an evacuation would preserve an instance's disks, and checks afterwards that it did.
 //!
-//! A volume is attached again whatever its transport. Any other disk is rebuilt from the image, without an error,
-//! unless the new host finds it in the same place.
+//! Nova reattaches Cinder volumes regardless of their transport. Any other disk is preserved only if the new host finds
+//! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
 //!
 //! Pure: no I/O and no clock.
 
@@ -26,8 +26,8 @@ pub(super) fn obstacle(server: &Server, guest: Option<&Guest>) -> Option<Obstacl
         Some(stores) if guest.devices.volumes <= server.volumes.len() => {
             stores.iter().find(|store| !is_shared_store(store))
         }
-        // The report does not show which disks are volumes. If the instance has no volume, a LUN holds a file system or
-        // LVM of this host.
+        // The report does not show which disks are volumes. If the instance has no volume, a disk on a LUN must be in a
+        // file system or LVM volume that is local to this host.
         _ if server.volumes.is_empty() => disks.iter().find(|disk| !is_shared_store(disk)),
         _ => disks.iter().find(|disk| !is_shared(disk)),
     };

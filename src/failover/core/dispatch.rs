@@ -19,18 +19,19 @@ use crate::model::UtcTime;
 /// The increment of the linear backoff before a refused request is retried.
 const REFUSAL_PAUSE: Duration = seconds(10);
 
-/// Maximum time for which the evacuation of one server group member delays the next.
+/// Maximum time that a server group member waits for the evacuation of another member.
 const GROUP_WAIT_MAX: Duration = seconds(100);
 
 /// An evacuation older than this stops counting against `parallel_evacuations`, since Nova may have lost it.
 const SLOT_TIME_MAX: Duration = seconds(120);
 
-/// An instance that other incidents have evacuated this often within `REPEAT_PERIOD` needs approval.
+/// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
 const REPEATS_MAX: usize = 2;
 const REPEAT_PERIOD: Duration = seconds(3600);
 
 impl FleetRecord {
-    /// Whether an instance needs approval to be evacuated by this incident, or by a new one.
+    /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
+    /// `incident` itself do not count.
     pub(super) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
         let requests = self.evacuations.get(instance).into_iter().flatten();
         let recent = requests
@@ -167,8 +168,8 @@ fn wait(
     }
 }
 
-/// Whether another member of the instance's server group is being evacuated. A target host checks the group's policy
-/// against moving members too, and fails instead of rescheduling.
+/// Whether another member of the instance's server group is being evacuated. A target host includes members that are
+/// still moving when it checks the group policy. On a violation, the evacuation fails and is not rescheduled.
 fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) -> bool {
     let incidents = turn.other_incidents.values().chain([incident]);
     let mut others = incidents.flat_map(|one| one.instances.values());
@@ -180,8 +181,8 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// Returns None if the scheduler may choose the target. Otherwise returns a host with the guest's storage, which the
-/// scheduler still checks.
+/// Returns None if the scheduler may choose the target. Otherwise returns a host that has access to the guest's
+/// storage. The scheduler still validates that host.
 fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,

@@ -31,7 +31,7 @@ const PREPARE_TIMEOUT: Duration = seconds(120);
 
 type Checked = Result<String, String>;
 
-/// Runs the checks and, if they pass and this is no dry run, opens the incident with this ID.
+/// Runs the checks. If they pass and this is not a dry run, opens an incident with the given ID.
 pub(super) fn order(
     turn: &mut Turn<'_>,
     (command, order): (&Command, &DrillOrder),
@@ -155,7 +155,7 @@ fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
     })
 }
 
-/// Checks that no other host has failed. `own` is 1 once the drill itself counts as a failure.
+/// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
 fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
     match turn.case.peers.failed.saturating_sub(own) {
         0 => Ok("no other host has failed".to_owned()),
@@ -246,7 +246,7 @@ fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) ->
     }
 }
 
-/// Fails if the host has an instance or an active guest other than these.
+/// Fails if the host has an instance or an active guest that is not in `chosen`.
 fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
     let servers = tenancy
         .residents()
@@ -266,7 +266,8 @@ fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
     }
 }
 
-/// The `failed` phase of a drill: closes the host to new instances, and then makes sure that none has arrived.
+/// Runs the `failed` phase of a drill. Disables the host's Nova service, and then checks that no new instance has
+/// arrived on the host.
 pub(super) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
     disable_service(turn, incident);
     turn.poll_services(Pace::URGENT);
@@ -303,7 +304,8 @@ pub(super) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
     }
 }
 
-/// Ends a drill whose host is still running. The `releasing` phase powers on every level that the drill switched off.
+/// Ends a drill whose host is still running. The `releasing` phase then powers on every level that the drill powered
+/// off.
 pub(super) fn abort(turn: &mut Turn<'_>, incident: &mut Incident, why: String) {
     incident.running.clear();
     turn.enter(

@@ -1,4 +1,4 @@
-//! Decides which instances may be evacuated, and what fencing their host would gain and cost.
+//! Decides which instances may be evacuated, and computes the benefit and cost of fencing their host.
 //!
 //! Pure: no I/O and no clock.
 
@@ -25,35 +25,36 @@ use crate::model::UtcTime;
 const PRIORITY_KEY: &str = "ha_priority";
 const NEVER_STOP_KEY: &str = "ha_never_stop";
 
-/// The states from which Nova evacuates; it answers 409 for all others.
+/// The instance states in which Nova accepts an evacuation. It returns HTTP 409 for all other states.
 const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 
-/// What fencing a host would gain and cost.
+/// The benefit and cost of fencing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stakes {
     pub instances: usize,
     pub recoverable: usize,
-    /// Running guests that have no disk on the lost storage, and would be stopped.
+    /// The number of running guests that have no disk on the lost storage but would be stopped by a fence.
     pub unaffected: usize,
-    /// The number of `unaffected` guests marked `ha_never_stop`. A mark does not count if it would delay another
-    /// project's recovery, unless its project is trusted.
+    /// The number of `unaffected` guests marked `ha_never_stop`. A mark is ignored if it would delay the recovery of
+    /// another project's instances, unless the marked guest belongs to a trusted project.
     pub never_stop: usize,
-    /// The number of recoverable instances that need none of the lost storage, and so gain nothing.
+    /// The number of recoverable instances that do not use the lost storage, and so would not benefit from an
+    /// evacuation.
     #[serde(default)]
     pub independent: usize,
     /// The number of guests with I/O errors. They count as affected regardless of their disks.
     #[serde(default)]
     pub io_errors: usize,
-    /// The number of instances that would be recoverable except for a missing or unverified right.
+    /// The number of instances that would be recoverable if a permission were not missing or unverified.
     #[serde(default)]
     pub without_rights: usize,
-    /// A recoverable instance needs a right that has not been tested yet.
+    /// Whether a recoverable instance needs a permission that has not been tested yet.
     #[serde(default)]
     pub is_unchecked: bool,
-    /// The recoverable instances that were not running.
+    /// The number of recoverable instances that were not running.
     #[serde(default)]
     pub stopped: usize,
-    /// The guests that may still run although Nova has evacuated them.
+    /// The number of guests that may still be running although Nova has evacuated them.
     #[serde(default)]
     pub duplicates: usize,
 }
@@ -65,7 +66,7 @@ pub(super) enum Exclusion {
     Ineligible(Obstacle),
 }
 
-/// What the evacuations from a host depend on besides its survey.
+/// The inputs to a host's evacuation decisions other than its survey.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Surroundings<'a> {
     pub(super) preflight: Option<&'a Preflight>,
@@ -94,7 +95,7 @@ impl<'a> Fences<'a> {
         let incident = self.incidents.get(&guest.host);
         let fence = incident.and_then(|it| it.fence.as_ref());
         match incident.zip(fence.map(|it| &it.by)) {
-            // A blocklist covers only the guests that were evacuated under it.
+            // A storage fence counts only for the guests that were evacuated while it was in place.
             Some((incident, FencedBy::Storage(_))) => (incident.instances.get(&guest.instance))
                 .is_some_and(|one| one.destination.is_some()),
             Some(_) => true,
@@ -109,7 +110,7 @@ impl<'a> Fences<'a> {
     }
 }
 
-/// A survey, read from the point of view of the surveyed host.
+/// A view of one host's survey that answers questions about the instances on that host.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Tenancy<'a> {
     /// The agent's name.
@@ -119,7 +120,7 @@ pub(super) struct Tenancy<'a> {
     pub(super) migrations: &'a [Migration],
     pub(super) guests: &'a [Guest],
     pub(super) polled_at: &'a BTreeMap<String, UtcTime>,
-    /// The results of the rights test; None until it has run.
+    /// The results of the permission test; None until the test has run.
     pub(super) preflight: Option<&'a Preflight>,
     pub(super) targets: &'a Targets,
     /// The host's cell and storage; None if the host has no agent.
@@ -180,7 +181,8 @@ impl<'a> Tenancy<'a> {
         self.own_guests().find(|guest| guest.instance == id)
     }
 
-    /// Returns other hosts' reports of the instance as active. A stale report counts until its host is fenced.
+    /// Returns the reports in which other hosts list the instance as active. A stale report counts until the reporting
+    /// host is fenced.
     pub(super) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
         self.guests.iter().filter(move |guest| {
             guest.instance == id
@@ -198,7 +200,7 @@ impl<'a> Tenancy<'a> {
         }
     }
 
-    /// The rights that the evacuation of an instance needs.
+    /// The permissions needed to evacuate an instance.
     pub(super) fn rights(
         self,
         server: &Server,
@@ -207,7 +209,7 @@ impl<'a> Tenancy<'a> {
         sampling::needed(server, self.own_guest(&server.id), policy)
     }
 
-    /// Whether all rights that the instance's evacuation needs have been tested, regardless of the result.
+    /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
     pub(super) fn is_checked(self, server: &Server, policy: &Policy) -> bool {
         let mut rights = self
             .rights(server, policy)
@@ -263,8 +265,8 @@ impl<'a> Tenancy<'a> {
         disks.any(|disk| disk.starts_with("nfs:"))
     }
 
-    /// Computes the gain and cost of a fence. `running` lists the instances that count as running although a reboot has
-    /// stopped them.
+    /// Computes the benefit and cost of a fence. `running` lists the instances that count as running although a reboot
+    /// has stopped them.
     pub(super) fn stakes(
         self,
         policy: &Policy,
@@ -348,8 +350,8 @@ impl<'a> Tenancy<'a> {
     }
 }
 
-/// Each instance's place in the order of evacuation. Projects take turns, and `ha_priority` decides within each.
-/// Only a trusted project's priorities also count against the others.
+/// Returns each instance's position in the evacuation order. Projects are served round-robin, and `ha_priority` orders
+/// the instances within a project. The priorities of a trusted project also apply across projects.
 pub(super) fn ranks<'a>(
     servers: impl Iterator<Item = &'a Server>,
     policy: &Policy,
@@ -388,8 +390,8 @@ impl Server {
         self.vm_state == "stopped" || self.is_stopping()
     }
 
-    /// Whether a user has stopped the instance. Nova's own stop of a guest that is down looks the same until the
-    /// instance's actions are read.
+    /// Whether a user has stopped the instance. Nova also stops an instance when its guest is down, and only the action
+    /// history distinguishes the two cases.
     pub(super) fn is_stopped_on_request(&self) -> bool {
         self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true)
     }
@@ -406,7 +408,7 @@ impl Server {
             .is_some_and(|task| task.ends_with("deleting"))
     }
 
-    /// Any value but a recognised "false" protects the guest.
+    /// Whether the instance is marked `ha_never_stop`. Any value except a recognised "false" counts as set.
     fn must_never_stop(&self) -> bool {
         self.values(NEVER_STOP_KEY)
             .any(|value| boolean(value) != Some(false))

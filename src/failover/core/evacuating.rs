@@ -1,4 +1,4 @@
-//! The `evacuating` phase: plans, requests and follows the evacuation of a fenced host's instances.
+//! The `evacuating` phase: plans, requests and tracks the evacuation of a fenced host's instances.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,13 +15,15 @@ use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
 use super::{dispatch, fencing, instance_needs, moved};
 
-/// After this long, an evacuation's instance actions are searched for an error that its migration record does not show.
+/// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
+/// record does not.
 const TRACE_AFTER: Duration = seconds(3);
 
-/// How long the fencing level may fail to report before the fence is repeated, which tries the other levels.
+/// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
+/// tries the other levels.
 const UNCONFIRMED_MAX: Duration = seconds(90);
 
-/// How long evacuations in progress are polled every second while nothing changes.
+/// Evacuations in progress are polled every second until nothing has changed for this long.
 const FAST_POLL_PERIOD: Duration = seconds(120);
 
 /// How often recovered guests are checked once all instances are settled.
@@ -114,8 +116,8 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Requests a survey of the host's instances, those that have left it, and those that its agent last reported. An empty
-/// Nova listing alone does not prove that the host is empty.
+/// Requests a survey of the host's instances. It also covers the instances that have left the host and the guests that
+/// the agent last reported, because an empty Nova listing alone does not prove that the host is empty.
 pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
     let guests = turn
         .watch
@@ -131,7 +133,7 @@ pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
     let further = BTreeSet::from_iter(watched().map(|(id, _)| id).chain(untracked));
     let traced = watched().filter(|(_, one)| match one.state {
         State::Moving => turn.timer.age(one.since) >= TRACE_AFTER,
-        // The survey then shows whether the destination of a live migration has the guest.
+        // Tracing the instance shows whether the destination of a live migration has the guest.
         State::Planned => one.hold == Some(Hold::Busy),
         state => matches!(state, State::Requested | State::Failed),
     });

@@ -23,7 +23,7 @@ pub struct HostReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assessment {
     pub mode: Mode,
-    /// The matching row of the verdict table, from 1.
+    /// The number of the matching row in the verdict table, starting at 1.
     pub row: u8,
     pub verdict: Verdict,
     /// The evidence for the verdict.
@@ -32,7 +32,7 @@ pub struct Assessment {
     pub grace: Option<Grace>,
     /// All gates, in order.
     pub gates: Vec<GateReport>,
-    /// The facts that the decider has no source for.
+    /// The kinds of evidence that are unavailable because the decider has no source for them.
     pub missing: Vec<String>,
 }
 
@@ -58,11 +58,11 @@ pub struct GateReport {
     pub cause: Option<Cause>,
     /// For a closed gate, the category of its remedy.
     pub opened_by: Option<Opener>,
-    /// For a closed gate, what would open it.
+    /// For a closed gate, a description of the remedy that would open it.
     pub remedy: String,
 }
 
-/// What is about to happen to a failed host.
+/// A preview of the actions planned for a failed host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Preview {
     pub incident: u64,
@@ -73,7 +73,7 @@ pub struct Preview {
     pub instances: Vec<Prospect>,
 }
 
-/// What fencing would mean for one instance.
+/// The predicted outcome of a fence for one instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Prospect {
     pub id: String,
@@ -83,7 +83,7 @@ pub struct Prospect {
 }
 
 codes! {
-    /// The conditions that a fence needs besides the verdict.
+    /// The conditions, in addition to the verdict, that must hold before a host is fenced.
     Gate {
         Startup = "startup",
         SelfCheck = "self_check",

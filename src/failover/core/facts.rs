@@ -26,7 +26,7 @@ pub struct Facts {
     pub commands: Vec<Command>,
 }
 
-/// What the decider knows about itself.
+/// The decider's own state.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Decider {
     /// The host that the decider runs on.
@@ -43,7 +43,8 @@ pub struct Decider {
     pub is_stopped: bool,
     /// Whether OpenStack credentials are configured.
     pub has_nova: bool,
-    /// The hosts in this process's [`Report::powered_off`] within [`POWER_OFF_PERIOD`]. The database is not consulted.
+    /// The hosts that this process has listed in [`Report::powered_off`] within the last [`POWER_OFF_PERIOD`]. The
+    /// database is not consulted.
     ///
     /// [`Report::powered_off`]: super::Report::powered_off
     /// [`POWER_OFF_PERIOD`]: super::POWER_OFF_PERIOD
@@ -56,18 +57,19 @@ pub struct Decider {
 pub struct Lease {
     /// The fencing token, which increases with every change of leader.
     pub token: u64,
-    /// When the last request of the previous leader has certainly ended.
+    /// The time by which the previous leader's last request is certain to have ended.
     pub settled_at: UtcTime,
 }
 
 /// The evidence about one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Host {
-    /// When this evidence was read. It may be old for a host that has not changed and is not in [`Report::relied_on`].
+    /// When this evidence was read. The time may be old if the host has not changed and is not in
+    /// [`Report::relied_on`].
     ///
     /// [`Report::relied_on`]: super::Report::relied_on
     pub read_at: UtcTime,
-    /// Empty if the agent has no `cluster`.
+    /// The host's cluster; empty if the agent has no `cluster` setting.
     pub cluster: String,
     /// False for a host whose agent only probes others.
     pub is_compute: bool,
@@ -155,7 +157,8 @@ pub enum Storage {
         since: UtcTime,
         /// The number of consecutive failed polls.
         rounds: u32,
-        /// The host's readings still arrive over the storage network, so ICMP may be filtered.
+        /// Whether the host's readings still arrive over the storage network, which suggests that only ICMP is
+        /// filtered.
         is_doubtful: bool,
     },
 }
@@ -192,7 +195,7 @@ pub struct Probe {
 pub enum ProbeResult {
     /// The host answers on at least one network.
     Answers,
-    /// The host answers on no network, while other addresses do on each.
+    /// The host answers on no network, although other addresses answer on each of those networks.
     Down {
         since: UtcTime,
         /// Whether one of these networks is the host's storage network.
@@ -205,8 +208,8 @@ pub enum ProbeResult {
 /// A host's fence devices.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Devices {
-    /// The IDs of its power levels, in the order to try them. An ID is readable, contains no secret, and changes
-    /// when the level addresses another device.
+    /// The IDs of the host's power levels, in the order in which they are tried. An ID is human-readable and contains
+    /// no secret. It changes when the level is pointed at a different device.
     pub levels: Vec<String>,
     /// Whether the host sends kdump notices.
     pub has_kdump: bool,
@@ -223,7 +226,7 @@ pub struct StorageLevel {
     pub cluster: String,
     /// Addresses to blocklist in addition to those that the agent reports.
     pub addresses: BTreeSet<IpAddr>,
-    /// Reported addresses that never reach the cluster.
+    /// Addresses that the agent reports but that the host never uses to reach the cluster.
     pub ignored: BTreeSet<IpAddr>,
 }
 
@@ -236,8 +239,8 @@ impl Devices {
 }
 
 impl Host {
-    /// Returns the host's cluster as a map key. Most hosts have none, and glibc's AVX-512 `memcmp` is 100 times slower
-    /// on empty strings.
+    /// Returns the host's cluster as a map key. An empty name becomes None for speed: most hosts have no cluster, and
+    /// glibc's AVX-512 `memcmp` is 100 times slower on empty strings.
     pub(super) fn cluster_key(&self) -> Option<&str> {
         Some(self.cluster.as_str()).filter(|name| !name.is_empty())
     }

@@ -14,10 +14,10 @@ use super::services::disabled_reason;
 use super::timer::{between, seconds};
 use super::turn::{Pace, Turn};
 
-/// How long the first reads of an incident may take before closed gates are reported.
+/// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
 const HOLD_AFTER: Duration = seconds(5);
 
-/// How long after an incident has opened an unavailable OpenStack needs an operator.
+/// Delay after which an incident is escalated to an operator if OpenStack is still unavailable.
 const OPENSTACK_WAIT: Duration = seconds(30);
 
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
@@ -76,7 +76,8 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Keeps the scheduler away from the host. Nothing waits for this: Nova may block on the dead host.
+/// Disables the host's Nova service, so that the scheduler places no instances there. Nothing waits for the result,
+/// because Nova may block while it contacts the dead host.
 pub(super) fn disable_service(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !turn.service().is_some_and(|service| service.is_open()) {
         return;
@@ -104,7 +105,8 @@ fn is_evidence_fresh(turn: &mut Turn<'_>) -> bool {
         && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
 }
 
-/// Records the fence that `auto` would have started. Gates that only lack configuration are assumed to be open.
+/// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of
+/// missing configuration is treated as open.
 fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
     if !assessment.is_due() || incident.would_fence_at.is_some() {
         return;
@@ -144,7 +146,7 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
 
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
     if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
-        // Fencing an empty host gains nothing, and monitoring already reports its failure.
+        // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
         return;
     }
     let (id, host) = (incident.id, &incident.host);

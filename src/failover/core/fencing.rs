@@ -1,4 +1,5 @@
-//! The `fencing` and `fenced` phases: powers the host off, confirms it, and notices if it comes back.
+//! The `fencing` and `fenced` phases: powers the host off, confirms that it is off, and detects if it starts running
+//! again.
 //!
 //! Pure: no I/O and no clock.
 
@@ -20,19 +21,19 @@ use super::turn::{Pace, Turn};
 use super::watch::Attempt;
 use crate::model::UnknownReason;
 
-/// A level must report off twice, this far apart.
+/// Minimum interval between the two "off" readings that confirm a fence.
 const CONFIRM_GAP: Duration = seconds(2);
 
-/// How long after `off` a level has to confirm it and the host has to fall silent.
+/// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
 pub(super) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
-/// The pause after all levels have failed.
+/// The pause before the next round of attempts after all fence levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
 
-/// Asks for an operator once every level has failed.
+/// Escalates the incident to an operator once every fence level has failed.
 pub(super) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
     if turn.watch.round.has_failed {
         let cause = match turn.case.levels().next() {
@@ -47,7 +48,7 @@ pub(super) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
     }
 }
 
-/// Works on the next power level of this round, or waits for the next round.
+/// Tries the next power level of this round. If all levels have failed, waits for the next round.
 pub(super) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     match next_level(turn) {
         Some(level) => try_level(turn, incident, level),
@@ -90,8 +91,8 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         }
         return;
     };
-    // A BMC may accept `off` and take longer than its fence agent waits. A drill has no other level to try, so it keeps
-    // waiting.
+    // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
+    // try, so it keeps waiting.
     let is_rehearsal = incident.drill.is_some() && incident.fenced_at.is_none();
     let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
     let failure = match &ended.result {
@@ -134,7 +135,8 @@ enum Unconfirmed {
     Contradicted(String),
 }
 
-/// Polls the level, and returns why the fence is not confirmed yet. Readings up to request ID `mark` predate the `off`.
+/// Polls the level's power state, and returns why the fence is not confirmed yet. Readings with a request ID up to
+/// `mark` predate the power-off and are ignored.
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
     let reading = turn
         .watch
@@ -166,8 +168,8 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
     Some(Unconfirmed::Contradicted(obstacle.to_owned()))
 }
 
-/// Marks a device as wrong if it reports off while the host runs. It may control another machine, which must not be
-/// switched off again.
+/// Marks a device as wrong if it reports off while the host is running. The device may control another machine, which
+/// must not be powered off again.
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
     let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
     if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
@@ -216,7 +218,7 @@ pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     turn.enter(incident, Phase::Fenced, &why);
 }
 
-/// The level that shows whether the host is off.
+/// Returns the fence level whose power state is polled to check that the host is off.
 pub(super) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
     match incident.fence.as_ref().map(|fence| &fence.by) {
         Some(FencedBy::Level(level)) => Some(level.clone()),
@@ -246,7 +248,7 @@ pub(super) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
     }
 }
 
-/// Stops all requests and fences again.
+/// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
 pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
     turn.enter(incident, Phase::Fencing, why);
@@ -254,7 +256,8 @@ pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// Whether a fresh check shows that the host is still off.
 pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
-    // Any reason other than a collector fault means that data still arrives from the host.
+    // An unusable heartbeat counts as silence only if the collector is at fault. Any other reason indicates that data
+    // still arrives from the host.
     let reason = turn.case.host.heartbeat.unknown_reason();
     let is_quiet = turn.case.host.is_silent() || reason.is_some_and(UnknownReason::is_of_collector);
     let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
@@ -268,7 +271,8 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Forces the service down, which Nova requires for an evacuation. Returns whether the service is forced down.
 pub(super) fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    // The incident may have been restored from a backup while its host is back in service.
+    // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
+    // have been restored from a backup after its host returned to service.
     let is_down = |service: &&Service| turn.watch.confirmed_at.is_some() || !service.is_up;
     let service = turn.service().filter(is_down);
     if service.is_some() {

@@ -13,8 +13,8 @@ use super::policy::Mode;
 use super::records::Verdict;
 use super::timer::seconds;
 
-/// A gate's check. It returns a description with the gate's figures, as an error if the gate is closed. Causes that an
-/// approval cannot override come first.
+/// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
+/// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
 type Check = fn(&Case, Verdict) -> Result<String, Closed>;
 
 const GATES: [(Gate, Check); 9] = [
@@ -29,11 +29,12 @@ const GATES: [(Gate, Check); 9] = [
     (Gate::Operator, operator),
 ];
 
-/// A host that was fenced this often within `FLAPPING_PERIOD` needs approval.
+/// Fencing needs approval once a host was fenced this many times within `FLAPPING_PERIOD`.
 const FENCES_MAX: usize = 2;
 pub(super) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
 
-/// Nova counts as unresponsive when its last listing is older than this: two idle polls.
+/// Nova counts as unresponsive when its last service listing is older than this. The value equals two idle poll
+/// intervals.
 const LISTING_AGE_MAX: Duration = seconds(60);
 
 struct Closed {
@@ -133,7 +134,7 @@ fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
     }
 }
 
-/// Closes a gate that needs Nova's service list until there is one.
+/// Closes the calling gate until Nova's service list is available.
 fn require_listing(case: &Case) -> Result<(), Closed> {
     match (case.decider.has_nova, case.nova.listing) {
         (false, _) => closed(Cause::NoCredentials),
@@ -237,7 +238,7 @@ fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let reason = service.disabled_reason.as_deref();
     let reason = reason.unwrap_or("no reason given");
     let failed_at = incident.map(|it| it.failed_at).or(case.trouble_since());
-    // A drill must disable the service itself.
+    // A drill must disable the service itself, so a service that someone else disabled always blocks a drill.
     if verdict == Verdict::Drill || failed_at.is_some_and(|at| history.disabled_no_later > Some(at))
     {
         let detail = format!("{} ({reason})", Cause::Disabled.summary());
@@ -253,7 +254,8 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let Some(stakes) = case.stakes else {
         return closed_with(Cause::AwaitingNova, "its instances have not been listed");
     };
-    // A host that is off loses nothing by the fence, and each evacuation request waits for the rights test anyway.
+    // Fencing a host that is already off does no harm, so it need not wait for the permission test. Each evacuation
+    // request waits for that test anyway.
     let is_off = verdict == Verdict::FailedPoweredOff;
     if stakes.is_unchecked && !is_off {
         let detail = "the rights that its instances need have not been tested";
@@ -279,7 +281,8 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     }
 }
 
-/// Weighs the benefit of a fence after a storage failure, where it also stops guests that may still be working.
+/// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
+/// be working.
 fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
     let rescued = (stakes.recoverable).saturating_sub(stakes.independent + stakes.stopped);
     match (stakes.unaffected, rescued) {

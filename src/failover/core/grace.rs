@@ -1,4 +1,4 @@
-//! Computes how long a failed host is given to come back.
+//! Computes the grace period, which is the time that a failed host is given to recover before it is fenced.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,8 +11,8 @@ use super::records::Verdict;
 use super::timer::seconds;
 use crate::model::UtcTime;
 
-/// The grace period of the last hosts in a shared outage of a service or path. NFS and iSCSI clients retry with
-/// pauses of a minute or more.
+/// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
+/// iSCSI clients can wait a minute or more between retries.
 const LATE_RECOVERY_GRACE: Duration = seconds(5 * 60);
 
 /// The grace period of a failed host.
@@ -57,7 +57,8 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         notes =
             vec!["extended because the storage has only just returned for other hosts".to_owned()];
     }
-    // After the clock was set back, the latest time is not the latest event.
+    // Compare elapsed durations instead of timestamps. If the clock was set back, the highest timestamp may not belong
+    // to the most recent event.
     let held = starts.into_iter().map(|start| case.timer().held(start));
     let held = held.min().unwrap_or_default();
     let mut remaining = period.saturating_sub(held);
@@ -81,8 +82,8 @@ fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
     }
 }
 
-/// Returns the times that restart a dead host's grace period: the last ping reply, the last report to Nova, and when
-/// each of the first two observers found it unreachable.
+/// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report to
+/// Nova, and the times at which the first two observers found it unreachable.
 fn last_signs(case: &Case) -> Vec<UtcTime> {
     let history = case.nova.history.as_ref();
     let reported = history.and_then(|history| Some(history.report?.after.sent_at));
@@ -93,7 +94,7 @@ fn last_signs(case: &Case) -> Vec<UtcTime> {
         .collect()
 }
 
-/// Returns how much longer kdump may delay the fence of a host that has been down for `held`.
+/// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.
 fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'static str)> {
     match case.kdump {
         _ if verdict == Verdict::FailedStorage => None,

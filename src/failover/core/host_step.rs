@@ -19,7 +19,7 @@ use super::timer::seconds;
 use super::turn::{Pace, Turn};
 use super::{crashes, drill, incident, observing, orders, resuming, verdict};
 
-/// How long `explain` waits for the host's instances to be listed, and their rights to be tested.
+/// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
 
 /// The combined output of all hosts in one step.
@@ -127,7 +127,7 @@ pub(super) fn run(
     journal(&mut output.report, case, incident.map(|one| one.id), events);
 }
 
-/// Adds the host to the report, and returns whether the next step needs its watch.
+/// Adds the host to the report. Returns whether the host's `Watch` must be kept for the next step.
 fn summarize(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
@@ -184,7 +184,7 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     for reason in turn.watch.waits.update(waits, turn.timer.now) {
         turn.log(EventKind::Wait, format!("waiting: {reason}"));
     }
-    // A need that an earlier release stored has no cause.
+    // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
     let is_known = |need: &Need| {
         let mut known = incident.needs.iter();
         known.any(|it| it.code == need.code && it.message == need.message)
@@ -240,7 +240,8 @@ fn apply_command(
     }
 }
 
-/// Answers `explain` once the benefit gate has its input, which for a healthy host requires a survey.
+/// Answers `explain` commands once the data for the benefit gate is available. For a healthy host, a survey must be
+/// requested first.
 fn explain(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,

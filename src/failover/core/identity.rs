@@ -1,4 +1,4 @@
-//! Checks fence devices while their host is healthy, and records which ones are known to control it.
+//! Checks fence devices while their host is healthy, and records which devices are known to control that host.
 //!
 //! Pure: no I/O and no clock.
 
@@ -67,7 +67,7 @@ impl HostRecord {
             || !self.checked.iter().eq(subject(host, devices))
     }
 
-    /// Records a check of a running host, and describes what changed.
+    /// Records the result of checking a running host's fence devices. Returns a description of each change.
     pub(super) fn record_check(
         &mut self,
         (facts, name, host, devices): (&Facts, &str, &Host, &Devices),
@@ -75,14 +75,15 @@ impl HostRecord {
         now: UtcTime,
     ) -> Vec<String> {
         self.checked_at = Some(now);
-        // If the devices changed during the check, the difference makes the next one due.
+        // Record the levels that were actually checked. If the configuration changed during the check, the mismatch
+        // triggers another check.
         let levels = checks.iter().map(|check| &check.level);
         self.checked = levels.chain(evidence(host, devices)).cloned().collect();
         let is_configured = |level: &String| devices.all_levels().any(|one| one == level);
         self.verified.retain(|level, _| is_configured(level));
         self.device_problems.retain(|level, _| is_configured(level));
         self.unrelated_uuids.retain(|level, _| is_configured(level));
-        // Some vendors ship one UUID in every machine.
+        // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
         let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
         let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
         let mut changes = Vec::new();
@@ -139,8 +140,8 @@ impl HostRecord {
         changes
     }
 
-    /// Records a UUID that matches no host. Some BMCs have their own UUID, so a mismatch is inconclusive, but a new
-    /// UUID may mean a new device.
+    /// Records a device's system UUID if it matches no host. A mismatch alone is inconclusive, because some BMCs report
+    /// a UUID of their own. A change of that UUID, however, may indicate a different device.
     fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
         let (level, device_uuid) = (&check.level, check.system_uuid.as_ref()?);
         if uuids_match(check, host)? {
@@ -207,7 +208,7 @@ impl HostRecord {
         let old = self
             .device_problems
             .insert(level.to_owned(), problem.clone());
-        // The text of an error may differ each time, and one entry per outage is enough.
+        // Report only the first failure of an outage, because the error text may differ on every check.
         let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
         is_new.then(|| format!("{level} failed its check: {}", problem.message))
     }
@@ -253,13 +254,14 @@ fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<
         .map(|(name, _)| name)
 }
 
-/// Compares the UUIDs if both sides have one.
+/// Whether the device and the host report the same system UUID; None unless both report one.
 fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
     let host_uuid = bytes(host.system_uuid.as_ref()?)?;
     Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&host_uuid))
 }
 
-/// BMCs send the first three fields in either byte order, and IPMI reverses all 16 bytes.
+/// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,
+/// and IPMI reverses all 16 bytes.
 fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
     let (given, reversed) = bytes(uuid).map(|it| (it, reversed(it)))?;
     Some([

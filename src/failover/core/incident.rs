@@ -35,13 +35,14 @@ use super::{
 };
 use crate::model::UtcTime;
 
-/// A host that has been down for this long without a fence needs an operator.
+/// An incident is escalated to an operator if its host has been down for this long without being fenced.
 const UNFENCED_MAX: Duration = seconds(300);
 
-/// The margin after a grace period longer than `UNFENCED_MAX` before an unfenced host needs an operator.
+/// Extra delay before an unfenced host is escalated to an operator. It is added to the grace period, which may be
+/// longer than `UNFENCED_MAX`.
 const GRACE_SLACK: Duration = seconds(60);
 
-/// Opens an incident if the host has failed, or has been unreachable for long without a verdict.
+/// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
     let is_unexplained = turn.is_unreachable() && turn.has_waited(UNFENCED_MAX);
@@ -60,7 +61,7 @@ pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     Some(incident)
 }
 
-/// Schedules the start of the guests that a reboot has stopped, in the host's incident or a new one.
+/// Schedules a restart of the guests that a reboot has stopped. Uses the host's open incident, or opens a new one.
 pub(super) fn resume(
     turn: &mut Turn<'_>,
     (incident, id): (&mut Option<Incident>, u64),
@@ -81,7 +82,7 @@ pub(super) fn resume(
     turn.watch.survey = None;
 }
 
-/// Runs the incident's phase, and the following ones as far as they need no reply.
+/// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.is_handing_over()
         && (turn.finding.verdict.is_failure() || incident.phase == Phase::Fencing)
@@ -106,7 +107,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     report_missing_fence(turn, incident);
 }
 
-/// Requests an operator for a host that stays down without a fence, unless the incident already needs one.
+/// Escalates to an operator if the host stays down without being fenced, unless the incident is already escalated.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     let is_down = turn.finding.verdict.is_failure() || turn.is_unreachable();
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
@@ -189,7 +190,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Tries the verified power levels in order and then the storage level, until one is confirmed.
+/// Tries the verified power levels in order and then the storage level, until a level confirms the fence.
 fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
         return turn.refer_own_host();
@@ -226,10 +227,12 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Starts over in the same incident, so that the decider still recognises its own changes in Nova.
+/// Handles a repeated failure by returning the same incident to the `failed` phase. Reusing the incident lets the
+/// decider recognise its own earlier changes in Nova.
 fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
     incident.boot_id.clone_from(&turn.case.host.boot_id);
-    // Nova no longer shows that an instance in error had been stopped.
+    // Keep the records of stopped instances that a failed evacuation left in `error`. Nova no longer shows that they
+    // had been stopped.
     (incident.instances).retain(|_, one| one.was_stopped && one.state == InstanceState::NoCapacity);
     incident.failed_at = turn.failed_at();
     incident.drill = None;
@@ -279,13 +282,13 @@ impl Turn<'_> {
         since.min(self.timer.now)
     }
 
-    /// Whether nothing arrives from the host, and yet the evidence supports no verdict.
+    /// Whether the host is silent and answers no pings, but the evidence is insufficient for a verdict.
     fn is_unreachable(&self) -> bool {
         let host = &self.case.host;
         self.finding.verdict == Verdict::Unknown && host.is_silent() && !host.answers_pings()
     }
 
-    /// Whether instances may have been down for this long in a cluster that expects them to be recovered.
+    /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
     fn has_waited(&self, period: Duration) -> bool {
         let since = self.watch.down_since;
         since.is_some_and(|at| !self.timer.is_within(at, period))

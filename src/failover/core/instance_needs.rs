@@ -9,14 +9,14 @@ use super::records::{Hold, Incident, Instance, InstanceState as State, NeedCode}
 use super::timer::{between, seconds};
 use super::turn::Turn;
 
-/// An instance that has been blocked for this long needs an operator.
+/// An instance is escalated to an operator after it has been blocked for this long.
 const BLOCKED_MAX: Duration = seconds(120);
 
-/// A failed evacuation needs an operator if the target's agent gives no evidence for a retry within this time: three of
-/// its polls.
+/// How long a failed evacuation waits for the target's agent to show that a retry is safe. It is then escalated to an
+/// operator. The value equals three of the agent's poll intervals.
 const RETRY_WAIT_MAX: Duration = seconds(90);
 
-/// An instance that has not been seen running this long after it moved needs an operator.
+/// A moved instance is escalated to an operator if it has not been seen running within this time.
 const NOT_RUNNING_MAX: Duration = seconds(300);
 
 /// Maximum number of instances named in a message.

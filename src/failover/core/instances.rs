@@ -1,4 +1,4 @@
-//! Follows one instance of a fenced host through Nova's records.
+//! Tracks the evacuation of one instance of a fenced host, using Nova's records.
 //!
 //! ```text
 //! planned → requested → moving → moved ↔ recovered
@@ -9,8 +9,8 @@
 //!    └↔ ineligible, opted_out
 //! ```
 //!
-//! A request is repeated without an operator only if it has certainly ended and left no copy. An evacuation by someone
-//! else is followed from any state.
+//! A request is retried automatically only if it has certainly ended and left no copy of the guest. An evacuation that
+//! someone else requested is detected and tracked in any state.
 //!
 //! Pure: no I/O and no clock.
 
@@ -34,7 +34,7 @@ const TRACE_TIMEOUT: Duration = seconds(120);
 /// The increment of the linear backoff before a failed evacuation is retried.
 const FAILURE_PAUSE: Duration = seconds(10);
 
-/// An evacuation that has no target after this long is stuck. It is twice Nova's timeout for the scheduler.
+/// An evacuation counts as stuck if it has no target host after this long. The value is twice Nova's scheduler timeout.
 const SCHEDULING_MAX: Duration = seconds(120);
 
 /// An evacuation that has a target is stuck after this long.
@@ -44,7 +44,7 @@ const MOVING_MAX: Duration = seconds(600);
 /// also retried at this interval.
 const CAPACITY_RETRY: Duration = seconds(300);
 
-/// After this many errors, only a new target host or an operator causes a retry.
+/// After this many errors, an evacuation is retried only if a new target host appears or an operator approves a retry.
 const ERRORS_MAX: u32 = 12;
 
 /// An instance's new state, and the reason for it.
@@ -164,14 +164,14 @@ impl Instance {
         })
     }
 
-    /// Plans a retry, and abandons the instance's earlier evacuations so that they do not block the next one.
+    /// Plans a retry. The instance's earlier evacuations are marked as abandoned, so that they do not block the retry.
     pub(super) fn retry(&mut self, id: &str, tenancy: Tenancy<'_>) -> Option<Change> {
         self.given_up = tenancy.last_evacuation_of(id);
         (self.migration_floor, self.awaits_retry) = (self.given_up, false);
         Some((State::Planned, String::new()))
     }
 
-    /// Applies a survey that includes the instance.
+    /// Updates the instance from a survey that includes it, and returns the resulting state change.
     pub(super) fn follow(
         &mut self,
         (server, tenancy): (&Server, Tenancy<'_>),
@@ -281,8 +281,8 @@ impl Instance {
     }
 }
 
-/// Returns the condition in Nova or on another host that forbids a request now. Evacuations up to the ID `given_up` are
-/// ignored. `ended_at` is a time by which the host's own guests had stopped.
+/// Returns the condition in Nova or on another host that currently forbids a request for the instance. Evacuations with
+/// an ID up to `given_up` are ignored. `ended_at` is a time by which all guests on the source host had stopped.
 pub(super) fn blocker(
     server: &Server,
     tenancy: Tenancy<'_>,

@@ -1,7 +1,7 @@
-//! Decides, before each `off` or blocklist entry, whether the reason for it still holds.
+//! Checks, before each power-off or blocklist request, that the fence is still justified.
 //!
-//! A fence can wait for hours for a device or the stop file, and a restored backup can bring back an incident that
-//! ended long ago. So the phase alone never justifies a fence.
+//! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
+//! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
 //!
 //! Pure: no I/O and no clock.
 
@@ -16,10 +16,10 @@ use super::timer::seconds;
 use super::turn::{Pace, Turn};
 use super::{evacuating, fencing, observing, storage_fence};
 
-/// A host that was confirmed as fenced this recently cannot have been returned to service since.
+/// If a fence was confirmed within this time, the host cannot have been returned to service since.
 const CONFIRMATION_AGE_MAX: Duration = seconds(60);
 
-/// How long to wait for Nova to show whether a running host has evacuated guests, before an operator is notified.
+/// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
 const NOVA_WAIT: Duration = seconds(30);
 
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
@@ -40,7 +40,8 @@ pub(super) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
 }
 
-/// Until a fence is confirmed nothing is evacuated, so the verdict, the grace period and the gates still decide.
+/// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
+/// grace period and the gates still apply.
 fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
     observing::gather(turn, Some(incident));
     let assessment = turn.case.assess();
@@ -74,7 +75,8 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
     is_open
 }
 
-/// A host that has been fenced is fenced again only if it may run a guest that was evacuated.
+/// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
+/// running a guest that was evacuated.
 fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let pace = match turn.may_act() {
         true => Pace::URGENT,
@@ -116,7 +118,8 @@ fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &
         || service.is_forced_down && (may_arrive || tenancy.own_guests().any(has_left))
 }
 
-/// Without Nova, only the agent's report of an evacuated guest justifies the fence.
+/// Decides whether to repeat the fence when Nova's data is unavailable. The fence is then justified only if the agent
+/// reports an evacuated guest as active.
 fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     turn.wait("Nova has not shown whether the host has evacuated guests");
     if turn.case.nova.error.is_none() && turn.service().is_some() {
@@ -138,7 +141,7 @@ fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     false
 }
 
-/// Whether a guest is active, and the incident has requested or followed its evacuation.
+/// Whether a guest is active although this incident has requested or observed its evacuation.
 fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
     let instance = incident.instances.get(&guest.instance);
     guest.is_current

@@ -1,6 +1,6 @@
 //! Converts the records of release 0.3, which kept some facts only in the text of a message.
 //!
-//! These texts are part of that release's format, and must not follow changes of the current messages.
+//! These texts are part of that release's storage format. Do not update them when the current messages change.
 //!
 //! Pure: no I/O and no clock.
 

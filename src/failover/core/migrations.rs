@@ -1,7 +1,8 @@
-//! Reads Nova's migration records, which it does not always close.
+//! Interprets Nova's migration records, which Nova sometimes leaves open after a migration has ended.
 //!
-//! If the conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
-//! that old record, and leaves its own `accepted`. So an open record counts only while the instance agrees with it.
+//! If nova-conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
+//! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
+//! state is consistent with it.
 //!
 //! Pure: no I/O and no clock.
 
@@ -58,8 +59,8 @@ impl<'a> Tenancy<'a> {
         self.evacuations().filter(move |row| row.instance == id)
     }
 
-    /// Returns an unfinished evacuation from the host. One that Nova left `accepted` does not count once its instance
-    /// is elsewhere.
+    /// Returns an unfinished evacuation from the host. A record that Nova left in `accepted` is ignored once its
+    /// instance is on another host.
     pub(super) fn open_evacuation(self) -> Option<&'a Migration> {
         self.evacuations().find(|row| {
             let is_here = self
@@ -74,26 +75,31 @@ impl<'a> Tenancy<'a> {
         self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
     }
 
-    /// Whether the agent last saw a guest active that Nova has evacuated, or is evacuating.
+    /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
     pub(super) fn is_duplicated(self, guest: &Guest) -> bool {
         let server = self.server(&guest.instance);
         let is_under_way = |row: &Migration| match server.filter(|it| self.is_here(it)) {
             Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
-            // An unclaimed record may be left over from an earlier stay on the host.
+            // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
             None => row.is_open() && !row.is_unclaimed() || row.status == "done",
         };
         guest.state != GuestState::Stopped && self.evacuations_of(&guest.instance).any(is_under_way)
     }
 
-    /// Whether a live migration can no longer produce a guest, given that the host's own guests had ended by this time.
+    /// Whether the migration is a live migration that can no longer start a guest on its destination. `since` is a time
+    /// by which all guests on the source host had stopped.
     pub(super) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
         let target = row.destination.as_ref();
         row.is_live()
             && (server.task_state.is_none() || target.is_none_or(|it| self.has_listed(it, since)))
     }
 
-    /// The destination of the instance's latest migration, if that was a live one that did not succeed, the guest was not
-    /// seen here, and the destination has not listed its guests since this time.
+    /// Returns a host on which an unsuccessful live migration may have left the guest running. That host is the
+    /// destination of the instance's latest migration, if all of these hold:
+    ///
+    /// - The migration was a live migration and did not succeed.
+    /// - The guest was not reported as active on the surveyed host.
+    /// - The destination has not listed its guests since `since`.
     pub(super) fn unchecked_destination(
         self,
         server: &Server,
@@ -120,8 +126,8 @@ impl<'a> Tenancy<'a> {
         self.polled_at.get(host).is_some_and(|at| *at > since)
     }
 
-    /// Returns the highest evacuation ID. Other migrations are ignored, because one that came from another cell has
-    /// that cell's ID.
+    /// Returns the highest evacuation ID. Other migrations are ignored, because a migration from another cell has an ID
+    /// from that cell's sequence.
     pub(super) fn last_evacuation(self) -> u64 {
         self.evacuations().map(|row| row.id).max().unwrap_or(0)
     }
@@ -146,7 +152,8 @@ impl<'a> Tenancy<'a> {
         })
     }
 
-    /// The instance's latest migration, if it is an evacuation that is still open or has left it in error.
+    /// Returns the instance's latest migration if it is an unresolved evacuation: one that is still open, or that
+    /// failed and left the instance in `error`.
     pub(super) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
         let rows = self.migrations.iter();
         let rows = rows.filter(|row| row.instance == server.id);
@@ -162,7 +169,7 @@ impl<'a> Tenancy<'a> {
         let is_confirmed = match newest {
             Some(row) if row.has_succeeded() => row.destination == server.host,
             Some(row) if !row.is_unclaimed() => false,
-            // The move is recorded in an older migration, or someone used other means.
+            // Nova recorded the move in an older migration record, or the instance was moved by other means.
             _ => self.open_migrations(server).next().is_none(),
         };
         is_confirmed
@@ -171,7 +178,8 @@ impl<'a> Tenancy<'a> {
             && !self.is_here(server)
     }
 
-    /// Whether every host that may have started the instance has listed its guests since this time, without it.
+    /// Whether the instance is known to have no active copy on another host. Every target host that may have started it
+    /// must have listed its guests after `since`.
     pub(super) fn has_no_copy(self, id: &'a str, since: UtcTime) -> bool {
         let is_begun = |row: &&Migration| row.status == "failed" || row.is_open();
         let begun = self.evacuations_of(id).filter(is_begun);

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 //!
-//! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and brings their
+//! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and passes their
 //! replies to a later step. To follow one host through a step, read:
 //!
 //! | module | purpose |
@@ -103,7 +103,7 @@ pub use self::step::{Decision, step};
 /// Maximum age of the crashes that [`Action::ListCrashes`] returns.
 pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);
 
-/// How much longer a listing takes while the database of one cell hangs: Nova waits 60 s for it.
+/// The extra time that a listing takes while the database of one cell hangs. Nova waits 60 s for that database.
 pub const CELL_WAIT: Duration = Duration::from_secs(60);
 
 /// How long one [`Action::AwaitKdump`] listens.
@@ -112,6 +112,7 @@ pub const KDUMP_WAIT: Duration = Duration::from_secs(60);
 /// The period of [`Policy::power_offs_per_hour`].
 pub const POWER_OFF_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Guests that stopped this long before their agent did count as interrupted by the shutdown. A shutdown stops the
-/// agent and the guests at once, so the agent may still report some guests as stopped.
+/// A guest counts as interrupted by a host shutdown if it stopped at most this long before the agent stopped. A
+/// shutdown stops the agent and the guests concurrently, so the agent's last report may already show some guests as
+/// stopped.
 pub const SHUTDOWN_SLACK: Duration = Duration::from_secs(10);

@@ -1,4 +1,5 @@
-//! Follows an instance on its new host, until it has its own disks and the power state that it had before.
+//! Tracks an evacuated instance on its new host, until it is known to have its original disks and its previous power
+//! state.
 //!
 //! Pure: no I/O and no clock.
 
@@ -18,7 +19,8 @@ use crate::model::is_same_host;
 /// How long the target's agent must have seen the guest running.
 const RUNNING_PERIOD: Duration = seconds(30);
 
-/// How long a recovered guest is still watched for I/O errors. Its first write may come late in its boot.
+/// How long a recovered guest is still watched for I/O errors. A guest may not write to its disk until late in its
+/// boot.
 const REVIEW_PERIOD: Duration = seconds(300);
 
 impl Instance {
@@ -66,14 +68,15 @@ impl Instance {
             return Some(change);
         }
         let guest = guest.filter(|guest| guest.is_current)?;
-        // A guest whose errors end without a restart may have stopped trying to write.
+        // After I/O errors, require a restart of the guest. Without one, the errors may have ended only because the
+        // guest stopped trying to write.
         let is_working = guest.state == GuestState::Running && Some(guest.since) > self.io_error_at;
         let is_recovered = is_working && timer.held(guest.since) >= RUNNING_PERIOD;
         is_recovered.then(|| (State::Recovered, format!("running on {host}")))
     }
 
-    /// Whether the instance's old host may hold the only original of a disk, which a starting nova-compute would
-    /// delete.
+    /// Whether the instance's old host may hold the only original of a disk. nova-compute would delete that disk when
+    /// it starts on the old host.
     pub(super) fn may_have_left_a_disk(&self) -> bool {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
@@ -85,7 +88,8 @@ fn guest_on_target<'a>(server: &Server, tenancy: Tenancy<'a>) -> Option<&'a Gues
     tenancy.guests.iter().find(is_on_target)
 }
 
-/// Starts the moved instances that a reboot had stopped, and stops those that Nova has started from an error.
+/// Restores the power state of moved instances. Starts those that a host reboot had stopped. Stops those that were
+/// meant to be off, but that Nova started because it evacuated them from the `error` state.
 pub(super) fn restore_power(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) {
     for (id, one) in &incident.instances {
         let is_idle = tenancy.server(id).is_some_and(|it| it.task_state.is_none());

@@ -37,8 +37,8 @@ impl<'a> Notable<'a> {
         }
     }
 
-    /// Returns `decider` without the standbys on its own host or on an unhealthy host, to which a hand-over would gain
-    /// nothing.
+    /// Returns `decider` with only the standbys that are worth handing over to. Standbys on the decider's own host or
+    /// on an unhealthy host are removed.
     pub(super) fn with_usable_standbys(&self, decider: &Decider) -> Decider {
         let mut usable = decider.clone();
         usable.standbys.retain(|standby| {

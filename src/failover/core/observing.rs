@@ -16,7 +16,8 @@ use super::turn::{Pace, Turn};
 use super::watch::Watch;
 use crate::model::UtcTime;
 
-/// A verdict that opens no incident is journalled once it has held this long, so that short gaps leave no entries.
+/// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
+/// no entries.
 const LOG_AFTER: Duration = seconds(10);
 
 /// The pause between two waits for a kdump notice.
@@ -36,7 +37,7 @@ impl Watch {
         }
     }
 
-    /// Keeps `down_since` up to date. If an outage has just ended by itself, returns when it began.
+    /// Updates `down_since`. If an outage has just ended without a fence, returns the start time of that outage.
     pub(super) fn follow_outage(
         &mut self,
         host: &Host,
@@ -74,7 +75,8 @@ impl Watch {
     }
 }
 
-/// Tracks and journals changes of the verdict. A failure is journalled by the incident that it opens.
+/// Tracks and journals changes of the verdict. A failure verdict without an incident is skipped here, because it is
+/// journalled when the incident opens.
 pub(super) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let (verdict, now) = (turn.finding.verdict, turn.timer.now);
     let watch = &mut turn.watch;
@@ -127,10 +129,10 @@ pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);
     if verdict == Verdict::Unknown && !turn.watch.is_empty {
-        // The next reports may decide the verdict.
+        // Poll at Nova's report interval, because the next service reports may decide the verdict.
         turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
     }
-    // Nova lets anyone evacuate a host whose service is down.
+    // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
     let is_service_down = turn.service().is_some_and(|service| !service.is_up);
     if let Some(incident) = &incident {
         turn.poll_stops(pace, &incident.running);

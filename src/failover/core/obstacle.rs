@@ -1,4 +1,4 @@
-//! Names what keeps an instance from being evacuated, and its remedy.
+//! Defines the obstacles that prevent an instance's evacuation, and the remedy for each.
 //!
 //! Pure: no I/O and no clock.
 
@@ -26,7 +26,7 @@ pub(super) enum Obstacle {
 }
 
 impl Obstacle {
-    /// What an operator can do once the host is fenced.
+    /// Describes how an operator can resolve the obstacle once the host is fenced.
     pub(super) fn remedy(&self) -> &'static str {
         match self {
             Obstacle::State(_) => "set its state to error to have it evacuated",

@@ -10,7 +10,7 @@ use super::turn::Turn;
 use super::{evacuating, fencing, recovering};
 use crate::model::{HostNames, Resolved, UtcTime};
 
-/// The hosts that a command concerns, or why it is refused.
+/// Returns the hosts to which a command applies, or the reason why the command is refused.
 pub(super) fn hosts(
     order: &Order,
     (policy, facts, stored): (&Policy, &Facts, &Stored),

@@ -1,4 +1,5 @@
-//! Finds the hosts that failed together, as they do when a switch reboots. No tag is needed for that.
+//! Finds hosts that failed at the same time, for example because a switch rebooted. This works without failure domain
+//! tags.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,7 +12,8 @@ use crate::model::UtcTime;
 /// Failures that start within this interval are assumed to have a common cause.
 const TOGETHER: Duration = seconds(15);
 
-/// A shorter outage is forgotten when it ends. Otherwise the glitches of a large cluster would delay its failovers.
+/// Minimum duration of an outage that is remembered after it ends. Otherwise the frequent short glitches in a large
+/// cluster would delay its failovers.
 const OUTAGE_MIN: Duration = seconds(10);
 
 /// Maximum number of ended outages kept per cluster, in case hosts keep failing and recovering.
@@ -20,11 +22,11 @@ const RETURNS_MAX: usize = 1000;
 /// The start time and host of each outage, earliest first.
 type Outages = Vec<(UtcTime, String)>;
 
-/// By cluster, the outages that have ended recently, and when the last one did.
+/// The recently ended outages of each cluster, and the time at which the last of them ended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Returns(BTreeMap<String, (Outages, UtcTime)>);
 
-/// Whether another host's outage began at about the same time. The list is in order of time.
+/// Whether another host's outage began at about the same time as `began`. `outages` must be sorted by start time.
 pub(super) fn has_companion(
     outages: &[(UtcTime, impl AsRef<str>)],
     host: &str,

@@ -21,45 +21,48 @@ codes! {
     }
 }
 
-/// The decider's settings. It is stored with every decision, so it holds no secret.
+/// The decider's settings. They are stored with every decision, so they must contain no secrets.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
     /// The mode of clusters that `cluster_modes` does not list.
     pub mode: Mode,
     pub cluster_modes: BTreeMap<String, Mode>,
-    /// How long a storage loss or a death must last before the host is fenced.
+    /// How long a host must be dead or without storage before it is fenced.
     pub grace: Duration,
-    /// The grace period when hosts fail together, or several of one failure domain have failed.
+    /// The grace period that applies if hosts fail at the same time, or if several hosts in one failure domain have
+    /// failed.
     pub domain_grace: Duration,
     /// How long evidence must have been continuous before the decider acts on it.
     pub startup: Duration,
     /// Nova's `report_interval`.
     pub nova_report_interval: Duration,
-    /// How long the Nova service of a silent host that answers pings must be stale for the host to count as hung.
+    /// A silent host that still answers pings counts as hung once its Nova service has not reported for this long.
     pub hung_after: Duration,
     /// Whether hung hosts are fenced without approval.
     pub fence_hung_hosts: bool,
     /// How long a failed host must be healthy again before its incident is cancelled.
     pub cancel_after: Duration,
-    /// More failed hosts than both this number and `mass_failure_percent` of the cluster need approval.
+    /// Fencing needs approval if the number of failed hosts exceeds both this limit and `mass_failure_percent` of the
+    /// cluster.
     pub mass_failure_hosts: u32,
     pub mass_failure_percent: u32,
     /// Maximum number of running hosts that one decider powers off per hour, even with approval.
     pub power_offs_per_hour: u32,
-    /// The IDs of the projects whose instance metadata also counts against other projects' instances.
+    /// The IDs of the trusted projects. Their instance metadata (`ha_priority`, `ha_never_stop`) may delay the recovery
+    /// of other projects' instances.
     pub trusted_projects: BTreeSet<String>,
-    /// How long after its fence a host is powered on again, once, if instances can run nowhere else.
+    /// Delay before a fenced host is powered on again if its instances can run nowhere else. This happens only once.
     pub return_stranded_after: Option<Duration>,
-    /// How long to wait for approval before stopping guests that a storage failure does not affect.
+    /// How long to wait for approval before a fence that would also stop guests unaffected by the storage failure.
     pub benefit_wait: Duration,
     /// How long a kdump notice may delay the power-off.
     pub kdump_max: Duration,
-    /// How long NFS locks outlive a fenced host.
+    /// How long an NFS server keeps a host's locks after the host is fenced.
     pub nfs_lease: Duration,
     /// Whether only instances that are marked as evacuable are evacuated.
     pub opt_in: bool,
-    /// The IDs of the only projects whose instances are evacuated; empty for all.
+    /// If not empty, only the instances of the projects with these IDs are evacuated.
     pub included_projects: BTreeSet<String>,
     pub excluded_projects: BTreeSet<String>,
     /// Whether instances with local or unknown disks are evacuated, which rebuilds those disks from the image.
@@ -70,7 +73,7 @@ pub struct Policy {
     pub auto_recover_after: Option<Duration>,
     /// How long a recovering host's storage must be reachable before it is enabled.
     pub recovery_probation: Duration,
-    /// How often a crashed guest may be restarted within an hour; 0 turns this off.
+    /// Maximum number of restarts of a crashed guest per hour; 0 disables restarts.
     pub crash_restarts_per_hour: u32,
     /// The executor's timeout for one request to a fence level.
     pub fence_timeout: Duration,

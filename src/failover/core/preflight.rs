@@ -1,4 +1,5 @@
-//! Defines the check of the rights and server groups that evacuations depend on.
+//! Defines the preflight check, which tests the permissions (rights) and lists the server groups that evacuations
+//! depend on.
 //!
 //! Nova accepts an evacuation first, and then calls Neutron, Cinder, Glance and Barbican with the requester's token. A
 //! refusal at that point leaves the instance in error, so each right is tested beforehand on a few instances that need
@@ -13,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::codes::codes;
 
 codes! {
-    /// Something that the decider's user must be allowed to do.
+    /// A permission that the decider's OpenStack user needs.
     Right {
         Services = "services",
         Evacuate = "evacuate",
@@ -28,7 +29,7 @@ codes! {
     }
 }
 
-/// The result of testing a right.
+/// The result of testing a permission.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "result", content = "cause")]
 pub enum Access {
@@ -38,7 +39,7 @@ pub enum Access {
     Unverified(String),
 }
 
-/// An instance on which a right is tested.
+/// A sample instance on which a permission is tested.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Sample {
     pub instance: String,
@@ -82,7 +83,7 @@ impl Right {
         }
     }
 
-    /// Whether Nova detects the lack of this right only after it has begun to change the instance.
+    /// Whether Nova detects that this permission is missing only after it has begun to change the instance.
     pub(super) fn is_checked_late(self) -> bool {
         matches!(
             self,
@@ -90,8 +91,11 @@ impl Right {
         )
     }
 
-    /// Whether this right is also tested for a failed host, whose instances must get no request before the fence. The
-    /// shipped policy grants the right to update services only together with the right to evacuate.
+    /// Whether this permission is tested even for a failed host. Other tests would send a request to one of the host's
+    /// instances, which is not allowed before the fence.
+    ///
+    /// The permission to update services also stands in for the permission to evacuate, because the shipped policy
+    /// never grants service updates without evacuation.
     pub(super) fn is_always_tested(self) -> bool {
         self == Right::Services || self.is_checked_late()
     }
@@ -116,8 +120,8 @@ impl Preflight {
         self.groups.as_ref().ok()?.get(instance)
     }
 
-    /// Returns a right's test result if it forbids a request. An unverified right that Nova checks up front is safe to
-    /// try.
+    /// Returns the test result of a permission if that result forbids a request. An unverified permission does not
+    /// forbid it if Nova checks that permission before changing anything.
     pub(super) fn objection(&self, right: Right) -> Option<&Access> {
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,

@@ -29,7 +29,7 @@ pub enum Write {
 }
 
 impl Stored {
-    /// Applies a write as the database does.
+    /// Applies a write to this in-memory copy, with the same result as in the database.
     pub fn apply(&mut self, write: Write) {
         match write {
             Write::Fleet(fleet) => self.fleet = fleet,
@@ -64,7 +64,7 @@ pub struct HostRecord {
     pub verified: BTreeMap<String, Verification>,
     /// When the host's fence devices were last checked.
     pub checked_at: Option<UtcTime>,
-    /// The levels and system UUID of the last device check; a change makes the next check due.
+    /// The levels and system UUID that the last device check covered. If they change, a new check is due.
     pub checked: Vec<String>,
     /// The problems that the last device check found, by level ID.
     pub device_problems: BTreeMap<String, DeviceProblem>,
@@ -74,7 +74,7 @@ pub struct HostRecord {
     pub is_abandoned: bool,
     /// The guest crashes on this host that were handled within the last hour.
     pub crashes: Vec<PastCrash>,
-    /// The ID of the host's latest boot for which the guests to restart are known.
+    /// The ID of the latest boot that has been handled, meaning that the guests to restart after it are known.
     pub boot_id: Option<String>,
     /// By level, a system UUID that the BMC reports and that matches no known host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -109,7 +109,7 @@ pub struct Verification {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct DeviceProblem {
     pub message: String,
-    /// The device evidently controls another machine, or misreports its state.
+    /// Whether the device evidently controls another machine or misreports its state.
     pub is_wrong_device: bool,
     /// Whether the device reported power off while the host was running.
     #[serde(default)]
@@ -120,7 +120,7 @@ pub struct DeviceProblem {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PastFence {
     pub at: UtcTime,
-    /// The host was found powered off.
+    /// Whether the host was already powered off.
     pub was_off: bool,
 }
 
@@ -130,14 +130,14 @@ pub struct Incident {
     pub id: u64,
     pub host: String,
     pub cluster: String,
-    /// The latest verdict that the host has failed.
+    /// The most recent failure verdict for the host.
     pub verdict: Verdict,
     /// The time of the first evidence of the failure.
     pub failed_at: UtcTime,
     pub opened_at: UtcTime,
     pub phase: Phase,
     pub phase_since: UtcTime,
-    /// What an operator has to do, if anything.
+    /// The problems that an operator must resolve, if any.
     pub needs: Vec<Need>,
     pub approval: Option<Approval>,
     /// The host's boot ID when it failed.
@@ -156,7 +156,7 @@ pub struct Incident {
     pub has_forced_down: bool,
     /// In `observe` mode, when the host would have been fenced.
     pub would_fence_at: Option<UtcTime>,
-    /// When the host was last healthy again without having been fenced.
+    /// When the host most recently became healthy again without having been fenced.
     #[serde(default)]
     pub returned_at: Option<UtcTime>,
     /// When the fence was first confirmed.
@@ -166,16 +166,16 @@ pub struct Incident {
     pub kdump_at: Option<UtcTime>,
     /// The levels to which `off` may have been sent, in order.
     pub levels_off: Vec<String>,
-    /// The blocklist entries that may have been added, until they have been removed.
+    /// The blocklist entries that may have been added. The field is cleared once they have been removed.
     #[serde(default)]
     pub blocklist: Option<Blocklist>,
-    /// The confirmed fence. Evidence that the host is running clears it, unless it is a storage fence.
+    /// The confirmed fence. A power fence is cleared on evidence that the host is running, but a storage fence is not.
     pub fence: Option<Fence>,
-    /// The highest migration ID before the fence; later rows belong to this incident.
+    /// The highest migration ID before the fence. Migrations with higher IDs belong to this incident.
     pub migration_floor: Option<u64>,
-    /// The host's instances by UUID, from the fence onwards.
+    /// The host's instances by UUID. The map is empty until the host is fenced.
     pub instances: BTreeMap<String, Instance>,
-    /// Present if an operator caused the failure on purpose.
+    /// Present if the incident is a drill that an operator ordered.
     #[serde(default)]
     pub drill: Option<Drill>,
     pub closed: Option<Closure>,
@@ -191,7 +191,7 @@ pub struct Blocklist {
     pub monitors: BTreeSet<SocketAddr>,
     /// The host's boot ID when the first entry was added.
     pub boot_id: Option<String>,
-    /// An attempt to remove the entries has failed.
+    /// Whether an attempt to remove the entries has failed.
     #[serde(default)]
     pub has_removal_failed: bool,
 }
@@ -304,23 +304,25 @@ pub struct Instance {
     /// Whether the failed evacuation will be retried once the target's agent has shown that no copy runs.
     #[serde(default)]
     pub awaits_retry: bool,
-    /// The migration ID up to which evacuations were abandoned, even if Nova still lists them as open.
+    /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
     #[serde(default)]
     pub given_up: u64,
     /// Whether the owner had stopped the instance before the failure.
     #[serde(default)]
     pub was_stopped: bool,
-    /// Whether the instance must be stopped after its evacuation. It was stopped and then went into `error`, from which
-    /// an evacuation starts it.
+    /// Whether the instance must be stopped after its evacuation. This applies to a stopped instance that went into
+    /// `error`, because Nova starts an instance that it evacuates from that state.
     #[serde(default)]
     pub needs_stop: bool,
-    /// The start of the guest's run in which it last had I/O errors on its new host.
+    /// Set if the guest had I/O errors on its new host. Holds the start time of the guest's run in which the latest
+    /// errors occurred.
     #[serde(default)]
     pub io_error_at: Option<UtcTime>,
     /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,
-    /// What blocks the evacuation request, where that matters to a decision. `detail` describes it.
+    /// The kind of condition that blocks the evacuation request, if decisions depend on it. `detail` holds the
+    /// description.
     #[serde(default)]
     pub hold: Option<Hold>,
     /// Whether an operator has approved the evacuation.
@@ -353,7 +355,7 @@ codes! {
         Withheld = "withheld",
         /// The agent reported its guest, but Nova does not list it.
         Unlisted = "unlisted",
-        /// A copy, a migration or a task forbids the request.
+        /// The request is blocked by a copy of the guest on another host, an open migration or a Nova task.
         Busy = "busy",
         /// The instance was recently evacuated from other hosts, and may be what makes them fail.
         Repeated = "repeated",
@@ -364,7 +366,7 @@ codes! {
     Phase {
         /// Waiting for the grace period and the gates.
         Failed = "failed",
-        /// `off` may have been sent.
+        /// The power-off request may have been sent.
         Fencing = "fencing",
         /// Confirmed off or blocklisted; forcing the Nova service down.
         Fenced = "fenced",
@@ -413,7 +415,7 @@ codes! {
         DiskReplaced = "disk_replaced",
     }
 
-    /// The reasons for which an incident needs an operator. The guide has a runbook for each.
+    /// The reasons for escalating an incident to an operator. The guide has a runbook for each.
     NeedCode {
         Approval = "approval",
         Identity = "identity",

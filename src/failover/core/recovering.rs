@@ -1,4 +1,5 @@
-//! The `recovering` phase: powers a fenced host on and keeps it on probation.
+//! The `recovering` phase: powers a fenced host on and waits until its storage has been stable for the probation
+//! period.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,12 +20,13 @@ const POWER_ON_RETRY: Duration = seconds(60);
 /// How long a host may take to boot before an operator is notified.
 const BOOT_TIMEOUT: Duration = seconds(30 * 60);
 
-/// How long the decider's own attempt to return a host may interrupt the evacuation.
+/// Timeout for the decider's automatic attempt to bring a host back. The host is then fenced again and the evacuation
+/// resumes.
 const RETURN_TIMEOUT: Duration = seconds(15 * 60);
 
-/// Powers the host on, once, if the only unsettled instances can run on no other host.
+/// Powers the host on if all remaining instances can run on no other host. This is tried only once per incident.
 pub(super) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
-    // An operator who has confirmed the fence may be working on the machine.
+    // Skip a fence that an operator confirmed, because that operator may be working on the machine.
     let fence = (incident.fence.as_ref()).filter(|it| matches!(it.by, FencedBy::Level(_)));
     let delay = fence.zip(turn.case.policy.return_stranded_after);
     let is_due = delay.is_some_and(|(fence, delay)| turn.timer.held(fence.at) >= delay)
@@ -54,7 +56,8 @@ pub(super) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Why the host must stay off: a starting nova-compute destroys the guests that it thinks it has lost.
+/// Returns the reason why the host must stay off, if any. When nova-compute starts, it destroys the local guests that
+/// it believes were evacuated.
 pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Option<String> {
     let instances = || incident.instances.values();
     if let Some(row) = tenancy.open_evacuation() {
@@ -82,7 +85,7 @@ pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
             _ if row.status != "failed" || row.id < tenancy.last_evacuation_of(id) => false,
             Some(one) if one.state == InstanceState::Failed => !tenancy.has_no_copy(id, one.since),
             Some(one) if one.state == InstanceState::Deleted => false,
-            // A later evacuation may have been recorded in an earlier migration.
+            // Nova may have recorded the successful retry in an earlier migration record.
             Some(one) if one.state == InstanceState::Recovered && row.id <= one.given_up => false,
             _ => row.id > floor,
         }
@@ -95,7 +98,7 @@ pub(super) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
     })
 }
 
-/// Powers the host on and keeps it on probation.
+/// Powers the host on and waits for its probation period to pass.
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
     let is_own_attempt = incident.tried_return_at == Some(incident.phase_since);
@@ -161,7 +164,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     turn.need(NeedCode::RecoveryStalled, stall);
 }
 
-/// Switches the levels on in reverse, so that outlets come before the BMC that they feed.
+/// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
 pub(super) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     let mut pending = turn
         .watch

@@ -13,7 +13,7 @@ use super::timer::{backoff, between, seconds};
 use super::turn::{Pace, Turn};
 use super::{crashes, instances, recovering};
 
-/// How long Nova may take to accept the host again before an operator is notified.
+/// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);
 
 /// How long guests may stay down before an operator is notified. Nova checks for stopped guests every ten minutes.
@@ -33,7 +33,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let is_restored = match turn.fresh_service() {
         Some(service) => restore_service(turn, incident, service),
-        // A host that only runs an agent has nothing to restore.
+        // A host without a Nova service has nothing to restore.
         None => incident.verdict == Verdict::Rebooted && turn.is_unknown_to_nova(),
     };
     if !is_restored {
@@ -77,7 +77,8 @@ fn restore_service(turn: &mut Turn<'_>, incident: &Incident, service: &Service) 
     false
 }
 
-/// Removes an instance from `running` only when its guest runs, or is no longer meant to.
+/// Starts the instances in `running`. An instance is removed from that set only when its guest is running or is no
+/// longer supposed to run.
 fn start_guests(turn: &mut Turn<'_>, incident: &mut Incident) {
     let waited = turn.timer.age(incident.phase_since);
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));

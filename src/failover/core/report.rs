@@ -1,4 +1,4 @@
-//! Defines what a step reports: journal entries, changed records and answers.
+//! Defines the report of a step: journal entries, changed records and answers to commands.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,8 +14,8 @@ use super::explanation::{Assessment, Preview};
 use super::records::{Verdict, Write};
 use crate::model::UtcTime;
 
-/// What a step found and decided. `events`, `writes` and `answers` must be committed in one transaction, under the
-/// lease, before any action of the step runs. If that fails, the new state must be discarded.
+/// The findings and decisions of one step. `events`, `writes` and `answers` must be committed in one transaction, under
+/// the lease, before any action of the step runs. If the commit fails, the new state must be discarded.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     pub events: Vec<Event>,
@@ -25,13 +25,14 @@ pub struct Report {
     pub verdicts: Vec<(String, Verdict)>,
     /// The hosts whose evidence must be reread for the next step: those in `verdicts`, and their witnesses.
     pub relied_on: BTreeSet<String>,
-    /// The hosts that may be running, and that the step's actions fence.
+    /// The hosts that this step's actions fence while they may still be running.
     pub powered_off: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
     pub previews: Vec<Preview>,
 }
 
-/// Maximum number of previews in a report. Further incidents have none, which keeps a mass outage cheap to publish.
+/// Maximum number of previews in a report. Additional incidents get no preview, which keeps the report cheap to publish
+/// during a mass outage.
 pub const PREVIEWS_MAX: usize = 50;
 
 /// A journal entry.
@@ -48,7 +49,7 @@ pub struct Event {
     pub basis: Option<Arc<Basis>>,
 }
 
-/// The input and result of the verdict table and the gates. [`Case::assess`] replays it.
+/// The input and result of the verdict table and the gates. [`Case::assess`] recomputes the result from the input.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basis {
     pub case: Case,
@@ -77,7 +78,7 @@ codes! {
         /// A crashed guest was not restarted.
         Crash = "crash",
         Closed = "closed",
-        /// An incident has waited for something for a few seconds.
+        /// An incident has been waiting for a few seconds. The message names the condition that it is waiting for.
         Wait = "wait",
         /// A condition that would block a failover has appeared. `Unblocked` reports its end.
         Blocked = "blocked",

@@ -22,7 +22,7 @@ pub(super) struct Requests {
     pending: BTreeMap<u64, (Request, UtcTime)>,
 }
 
-/// The result of a request. IDs order requests, because times cannot after a clock jump.
+/// The result of a request. Requests are ordered by ID, because timestamps are unreliable after a clock jump.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Finished<T> {
     pub(super) id: u64,
@@ -67,7 +67,8 @@ impl Requests {
         pending.any(|(request, _)| request.host == host && request.action.is_effect())
     }
 
-    /// Takes the requests that were answered or have timed out. Replies to no pending request are dropped.
+    /// Removes and returns the requests that were answered or have timed out. A reply that matches no pending request
+    /// is dropped.
     pub(super) fn finish<'a>(
         &mut self,
         replies: &'a [Reply],

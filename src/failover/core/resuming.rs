@@ -1,6 +1,8 @@
-//! Finds the guests that a reboot has stopped. Nothing else may start guests at boot, so the decider has to.
+//! Finds the guests that a host reboot has stopped. The decider has to restart them, because nothing else is allowed to
+//! start guests at boot.
 //!
-//! The stored boot ID and the agents' reports are enough, so the decider need not have seen the reboot.
+//! This uses only the stored boot ID and the agents' reports, so it also works if the decider was not running during
+//! the reboot.
 //!
 //! Pure: no I/O and no clock.
 
@@ -16,19 +18,21 @@ use super::sorted::seek;
 use super::timer::seconds;
 use super::turn::Turn;
 
-/// How long a host has to list its guests after a boot. After this timeout, its last list from before the boot is used.
+/// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
+/// used.
 const LIST_WAIT: Duration = seconds(120);
 
-/// Maximum number of first-seen boot IDs that one step stores, as after an installation.
+/// Maximum number of hosts whose first boot ID is stored in one step. Many hosts are new at once after an installation.
 const ADOPTIONS_MAX: usize = 200;
 
-/// Above this ratio of stored records to hosts to check, individual lookups are faster than one scan of all records.
+/// If the stored records outnumber the hosts to check by more than this factor, individual lookups are faster than one
+/// scan of all records.
 const SPARSE_RATIO: usize = 10;
 
 /// The result of comparing boot IDs.
 pub(super) struct Boots {
     pub(super) rebooted: Vec<String>,
-    /// Some boot IDs are left for the next step.
+    /// Whether some boot IDs remain to be stored in the next step.
     pub(super) has_backlog: bool,
 }
 
@@ -76,7 +80,7 @@ pub(super) fn track_boots(
 }
 
 impl Turn<'_> {
-    /// Whether the host has rebooted, and it is not known yet which guests that has stopped.
+    /// Whether the host has rebooted and the guests stopped by that reboot are not known yet.
     pub(super) fn has_new_boot(&self) -> bool {
         self.has_rebooted(self.case.record.boot_id.as_ref())
     }

@@ -1,4 +1,4 @@
-//! Decides which rights an evacuation needs, and on which instances they are tested.
+//! Decides which permissions an evacuation needs, and on which instances they are tested.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,11 +7,11 @@ use super::disks;
 use super::policy::Policy;
 use super::preflight::{Right, Sample, Samples};
 
-/// Maximum number of instances on which a right is tested. With only one, a tenant's broken volume or port would fail
-/// the test for everyone.
+/// Maximum number of instances on which a permission is tested. With a single sample, one tenant's broken volume or
+/// port would fail the test for all instances.
 const SAMPLES_MAX: usize = 5;
 
-/// The rights that the evacuation of an instance needs.
+/// The permissions needed to evacuate an instance.
 pub(super) fn needed(
     server: &Server,
     guest: Option<&Guest>,
@@ -32,9 +32,10 @@ pub(super) fn needed(
         .filter_map(|(right, is)| is.then_some(right))
 }
 
-/// Chooses instances for each right that one of these needs, from as many projects as possible.
+/// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
+/// possible.
 ///
-/// A drill and the coverage report are `thorough`, and test the rights in Nova too.
+/// Drills and the coverage report set `is_thorough`, which also tests the permissions for Nova's instance operations.
 pub(super) fn samples<'a>(
     instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
     policy: &Policy,
@@ -55,7 +56,8 @@ pub(super) fn samples<'a>(
     samples
 }
 
-/// In a full list, an instance of a new project replaces one whose project occurs twice.
+/// Adds a sample. If the list is full, an instance from a new project replaces a sample whose project occurs more than
+/// once.
 fn add(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
         let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
@@ -81,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_project_with_many_instances_does_not_crowd_out_the_others() {
+    fn samples_include_small_projects_when_one_project_has_many_instances() {
         let projects = ["big"; 20].into_iter().chain(["a", "big", "b"]);
         let servers = Vec::from_iter(projects.map(|project| Server {
             project: project.to_owned(),

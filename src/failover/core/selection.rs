@@ -1,14 +1,14 @@
-//! Decides which instances are meant to be evacuated. An exclusion anywhere wins over every inclusion.
+//! Decides which instances are selected for evacuation. An exclusion from any source overrides all inclusions.
 //!
 //! Pure: no I/O and no clock.
 
 use super::cloud::{MarkSource, Server};
 use super::policy::Policy;
 
-/// The key with which InstanceHA marks evacuable instances.
+/// The metadata key that the InstanceHA service uses to mark evacuable instances.
 pub const MARK_KEY: &str = "evacuable";
 
-/// The metadata keys that include or exclude an instance. The first is Masakari's.
+/// The metadata keys that include or exclude an instance. `HA_Enabled` is the key that Masakari uses.
 const METADATA_KEYS: [&str; 2] = ["HA_Enabled", MARK_KEY];
 
 /// Why an instance is not meant to be evacuated.
@@ -51,7 +51,8 @@ impl Server {
         }
     }
 
-    /// Octavia replaces a failed load balancer instance itself, and an evacuated one would come back without its keys.
+    /// Whether the instance is an Octavia load balancer (an amphora). Octavia replaces a failed amphora itself, and an
+    /// evacuated amphora would start without its keys.
     fn is_amphora(&self) -> bool {
         let id = self.name.strip_prefix("amphora-");
         id.is_some_and(|id| id.split('-').map(str::len).eq([8, 4, 4, 4, 12]))

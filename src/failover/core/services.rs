@@ -15,7 +15,8 @@ use super::targets::Targets;
 use super::timer::{Timer, between};
 use crate::model::UtcTime;
 
-/// The prefix of the reason with which nova-compute disables itself when it loses libvirt.
+/// The prefix of the `disabled_reason` that nova-compute sets when it disables itself after losing its libvirt
+/// connection.
 const NOVA_OWN_REASON: &str = "AUTO: ";
 
 /// The history of all services.
@@ -30,7 +31,7 @@ pub(super) struct Services {
     pub(super) changed: u64,
     /// The agents without a Nova service; empty before the first listing.
     pub(super) unknown_agents: BTreeSet<String>,
-    /// The number of all agents when they were last matched with the services.
+    /// The total number of agents when agents and services were last matched.
     agents: usize,
     /// When a listing last showed a report of any service.
     reported_at: Option<UtcTime>,
@@ -57,7 +58,7 @@ pub struct History {
     pub still_since: UtcTime,
     /// The service's latest report, if one was seen.
     pub report: Option<ServiceReport>,
-    /// If the service is disabled, the latest time at which it can have been disabled.
+    /// If the service is disabled, an upper bound for the time at which it was disabled.
     #[serde(default)]
     pub disabled_no_later: Option<UtcTime>,
 }
@@ -71,8 +72,8 @@ pub struct ServiceReport {
 }
 
 impl Listing {
-    /// Whether the listing is recent. A slow listing stays recent until the next one can have arrived, or a hung cell
-    /// would stop every failover.
+    /// Whether the listing is recent. A slow listing stays valid until the next listing has had time to arrive.
+    /// Otherwise a hung cell, which slows every listing, would block all failovers.
     pub(super) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
         timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
     }

@@ -1,4 +1,5 @@
-//! Walks sorted maps together, which for a whole fleet is much faster than a lookup per host.
+//! Iterates over several sorted maps in step, like a merge join. For a whole fleet, this is much faster than one lookup
+//! per host.
 //!
 //! Pure: no I/O and no clock.
 

@@ -21,19 +21,19 @@ pub struct State {
     pub(super) inherited: u64,
     /// The time of the first step.
     pub(super) started_at: Option<UtcTime>,
-    /// The boot IDs of hosts that were read before this time have been checked.
+    /// Hosts whose evidence was read before this time have already been checked for a new boot ID.
     pub(super) read_at: Option<UtcTime>,
     pub(super) requests: Requests,
     pub(super) services: Services,
     pub(super) watches: BTreeMap<String, Watch>,
-    /// The hosts that were fenced or abandoned. This index spares the census a scan of all host records.
+    /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
     pub(super) fenced_or_abandoned: BTreeSet<String>,
-    /// The index of the batch of hosts that the last step assessed in a mass outage.
+    /// The index of the host batch that the last step assessed. Hosts are assessed in batches during a mass outage.
     pub(super) rotation: usize,
     pub(super) returns: Returns,
     /// When crashed guests were last listed, and the result.
     pub(super) crashes: Option<(UtcTime, Vec<Crash>)>,
-    /// When a search last found no device check due.
+    /// The last time that a search for due device checks found none.
     pub(super) devices_idle_at: Option<UtcTime>,
     /// The host at which the search for due device checks resumes; empty to start from the first.
     pub(super) devices_searched_from: String,
@@ -52,7 +52,7 @@ impl State {
         }
     }
 
-    /// What the database holds once the last report is committed.
+    /// Returns the records that the database holds once the last report is committed.
     pub fn stored(&self) -> &Stored {
         &self.stored
     }

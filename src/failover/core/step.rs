@@ -25,13 +25,13 @@ use super::timer::{Timer, seconds};
 use super::watch::Watch;
 use crate::model::UtcTime;
 
-/// How often Nova's services are listed while no host needs it more often.
+/// The interval between listings of Nova's services, unless a host requests a shorter interval.
 const IDLE_LISTING_INTERVAL: Duration = seconds(30);
 
 /// How soon a failed listing is repeated.
 const LISTING_RETRY: Duration = seconds(5);
 
-/// How often crashed guests are listed, if they are to be restarted.
+/// The interval between listings of crashed guests, if crash restarts are enabled.
 const CRASH_LISTING_INTERVAL: Duration = seconds(2);
 
 /// Maximum number of hosts whose fence devices are checked concurrently; the others wait.
@@ -43,7 +43,7 @@ const DEVICE_SEARCH_INTERVAL: Duration = seconds(5);
 /// Maximum number of hosts that one step searches for due device checks; the next step resumes from there.
 const DEVICE_SEARCH_HOSTS_MAX: usize = 1000;
 
-/// Maximum number of hosts without an incident or a command that one step assesses.
+/// Maximum number of hosts that one step assesses. Hosts with an incident or a command are exempt from this limit.
 const TURNS_MAX: usize = 1000;
 
 /// The result of a step.
@@ -200,8 +200,8 @@ fn receive(
     }
 }
 
-/// Whether a failed `Disable` request has taken effect anyway. Nova disables the service of a dead host at once, and
-/// then fails to answer while it waits for that host.
+/// Whether a failed `Disable` request has taken effect anyway. Nova disables a dead host's service immediately, but the
+/// request then times out while Nova waits for that host.
 fn has_taken_effect(state: &State, request: &Request) -> bool {
     let known = state
         .services
@@ -265,8 +265,8 @@ fn agenda<'a>(
     agenda
 }
 
-/// Keeps a mass outage from slowing the step: hosts are assessed in rotating batches, and the deferred ones keep their
-/// verdicts.
+/// Limits the work of one step during a mass outage. Hosts are assessed in rotating batches, and a host that is
+/// deferred keeps its previous verdict.
 fn defer_surplus(
     state: &mut State,
     agenda: &mut BTreeMap<String, Vec<&Command>>,

@@ -1,7 +1,8 @@
-//! The storage fence: blocklists a host in Ceph when no power level works, and watches the entries.
+//! The storage fence: blocklists a host in Ceph when no power level works, and checks that the blocklist entries stay
+//! in place.
 //!
-//! The host may keep running, so only the blocklist confirms this fence, and evidence that the host is running does not
-//! invalidate it.
+//! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
+//! running does not invalidate it.
 //!
 //! Pure: no I/O and no clock.
 
@@ -23,7 +24,7 @@ use super::watch::Attempt;
 use crate::model::UnknownReason;
 
 impl Incident {
-    /// Whether only the blocklist fences the host.
+    /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
     pub fn is_storage_fenced(&self) -> bool {
         matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Storage(_)))
     }
@@ -141,8 +142,8 @@ fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
     })
 }
 
-/// Confirms the fence by reading the blocklist back. Readings up to request ID `mark` predate the change, which
-/// completed `waited` ago.
+/// Confirms the fence by reading the blocklist back. Readings with a request ID up to `mark` predate the blocklist
+/// change and are ignored. `waited` is the time since that change completed.
 fn read_back(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -174,7 +175,8 @@ fn read_back(
     Ok(())
 }
 
-/// Repeats the fence if it has lapsed. Returns whether a power-off would still help.
+/// Fences the host again if one of its addresses is missing from the blocklist. Returns whether the host should also be
+/// powered off.
 pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let Some(blocklist) = &incident.blocklist else {
         return false;
@@ -185,7 +187,7 @@ pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
             blocklist.cluster
         );
         fencing::repeat(turn, incident, &why);
-        // The host may be writing, and the power levels have failed before.
+        // Try the storage level first, because the host may be writing now and the power levels have already failed.
         turn.watch.round.is_storage_first = true;
         return false;
     }
@@ -214,7 +216,8 @@ pub(super) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     needs_power_off && !turn.case.is_own_host()
 }
 
-/// An address of the host that is not blocklisted: someone removed it, or it is new.
+/// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its
+/// entry.
 fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     let level = turn.case.devices.storage.as_ref();
     let clients = level.map_or(BTreeSet::new(), |level| level.clients(&turn.case.host));
@@ -238,7 +241,7 @@ pub(super) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
     })
 }
 
-/// Returns why the storage fence does not make an instance safe to evacuate.
+/// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
 pub(super) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
     let why = unfenced_disk(tenancy.own_guest(id), &blocklist.monitors)?;
     Some(format!("not released by the storage fence: {why}"))

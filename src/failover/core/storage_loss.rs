@@ -14,8 +14,9 @@ use crate::model::storage_probe::{
 
 /// The time at which each storage backend of one host was lost.
 ///
-/// `storage_connectivity` stays 0 while the lost backends change, so its age would let a short outage inherit the
-/// grace period of a long one. The age of a probe's status is no better: it restarts when a timeout becomes an error.
+/// The agent's readings cannot supply these times. `storage_connectivity` stays 0 while the set of lost backends
+/// changes, so a new outage would inherit the elapsed grace period of an older outage. The age of a probe's status is
+/// also unsuitable, because it restarts when a timeout changes to an error.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Losses(BTreeMap<String, UtcTime>);
 
@@ -61,7 +62,8 @@ impl Host {
         !self.gateways.is_empty() && self.gateways.iter().all(|one| is_ping(&one.address))
     }
 
-    /// A service or path that responds although a verdict based on pings alone reports the storage as lost.
+    /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
+    /// them.
     pub(super) fn ping_veto(&self) -> Option<&Gateway> {
         let mut responding = self
             .gateways
@@ -109,11 +111,11 @@ impl Host {
             .any(|one| one.up_since.is_some() && !one.is_local() && one.kind() == kind)
     }
 
-    /// The disks that the lost storage provides. Without a loss, these are all shared disks.
+    /// Returns the disks that depend on the lost storage. If `lost_storage` is empty, returns all shared disks.
     ///
-    /// Unidentified storage is interpreted narrowly, because a guest that counts as affected is stopped without
-    /// approval. A failed path on such storage implies nothing about identified disks, and a failed TCP port or ping
-    /// implies nothing about a service that responds.
+    /// A loss of unidentified storage is interpreted narrowly, because a guest that counts as affected is stopped
+    /// without approval. A failed path on such storage does not mark identified disks as lost. A failed TCP or ping
+    /// probe does not mark the disks of a responding service as lost.
     pub(super) fn lost_disks(&self) -> LostDisks<'_> {
         let mut entries = Vec::from_iter(self.lost_storage.iter().map(String::as_str));
         if entries.is_empty() {

@@ -8,7 +8,8 @@ use super::cloud::{Guest, Service};
 use super::facts::{Host, Hosting};
 use super::sorted::seek;
 
-/// The hosts that are up and enabled, grouped by what they can receive. Those under None have no agent.
+/// The hosts that are up and enabled, grouped by cell and storage. The group with the key None holds the hosts that
+/// have no agent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(super) struct Targets(BTreeMap<Option<Hosting>, Group>);
 
@@ -124,7 +125,8 @@ impl<'a> Candidates<'a> {
         targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
     }
 
-    /// Whether the scheduler, without a named target, might choose a host that would rebuild a disk.
+    /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
+    /// that host, which would rebuild a disk from the image.
     pub(super) fn are_mixed(self, guest: &'a Guest) -> bool {
         self.that(Fit::Lacks, guest).next().is_some()
     }

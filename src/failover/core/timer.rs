@@ -14,8 +14,8 @@ pub(super) struct Timer {
 }
 
 impl Timer {
-    /// How long a condition that began at `since` has been observed. A gap or a clock jump restarts the count, so
-    /// neither can end a wait early.
+    /// Returns how long a condition that began at `since` has been observed without interruption. A gap in the evidence
+    /// or a clock jump restarts the count, so that neither can end a wait early.
     pub(super) fn held(self, since: UtcTime) -> Duration {
         let start = match since > self.now {
             true => self.continuous_since,
@@ -29,8 +29,8 @@ impl Timer {
         between(at, self.now) < period
     }
 
-    /// Returns the time elapsed since `at`. A future time, which a clock jump can leave behind, counts as infinitely
-    /// old.
+    /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as
+    /// infinitely old.
     pub(super) fn age(self, at: UtcTime) -> Duration {
         match between(self.now, at) > CLOCK_SLACK {
             true => Duration::MAX,
@@ -39,7 +39,7 @@ impl Timer {
     }
 }
 
-/// The tolerance by which a time read from the same clock may be ahead of `now`.
+/// How far a timestamp from the same clock may be ahead of `now` before it counts as a future time.
 const CLOCK_SLACK: Duration = seconds(1);
 
 /// The time from `start` to `end`, or zero if `end` is earlier.

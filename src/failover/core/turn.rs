@@ -1,4 +1,5 @@
-//! Gives the phases of an incident their view of one host, and their means to read, act and log.
+//! Defines `Turn`, through which the phases of an incident access one host's data, send requests and write to the
+//! journal.
 //!
 //! Pure: no I/O and no clock.
 
@@ -24,25 +25,25 @@ use super::waits::Waits;
 use super::watch::{Attempt, FenceRound, Watch};
 use crate::model::UtcTime;
 
-/// Maximum number of concurrent routine reads of one kind, so that a mass outage floods neither Nova nor this machine.
-/// Further reads wait for a later step.
+/// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
+/// decider's host. Additional reads wait for a later step.
 const ROUTINE_READS_MAX: usize = 8;
 
-/// Maximum number of concurrent reads of one kind that an effect is waiting for.
+/// Maximum number of concurrent urgent reads of one kind. A read is urgent if an effect is waiting for its result.
 const URGENT_READS_MAX: usize = 32;
 
-/// How recent a reading of the power or the blocklist must be to support an effect.
+/// Maximum age of a power or blocklist reading on which an effect may be based.
 pub(super) const POWER_AGE_MAX: Duration = seconds(5);
 
-/// How recent an answer from Nova must be to support an effect.
+/// Maximum age of a Nova response on which an effect may be based.
 const NOVA_AGE_MAX: Duration = seconds(10);
 
-/// The interval between rights tests while all rights are granted; `DENIED_INTERVAL` applies otherwise. A result is
-/// valid for twice `GRANTED_INTERVAL`.
+/// The interval between permission tests while all permissions are granted. Otherwise `DENIED_INTERVAL` applies. A test
+/// result is valid for twice `GRANTED_INTERVAL`.
 const GRANTED_INTERVAL: Duration = seconds(30);
 const DENIED_INTERVAL: Duration = seconds(10);
 
-/// How often to read something that an effect is waiting for.
+/// The polling interval of urgent reads, whose results an effect is waiting for.
 const URGENT_INTERVAL: Duration = seconds(2);
 
 /// The polling interval and priority of a read.
@@ -50,7 +51,8 @@ const URGENT_INTERVAL: Duration = seconds(2);
 pub(super) enum Pace {
     /// Poll at this interval.
     Routine(Duration),
-    /// Poll at this interval with priority over routine reads, and at once if the last read predates the phase.
+    /// Poll at this interval, with priority over routine reads. Poll immediately if the last read predates the current
+    /// phase.
     Urgent(Duration),
 }
 
@@ -63,21 +65,21 @@ impl Pace {
     }
 }
 
-/// One host's part of a step.
+/// The context in which one host is processed during one step.
 pub(super) struct Turn<'a> {
     /// The host's case. Its `record` is stored after the turn.
     pub(super) case: Case,
     pub(super) finding: Finding,
     pub(super) timer: Timer,
     pub(super) watch: Watch,
-    /// The whole fleet, in which a storage fence looks for shared addresses.
+    /// The facts about the whole fleet. A storage fence searches them for addresses that another host also uses.
     pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
     pub(super) surroundings: Surroundings<'a>,
     /// The open incidents of all other hosts.
     pub(super) other_incidents: &'a BTreeMap<String, Incident>,
     pub(super) fleet: &'a mut FleetRecord,
-    /// A previous leader handled the incident, and its last request may still be running.
+    /// Whether a previous leader handled the incident and its last request may still be running.
     pub(super) is_inherited: bool,
     /// Whether this step has fenced the host while it may have been running.
     pub(super) has_powered_off: bool,
@@ -119,8 +121,8 @@ impl<'a> Turn<'a> {
             failed_at: incident.failed_at,
             approval: incident.approval.clone(),
             has_forced_down: incident.has_forced_down,
-            // A previous leader's late `off`, force-down or journalled evacuation can harm only a return to service,
-            // not a failover.
+            // A previous leader's power-off, force-down or journalled evacuation may still take effect late. That is
+            // harmless during a failover, but not while the host returns to service.
             is_unsettled: self.is_inherited
                 && matches!(incident.phase, Phase::Recovering | Phase::Releasing),
             drill_level: incident.drill.as_ref().map(|drill| drill.level.clone()),
@@ -134,7 +136,7 @@ impl<'a> Turn<'a> {
         self.watch.settled_survey = None;
         self.watch.waits = Waits::default();
         self.refresh(Some(incident));
-        // The answer to an evacuation decides whether it may be repeated, so it outlives the phase.
+        // Keep evacuation results across the phase change, because they determine whether a request may be retried.
         self.watch.attempts.retain(|action, attempt| {
             *attempt == Attempt::Pending || matches!(action, Action::Evacuate { .. })
         });
@@ -190,7 +192,8 @@ impl<'a> Turn<'a> {
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`], for an idempotent effect. It is sent again `retry` after the last attempt ended.
+    /// Like [`Turn::act`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
+    /// last attempt ended.
     pub(super) fn ensure(
         &mut self,
         incident: &Incident,
@@ -204,7 +207,7 @@ impl<'a> Turn<'a> {
         is_due && self.act(incident, action, what)
     }
 
-    /// [`Turn::ensure`] for a change in Nova, with a pause that grows while the phase lasts.
+    /// Calls [`Turn::ensure`] for a change in Nova. The retry interval grows with the time spent in the current phase.
     pub(super) fn change(&mut self, incident: &Incident, action: Action, what: String) -> bool {
         let retry = service_retry(self.timer.held(incident.phase_since));
         self.ensure(incident, action, retry, what)
@@ -299,7 +302,7 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Asks for a survey that shows who has stopped any of these instances.
+    /// Requests a survey that shows who stopped each instance in `running` that Nova lists as stopped or stopping.
     pub(super) fn poll_stops(&mut self, pace: Pace, running: &BTreeSet<String>) {
         let known = self.watch.survey().and_then(|it| it.nova.as_ref());
         let stopped = (known.iter().flat_map(|it| &it.servers))
@@ -337,7 +340,7 @@ impl<'a> Turn<'a> {
         Tenancy::new(name, &self.service()?.host, survey, self.surroundings)
     }
 
-    /// Periodically retests the rights that the host's instances need.
+    /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
         let mut rights = self
             .surroundings
@@ -354,8 +357,8 @@ impl<'a> Turn<'a> {
         }
     }
 
-    /// Tests the rights that the host's instances need, if it has any. A drill tests additional rights, even on an
-    /// empty host.
+    /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
+    /// permissions, and does so even on an empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
         let survey = self.watch.survey();
         let tenancy = survey.and_then(|survey| self.tenancy(&self.case.name, survey));

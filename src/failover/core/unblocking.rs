@@ -14,9 +14,11 @@ use super::watch::Attempt;
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);
 
-/// Removes the entries once the host has booted again and has none of the evacuated guests. Returns what prevents
-/// that, if an operator could help. `is_settled` means that the host has had the time to clean up, and
-/// `are_evacuations_over` that a fresh survey shows none that is open or has failed.
+/// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
+/// the removal and an operator could fix it, returns a message for the operator.
+///
+/// `is_settled` indicates that the host has had enough time to clean up. `are_evacuations_over` indicates that a fresh
+/// survey shows no open or failed evacuation.
 pub(super) fn lift(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
@@ -58,11 +60,12 @@ pub(super) fn lift(
         .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))
 }
 
-/// Returns the domains on the host, running or not, whose instances have left it. A stopped domain could start on boot.
+/// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are
+/// included, because they could start on boot.
 fn leftovers<'a>(incident: &Incident, tenancy: Tenancy<'a>) -> Vec<&'a str> {
     let has_left = |id: &&str| match (tenancy.server(id), incident.instances.get(*id)) {
         (Some(server), _) => !tenancy.is_here(server),
-        // A guest that Nova never knew is ineligible.
+        // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.
         (None, instance) => instance.is_some_and(|it| it.state != InstanceState::Ineligible),
     };
     let ids = tenancy.own_guests().map(|guest| guest.instance.as_str());

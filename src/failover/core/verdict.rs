@@ -1,6 +1,6 @@
 //! The verdict table: the first matching row wins.
 //!
-//! The table is fixed, because the simulation's results hold only for this one.
+//! The table is not configurable, because the simulation results are valid only for this exact table.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,10 +15,11 @@ use super::timer::{between, seconds};
 use crate::model::UtcTime;
 use crate::model::storage_probe::backend;
 
-/// How long a service or path must be lost before the witnesses count. Hosts notice a hung server seconds apart.
+/// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several
+/// seconds apart.
 const NOTICE_PERIOD: Duration = seconds(10);
 
-/// A row returns its verdict and the evidence for it if it matches.
+/// One row of the verdict table. If the row matches, it returns its verdict and the supporting evidence.
 type Row = fn(&Case) -> Option<(Verdict, String)>;
 
 const ROWS: [Row; 9] = [
@@ -140,15 +141,18 @@ fn no_storage_reading(case: &Case) -> Option<(Verdict, String)> {
     case.host.is_alive().then(|| (Verdict::Unknown, evidence()))
 }
 
-/// A host that answers pings is not off, whatever its BMC reports.
+/// Matches a host whose fence device reports off. A host that answers pings never matches, regardless of what its BMC
+/// reports.
 fn powered_off(case: &Case) -> Option<(Verdict, String)> {
     let is_off = case.power == Some(Power::Off) && !case.host.answers_pings();
     is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
 }
 
-/// Matches a host that is unreachable and whose Nova service is stale. If only one of two required observers confirms
-/// this, the operator gate asks for approval. Without Nova credentials the row matches on the probes alone, so that
-/// `observe` records the failure; the self-check gate is then closed.
+/// Matches a host that is unreachable and whose Nova service has stopped reporting.
+///
+/// If only one of two required observers confirms this, the operator gate requires approval. Without Nova credentials,
+/// the row matches on the probes alone, so that `observe` mode records the failure. The self-check gate is closed in
+/// that case.
 fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
     let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());

@@ -25,16 +25,16 @@ pub(super) struct Watch {
     pub(super) down_since: Option<UtcTime>,
     /// Whether a survey has shown that the host has no instances.
     pub(super) is_empty: bool,
-    /// When a new boot was first seen, while the guests to restart are not known yet.
+    /// When a new boot was first seen. It is set only until the guests to restart are known.
     pub(super) booted_at: Option<UtcTime>,
     /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
     pub(super) confirmed_at: Option<UtcTime>,
     pub(super) waits: Waits,
-    /// The latest verdict, and since when it has held.
+    /// The latest verdict and the time at which it was first reached.
     pub(super) verdict: Option<(Verdict, UtcTime)>,
     /// The latest verdict in the journal.
     pub(super) logged: Verdict,
-    /// The closed gates in the latest journal entry about them.
+    /// The gates that were closed when closed gates were last journalled.
     pub(super) held_by: Vec<Gate>,
     pub(super) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
@@ -44,13 +44,13 @@ pub(super) struct Watch {
     pub(super) ceph: Option<Finished<CephCluster>>,
     pub(super) blocked: Option<Finished<BTreeSet<IpAddr>>>,
     pub(super) survey: Option<Finished<Survey>>,
-    /// The further instances that `survey` asked for.
+    /// The additional instances that were requested in `survey`.
     pub(super) surveyed: Vec<String>,
     pub(super) guests: Option<Finished<GuestList>>,
     pub(super) kdump: Option<Finished<bool>>,
     /// The latest attempt at each effect.
     pub(super) attempts: BTreeMap<Action, Attempt>,
-    /// Reads up to this request ID predate the incident's phase.
+    /// Reads with a request ID up to this value were sent before the incident's current phase began.
     pub(super) phase_mark: u64,
     pub(super) round: FenceRound,
     /// The survey that first showed nothing left to evacuate.
@@ -79,7 +79,7 @@ pub(super) struct FenceRound {
     pub(super) failed: Vec<(String, String)>,
     /// When the current level first reported off.
     pub(super) off_at: Option<UtcTime>,
-    /// When all levels had failed.
+    /// When the last remaining level of this round failed.
     pub(super) exhausted_at: Option<UtcTime>,
     /// Whether this or an earlier round failed.
     pub(super) has_failed: bool,

@@ -1,4 +1,4 @@
-//! Kills the decider at every journalled step of whole incidents, and checks how each one ends.
+//! Runs whole incidents, kills the decider at every step that writes to the journal, and checks how each incident ends.
 
 use ceilometer_ha::failover::core::Action;
 
@@ -75,7 +75,7 @@ fn approved_failover_with_lost_reply_survives_decider_crashes() {
 }
 
 #[test]
-fn failover_with_returning_power_survives_decider_crashes() {
+fn failover_survives_decider_crashes_when_host_power_returns() {
     let timeline = [(1, "n1 power-loss"), (14, "n1 power-on")];
     crash_everywhere_in(&["n1 guests-start-on-boot"], &timeline, &EVACUATED);
 }
@@ -146,7 +146,8 @@ fn crash_everywhere_in(cloud: &[&str], timeline: &[(Seconds, &str)], outcome: &[
 fn crash(mut world: World, mut trace: Trace, point: CrashPoint, outcome: &[&str]) {
     let mut actions = world.pending().unwrap().actions.iter();
     let is_evacuating = actions.any(|request| matches!(request.action, Action::Evacuate { .. }));
-    // The journal then shows a request that was never sent, which is indistinguishable from a lost one.
+    // After a crash at this point, the journal shows a request that was never sent. The decider cannot distinguish that
+    // from a lost request.
     let outcome = match (point, is_evacuating) {
         (CrashPoint::AfterCommit, true) => &[
             "n1 off disabled forced-down",

@@ -1,4 +1,4 @@
-//! The decider's pure core against a simulated cloud: scenarios, crashes, model checking and simulation.
+//! Tests the decider's pure core against a simulated cloud: scenarios, crashes, model checking and simulation.
 
 mod crashes;
 mod fleet;

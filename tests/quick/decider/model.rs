@@ -1,8 +1,8 @@
 //! Model-checks the real `step` with two deciders and one failed host.
 //!
-//! A state is the whole simulated world in the middle of a step that journals something or queries the failed host.
-//! From each state the run either proceeds or suffers an injected fault (a mishap). The search covers every placement
-//! of up to `Check::mishaps` mishaps; between them, time and the cloud advance deterministically.
+//! A state is the whole simulated world, paused during a step that writes to the journal or queries the failed host.
+//! From each state, the run either proceeds normally or gets an injected fault (a mishap). The search covers every
+//! placement of up to `Check::mishaps` faults. Between the faults, time and the cloud advance deterministically.
 
 use ceilometer_ha::failover::core::{Action, InstanceState, NeedCode, Phase};
 use stateright::{Checker, Model, Property};
@@ -235,8 +235,8 @@ impl Model for Check {
     }
 }
 
-/// Whether a change leaves the host booting with a BMC that ignores `off`. The decider can then only alert; see the
-/// scenario `limit-power-returns-and-bmc-fails`.
+/// Whether a change would leave the host booting while its BMC ignores power-off requests. In that case the decider can
+/// only raise an alert. See the scenario `limit-power-returns-and-bmc-fails`.
 fn is_unstoppable(world: &World, change: &str) -> bool {
     let machine = &world.cloud.machines["n1"];
     let is_booting = matches!(machine.run, Run::Booting { .. }) || change.contains("power-on");
@@ -288,7 +288,7 @@ fn disturb(world: &mut World, index: usize, mishap: CallMishap) {
     }
 }
 
-/// Runs until the middle of the next step at which a mishap can matter.
+/// Runs the simulation and pauses it during the next step at which an injected fault can affect the result.
 fn run_to_choice(world: &mut World, trace: &mut Trace) {
     loop {
         world.decide(trace);
@@ -311,7 +311,7 @@ fn instance_states(world: &World) -> impl Iterator<Item = InstanceState> {
     incidents.flat_map(|incident| incident.instances.values().map(|it| it.state))
 }
 
-/// Whether the decider has seen every instance arrive on another host, where it really runs.
+/// Whether every instance really runs on another host, and the decider has recorded each move.
 fn is_evacuated(world: &World) -> bool {
     let has_moved =
         |state: &InstanceState| [InstanceState::Moved, InstanceState::Recovered].contains(state);
@@ -322,7 +322,8 @@ fn is_evacuated(world: &World) -> bool {
         && instances.keys().all(runs_elsewhere)
 }
 
-/// A run ends when the instances have moved, the case is left to an operator, or the host is back in service.
+/// Whether a run has ended: the instances have moved, the incident was escalated to an operator, or the host is back in
+/// service.
 fn is_over(world: &World) -> bool {
     let (cloud, stored) = (&world.cloud, &world.database.stored);
     let is_quiet = !world

@@ -103,7 +103,7 @@ impl Scenario {
     }
 }
 
-/// Ground truth and the stored incidents at the end of a run.
+/// Describes the simulation's true state and the stored incidents at the end of a run.
 pub(crate) fn final_facts(world: &World) -> Vec<String> {
     let (cloud, mut facts) = (&world.cloud, Vec::new());
     for (host, service) in &cloud.nova.services {

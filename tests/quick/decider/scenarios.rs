@@ -1,4 +1,4 @@
-//! Runs the scenario files. `BLESS=1` rewrites the logs of those that meet their expectations.
+//! Runs the scenario files. With `BLESS=1`, the expected log is rewritten in each scenario that meets its expectations.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use ceilometer_ha::failover::core::{Ending, Gate, InstanceState, NeedCode, Verdi
 use super::scenario::Scenario;
 use super::world::trace::{Trace, starts_with_words};
 
-/// Each group of files is one test.
+/// Defines one test for each group of scenario files that share a name prefix.
 macro_rules! groups {
     ($($group:ident)+) => {
         const GROUPS: &[&str] = &[$(stringify!($group)),+];

@@ -7,13 +7,13 @@ use super::world::World;
 use super::world::trace::Trace;
 
 #[test]
-fn ordinary_fault_mix_fences_no_healthy_host() {
+fn no_healthy_host_is_fenced_at_ordinary_fault_rates() {
     let tally = run(Mix::ORDINARY, 7.0);
     assert!(tally.faults.values().sum::<u64>() > 100);
 }
 
 #[test]
-fn hostile_fault_mix_recovers_or_escalates_every_failure() {
+fn every_failure_is_recovered_or_escalated_at_high_fault_rates() {
     let tally = run(Mix::HOSTILE, 1.0);
     assert!(!tally.recovered.is_empty());
 }

@@ -1,4 +1,5 @@
-//! Selects the findings that block a failover, as opposed to properties of single instances and an operator's choices.
+//! Selects the findings that block a failover. Findings about single instances or an operator's deliberate choices are
+//! not blockers.
 //!
 //! Pure: no I/O and no clock.
 

@@ -13,7 +13,8 @@ use crate::failover::core::instance_needs::name_list;
 use crate::failover::core::{Host, Policy, Service};
 use crate::model::{HostNames, Resolved};
 
-/// How many of the emptiest hosts are considered, which bounds the work per instance. Room on the others is ignored.
+/// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
+/// hosts is ignored.
 const TARGETS_MAX: usize = 256;
 
 /// The hosts that could receive instances, emptiest first.
@@ -62,7 +63,8 @@ impl<'a> Spare<'a> {
         )
     }
 
-    /// Places the instances that would be evacuated, in the order of a failover, and marks those that do not fit.
+    /// Simulates placing the evacuable instances in the order that a failover would use. Adds a finding to each
+    /// instance that does not fit.
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
         let others = self.0.iter().filter(|(name, _)| *name != host);
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));

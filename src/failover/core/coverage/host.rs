@@ -1,6 +1,6 @@
-//! Finds what would keep a dead host from being fenced.
+//! Finds the conditions that would prevent a dead host from being fenced.
 //!
-//! The gates decide whether there is a gap; this module only gives it a code.
+//! The gates decide whether fencing would be blocked. This module only maps their result to a coverage reason.
 //!
 //! Pure: no I/O and no clock.
 
@@ -59,7 +59,7 @@ fn closed_gates(case: &Case, verdict: Verdict) -> Vec<GateReport> {
     gates
 }
 
-/// Why the host's death would open no incident.
+/// Returns a finding if no incident would be opened when the host dies.
 fn no_incident(case: &Case) -> Option<Finding> {
     let found = verdict::find(case);
     let message = format!("the host is not evaluated: {}", found.evidence);
@@ -99,7 +99,7 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
             Reason::TooFewObservers.because(message)
         }
         Cause::NoStorageObserver => Reason::NoStorageObserver.because(detail),
-        // The other causes end by waiting, have a finding of their own, or do not apply to a dead host.
+        // The other causes are temporary, are reported by a separate finding, or do not apply to a dead host.
         _ => return None,
     })
 }
@@ -124,7 +124,8 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
     messages.map(|message| reason.because(message)).collect()
 }
 
-/// Warns if a loss of storage would be handled worse than a death. `host` is the host as it is now.
+/// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the
+/// host's real state, not the simulated failure.
 fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
     let for_storage = closed_gates(case, Verdict::FailedStorage);

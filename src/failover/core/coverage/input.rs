@@ -1,4 +1,4 @@
-//! Defines what a coverage report is computed from.
+//! Defines the input of a coverage report.
 //!
 //! Pure: no I/O and no clock.
 
@@ -8,7 +8,7 @@ use crate::failover::core::{
     Facts, Guest, MarkSource, Migration, Policy, Preflight, Server, Service, State,
 };
 
-/// The leader's view after one step, and what was read for the report.
+/// The leader's state after one step, and the additional data that was read for the report.
 #[derive(Debug, Clone)]
 pub struct Input {
     pub policy: Policy,
@@ -23,7 +23,7 @@ pub struct Input {
     pub storage_observers: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// What Nova and Placement list.
+/// The records read from Nova and Placement.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cloud {
     pub services: Vec<Service>,

@@ -1,6 +1,7 @@
-//! Finds what would keep an instance of a fenced host from being evacuated.
+//! Finds the conditions that would prevent the evacuation of an instance from a fenced host.
 //!
-//! A [`Tenancy`] searches its lists for every instance, so each instance gets one that holds only its own records.
+//! A [`Tenancy`] searches its lists linearly for every instance. To keep this fast, each instance gets a separate
+//! `Tenancy` that holds only that instance's records.
 //!
 //! Pure: no I/O and no clock.
 
@@ -47,7 +48,7 @@ impl<'a> Reports<'a> {
         }
     }
 
-    /// Reviews the instances of one host, and adds up what fencing it would gain and cost.
+    /// Returns the findings for each instance of one host, and the total benefit and cost of fencing the host.
     pub(super) fn review<'w>(
         &self,
         host: &str,

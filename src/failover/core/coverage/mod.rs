@@ -40,7 +40,7 @@ use super::targets::Targets;
 use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services, sampling};
 use crate::model::{HostNames, Resolved};
 
-/// The instances on which to test the rights for a report.
+/// Selects the sample instances on which the decider's permissions are tested for a report.
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
     let guests: HashMap<&str, &Guest> = guests.iter().map(|it| (&*it.instance, it)).collect();
     let workloads = cloud.workloads.iter().filter(|it| !it.is_bare_metal);
@@ -88,7 +88,7 @@ pub fn assess(input: &Input) -> Coverage {
     }
 }
 
-/// Updates a published report with the currently open incidents, since no new report is made during a failover.
+/// Updates a published report with the currently open incidents, because no new report is computed during a failover.
 pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
     let open = BTreeMap::from_iter(open.iter().map(|it| (&it.host, it)));
     for row in rows.iter_mut() {
@@ -107,7 +107,7 @@ pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &
     }
 }
 
-/// Groups the instances by the name of their host's row.
+/// Groups the instances by host, using the host name that appears in the report.
 fn by_host<'a>(
     input: &'a Input,
     services: &BTreeMap<String, Service>,

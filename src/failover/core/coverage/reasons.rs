@@ -78,15 +78,16 @@ codes! {
     }
 }
 
-/// One gap or warning. Its text contains no timestamp, so that it changes only with its cause.
+/// One protection gap or warning. The text contains no timestamp, so that it changes only when the cause changes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Finding {
     pub reason: Reason,
-    /// The best protection possible with this finding. `protected` marks a warning.
+    /// The best protection possible with this finding. The value `protected` indicates that the finding is only a
+    /// warning.
     pub effect: Protection,
     /// A one-sentence description, which may quote names and errors from other systems.
     pub message: String,
-    /// What the operator should do.
+    /// The action that the operator should take.
     pub remedy: String,
 }
 

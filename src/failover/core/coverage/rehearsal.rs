@@ -1,7 +1,7 @@
 //! Builds the case that the decider would face if a host died now and stayed powered.
 //!
-//! That failure needs the most evidence. Conditions that end with time, such as the startup period, are assumed to have
-//! ended.
+//! This is the kind of failure that requires the most evidence. Conditions that end with time, such as the startup
+//! period, are assumed to have ended.
 //!
 //! Pure: no I/O and no clock.
 
@@ -22,7 +22,8 @@ use crate::model::{UtcTime, is_same_host};
 pub(super) struct Rehearsal<'a> {
     pub(super) input: &'a Input,
     pub(super) services: &'a BTreeMap<String, Service>,
-    /// The mode and the stop file are left out, because a gate reports only its first cause.
+    /// The policy, forced to `auto` mode. The mode and the stop file are overridden because a gate reports only its
+    /// first cause, so they would hide other causes.
     policy: Policy,
     decider: Decider,
     census: Census<'a>,

@@ -10,14 +10,15 @@ use super::reasons::{Finding, Protection, Reason};
 use crate::failover::core::{Access, Mode, Right};
 use crate::model::UtcTime;
 
-/// The kind under which each [`HostRow`] is published, named by its host.
+/// The record kind of a published [`HostRow`]. The record's name is the host name.
 pub const HOST_KIND: &str = "coverage_host";
 
-/// The kind and name under which [`Latest`] is published, after the rows.
+/// The record kind and name under which [`Latest`] is published. It is published after the host rows.
 pub const LATEST_KIND: &str = "coverage";
 pub const LATEST_NAME: &str = "latest";
 
-/// What could prevent a recovery, or make it unsafe, and is visible neither in Nova's listings nor to the agents.
+/// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
+/// recovery or make it unsafe.
 pub const UNCHECKED: [&str; 4] = [
     "guests that libvirt-guests or Nova starts at boot",
     "whether every API server has the same policy",
@@ -25,12 +26,12 @@ pub const UNCHECKED: [&str; 4] = [
     "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
 ];
 
-/// The result of the leader's latest attempt.
+/// The result of the leader's latest attempt to compute a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Latest {
     /// When the attempt began.
     pub attempted_at: UtcTime,
-    /// Why the attempt failed. The summary and the rows are then those of an earlier attempt.
+    /// Why the attempt failed. After a failure, the summary and the rows come from an earlier attempt.
     pub error: Option<String>,
     /// The summary of the latest successful attempt; None if there has been none.
     pub summary: Option<Summary>,
@@ -47,7 +48,7 @@ pub struct Coverage {
 /// The totals, and the findings that concern no particular host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Summary {
-    /// The time of the evidence. Nova was read after it.
+    /// When the evidence was read. Nova was queried after this time.
     pub at: UtcTime,
     pub hosts: Counts,
     pub instances: Counts,
@@ -55,12 +56,12 @@ pub struct Summary {
     pub instances_without_host: usize,
     /// Warnings about the whole report, such as observe mode.
     pub findings: Vec<Finding>,
-    /// The test result of each right that some instance needs.
+    /// The test result for each permission that some instance needs.
     #[serde(default)]
     pub rights: BTreeMap<Right, Access>,
 }
 
-/// How many hosts or instances have each protection.
+/// The number of hosts or instances at each protection level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counts {
     pub protected: usize,
@@ -73,7 +74,7 @@ pub struct Counts {
 /// The coverage of one compute host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct HostRow {
-    /// The agent's name, or Nova's if it has no agent.
+    /// The agent's name, or the host's name in Nova if the host has no agent.
     pub host: String,
     pub cluster: String,
     /// In `observe` mode, the row shows what `auto` would do.

@@ -1,4 +1,5 @@
-//! Runs one burst of faults until the cloud is repaired, and judges the decider by ground truth.
+//! Runs one burst of faults until the cloud is repaired, and checks the decider's actions against the simulation's true
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +12,8 @@ use super::mix::Fault;
 use super::operator::{self, Operator};
 use super::tally::Tally;
 
-/// The deadline after the last fault by which every guest must run, or an operator must have been alerted.
+/// Time limit after the last fault has ended. By then, every guest must be running or an operator must have been
+/// alerted.
 const RECOVERY_DEADLINE: Seconds = 1800;
 /// How long the operator tries to repair the cloud.
 const REPAIR_DEADLINE: Seconds = 4 * 3600;
@@ -23,9 +25,9 @@ pub(super) struct Episode<'a> {
     trace: Trace,
     faults: Vec<(Seconds, Fault)>,
     operator: Operator,
-    /// The start and end of each host's latest outage, in which its guests could not work.
+    /// The start and end of each host's latest outage. An outage is a period in which the host's guests could not work.
     outages: BTreeMap<String, (Seconds, Seconds)>,
-    /// The instances of each host that really failed, until they all run again.
+    /// The instances of each host that really failed. An entry is removed once all its instances run again.
     victims: BTreeMap<String, Vec<String>>,
     /// The incidents that have begun a fence.
     fenced: BTreeSet<u64>,
@@ -215,7 +217,7 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Checks each incident's first `off` against the grace period that applies to its host's outage.
+    /// Checks that each incident's first power-off came after the grace period that applies to the host's outage.
     fn judge_fences(&mut self, tally: &mut Tally) {
         let (world, now) = (&*self.world, self.world.now());
         for (host, incident) in &world.database.stored.incidents {

@@ -9,7 +9,8 @@ use super::super::world::cloud::Cloud;
 pub(super) const RACK: usize = 4;
 /// Maximum duration of a transient outage, in seconds.
 const OUTAGE_MAX: f64 = 3600.0;
-/// The shape of the Pareto distribution of outage durations: the mean is five times the minimum.
+/// The shape parameter of the Pareto distribution of outage durations. With this value, the mean is five times the
+/// minimum.
 const TAIL: f64 = 1.25;
 
 /// The fault rates and durations of a simulation.

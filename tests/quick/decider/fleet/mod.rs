@@ -1,7 +1,8 @@
 //! Simulates years of outages and failures in clouds of 40 hosts, with the default policy in `auto` mode.
 //!
-//! Faults arrive in bursts. Each burst runs second by second until an operator has repaired the cloud, and the time
-//! until the next one is skipped. Each cloud keeps its records through about a hundred failures.
+//! Faults arrive in bursts. Each burst is simulated second by second until an operator has repaired the cloud. The idle
+//! time until the next burst is skipped. Each cloud keeps its records for about a hundred failures before it is
+//! replaced.
 
 mod episode;
 mod mix;
@@ -22,9 +23,11 @@ use super::world::{Seconds, World};
 const YEAR: f64 = 365.25 * 86_400.0;
 /// The number of compute hosts. Two controllers probe them, and run a decider each.
 const HOSTS: usize = 40;
-/// A cloud is replaced after the failures of this many ordinary years, since Nova's records slow the simulation down.
+/// A cloud is replaced once it has had as many failures as this many years at the ordinary rate would cause. Nova's
+/// accumulated records would otherwise slow the simulation down.
 const CLOUD_LIFETIME_YEARS: f64 = 10.0;
-/// How long a cloud runs before a burst, so that the burst meets every phase of the decider's polling of Nova.
+/// How long a cloud runs before a burst of faults. The time is random, so that bursts start at every point of the
+/// decider's Nova polling cycle.
 const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
 /// Simulates at least this many host-years. The same arguments give the same result.
@@ -43,7 +46,8 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
         let mut at = world.now() + rng.i64(LEAD_IN);
         let mut faults = vec![(at, mix.draw(&mut rng, &hosts, &world.cloud))];
         while rng.f64() < mix.coincidence {
-            // Half of the coinciding faults arrive while an incident may be waiting.
+            // Half of the coinciding faults are spread over ten minutes, so that they can arrive while an incident is
+            // waiting.
             let span = if rng.bool() { 60 } else { 600 };
             at += rng.i64(0..=span);
             faults.push((at, mix.draw(&mut rng, &hosts, &world.cloud)));

@@ -1,5 +1,5 @@
-//! Simulates the operator, who follows the runbooks ten minutes after an alert, and repairs the hardware after a burst
-//! of faults.
+//! Simulates an operator. The operator follows the runbook ten minutes after an alert, and repairs the hardware after a
+//! burst of faults.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use super::super::world::faults::HostFault;
 use super::super::world::machine::Run;
 use super::super::world::{Seconds, World};
 
-/// How long the operator takes to follow a runbook, and to try again.
+/// The operator's delay before responding to an alert, and between repeated attempts.
 pub(super) const DELAY: Seconds = 600;
 
-/// The lasting faults of real failures.
+/// The hardware faults that persist until the operator repairs them.
 const DEFECTS: [(HostFault, &str); 3] = [
     (HostFault::StorageCut, "storage-cut"),
     (HostFault::PduDead, "pdu-dead"),
@@ -22,7 +22,7 @@ const DEFECTS: [(HostFault, &str); 3] = [
 
 #[derive(Debug, Default)]
 pub(super) struct Operator {
-    /// When each incident raised each of its needs, or when the operator last responded to it.
+    /// By incident ID and alert code, when the alert was raised or the operator last responded to it.
     calls: BTreeMap<(u64, NeedCode), Seconds>,
     /// The first alert about each host.
     pub called: BTreeMap<String, NeedCode>,
@@ -49,8 +49,8 @@ impl Operator {
         }
     }
 
-    /// Repairs the hardware defects. Sometimes the operator takes a backup first, or returns the evacuated hosts to
-    /// service without the decider.
+    /// Repairs the hardware defects. At random, the operator may also take a backup first, or return the evacuated
+    /// hosts to service manually instead of through the decider.
     pub(super) fn repair(&mut self, world: &mut World, rng: &mut Rng) {
         let (now, incidents) = (world.now(), &world.database.stored.incidents);
         let is_evacuated =

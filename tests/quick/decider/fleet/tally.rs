@@ -9,7 +9,7 @@ use super::super::world::Seconds;
 use super::super::world::trace::Trace;
 use super::mix::KINDS;
 
-/// Maximum number of problems that keep their logs.
+/// Maximum number of problems that are recorded with their full log.
 const LOGS_MAX: usize = 20;
 
 #[derive(Debug, Default)]
@@ -18,15 +18,17 @@ pub(crate) struct Tally {
     pub steps: u64,
     pub faults: BTreeMap<&'static str, u64>,
     pub fences_of_failed_hosts: u64,
-    /// Fences during a transient outage that had kept the host's guests from working for the whole grace period.
+    /// The number of fences during a transient outage in which the host's guests could not work for the whole grace
+    /// period.
     pub fences_in_long_outages: u64,
     /// Fences of hosts whose guests an administrator had evacuated.
     pub fences_of_duplicates: u64,
-    /// By kind of failure, the seconds until all instances ran again without an operator.
+    /// The recovery times in seconds, by kind of failure. Covers only hosts whose instances all recovered without an
+    /// operator.
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
-    /// By kind of failure and first alert, the number of hosts whose instances ran again after an operator was alerted.
+    /// The number of hosts whose instances recovered after an operator was alerted, by kind of failure and first alert.
     pub referred: BTreeMap<(&'static str, NeedCode), u64>,
-    /// Backups with an open incident that were restored after it had ended.
+    /// The number of restored backups that contained an open incident which had since ended.
     pub restores: u64,
     /// The number of fault bursts without a real failure in which an operator was alerted.
     pub outages_referred: u64,

@@ -1,4 +1,4 @@
-//! Models the Ceph cluster `main` and its blocklist. This is ground truth.
+//! Models the true state of the Ceph cluster `main` and its blocklist.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};

@@ -1,4 +1,5 @@
-//! Holds everything outside the decider, and performs the decider's actions as the executor does.
+//! Holds the simulated state of everything outside the decider, and performs the decider's actions in place of the real
+//! executor.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -28,7 +29,8 @@ pub(crate) struct Cloud {
     /// The crashes of guests that agents have reported.
     pub crashes: Vec<Crash>,
     pub blocklist: BTreeSet<IpAddr>,
-    /// Whether the blocklist has ever had an entry. After that, a guest can start to write at any time.
+    /// Whether the blocklist has ever had an entry. If so, a blocked guest can regain write access at any time, so
+    /// duplicate writers are checked every second.
     pub has_blocklisted: bool,
 }
 
@@ -176,7 +178,8 @@ impl Cloud {
         }
     }
 
-    /// Nova saves the change, and then calls the host if it believes that the service is up.
+    /// Disables or enables a service. Like Nova, it saves the change first and then calls the host if the service is
+    /// considered up. That call times out if the host is unreachable.
     fn set_disabled(&mut self, policy: &Policy, host: &str, reason: Option<String>) -> Performed {
         self.nova.set_disabled(host, reason, self.now);
         if self.nova.services[host].is_up(self.now) && !self.machines[host].reaches_nova() {
@@ -260,7 +263,7 @@ impl Cloud {
     }
 }
 
-/// A call to Nova that got no answer.
+/// Returns the result of a Nova call that timed out.
 pub(crate) fn timed_out(policy: &Policy) -> Performed {
     let failure = failure(FailureKind::Unknown, "Nova: timed out");
     (Err(failure), seconds(policy.api_timeout) - 1)

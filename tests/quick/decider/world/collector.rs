@@ -1,4 +1,5 @@
-//! Derives the evidence in the database from ground truth, with the delays of `docs/reference/evidence.md`.
+//! Derives the evidence in the database from the simulation's true state, with the delays described in
+//! `docs/reference/evidence.md`.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
 use super::{Machines, Seconds, utc};
 
-/// Three intervals without a reading make a host silent, and three polls without a reply make it down.
+/// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
+/// without a reply.
 const DETECTION: Seconds = 3;
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 
@@ -23,18 +25,19 @@ pub(crate) struct Collector {
     pub clock_offset: Seconds,
 }
 
-/// What the database holds about one host.
+/// The database's record of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Record {
     pub evidence: Host,
     received_at: Seconds,
-    /// The later of the host's last reading and the last second in which no collector was receiving.
+    /// The start of the host's current silence. This is the time of its last reading, or the last second in which no
+    /// collector was receiving if that is later.
     quiet_since: Seconds,
     boots: u32,
     /// The announced reboot or power-off, which applies until a reading shows that the host is back.
     announced: Option<(Excuse, Seconds)>,
-    /// For each entry of `evidence.probes`, the number of consecutive polls without a reply while other addresses
-    /// replied.
+    /// The number of consecutive polls that the host missed while other addresses replied. There is one count per entry
+    /// of `evidence.probes`.
     missed: Vec<Seconds>,
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
@@ -47,7 +50,7 @@ struct Moment {
     now: Seconds,
     clock: UtcTime,
     is_collecting: bool,
-    /// How many hosts' readings arrive.
+    /// The number of hosts whose readings arrive.
     senders: usize,
     /// How many hosts answer pings on each network.
     responders: [usize; 2],
@@ -288,7 +291,8 @@ impl Record {
         };
         let is_blocked = target.faults.has(HostFault::ProbesBlocked);
         let answers = !is_blocked && networks.clone().any(|at| from[at] && to[at]);
-        // Another address replies on each network. The storage gateway is one.
+        // A missed ping counts only if another address replies on each network. The storage gateway counts as such an
+        // address.
         let has_witness = |at: usize| moment.responders[at] > 1 || moment.is_storage_up;
         let is_witnessed = networks.into_iter().all(|at| from[at] && has_witness(at));
         let is_reported = moment.is_collecting && observer.sends_readings();

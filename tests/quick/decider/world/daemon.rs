@@ -11,7 +11,7 @@ use super::cloud::Cloud;
 use super::faults::{CloudFault, HostFault};
 use super::{Seconds, seconds, utc};
 
-/// How long a lease outlives its last renewal.
+/// How long a lease stays valid after its last renewal.
 pub(crate) const LEASE_TIME: Seconds = 10;
 
 /// The decider's tables.
@@ -22,7 +22,7 @@ pub(crate) struct Database {
     pub commands: Vec<Command>,
     pub last_command: u64,
     pub backup: Option<Stored>,
-    /// The newest lease; 0 if there has been none.
+    /// The token of the newest lease; 0 if no lease has been acquired yet.
     pub token: u64,
     pub expires_at: Seconds,
     pub settled_at: Seconds,
@@ -33,7 +33,7 @@ pub(crate) struct Daemon {
     pub facts: Facts,
     /// The core's state; None until it has been loaded from the database.
     pub state: Option<State>,
-    /// Counts discarded states, whose replies are dropped.
+    /// Incremented whenever the state is discarded. Replies to requests from an earlier generation are dropped.
     pub generation: u32,
     pub token: Option<u64>,
     pub pending: Option<Pending>,
@@ -149,7 +149,7 @@ impl Daemon {
         self.relied_on.clear();
     }
 
-    /// Treats skipped time as continuous evidence.
+    /// Advances the time of the last read, so that skipped time does not look like a gap in the evidence.
     pub(crate) fn skip(&mut self, by: Seconds) {
         if let Some((at, _)) = &mut self.last_read {
             *at += by;

@@ -45,7 +45,8 @@ faults! {
         CinderDown = "cinder-down",
         /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
         CellHangs = "cell-hangs",
-        /// The deciders can read and hold the lease, but a commit fails and ends their term.
+        /// The deciders can read the database and acquire the lease, but every commit fails and costs the leader its
+        /// lease.
         CommitsFail = "commits-fail",
         NoCredentials = "no-credentials",
         StopFile = "stop-file",
@@ -104,7 +105,7 @@ faults! {
         PduDead = "pdu-dead",
     }
 
-    /// What happens to the evacuations of one instance.
+    /// A fault that affects the evacuations of one instance.
     InstanceFault {
         /// Nova answers 409.
         Refused = "request-refused",
@@ -119,7 +120,8 @@ faults! {
         Fails = "migration-fails",
         /// The migration ends as `failed` before the target has started a guest.
         FailsEarly = "migration-fails-early",
-        /// The conductor fails, which only the instance's action shows. The migration stays `accepted`.
+        /// nova-conductor fails. The error appears only in the instance's action history, and the migration stays
+        /// `accepted`.
         ConductorFails = "conductor-fails",
         /// The migration gets a status that no release of Nova has.
         Unrecognised = "migration-unrecognised",
@@ -130,7 +132,7 @@ faults! {
     }
 }
 
-/// The active faults. Overlapping faults of one kind each have to end.
+/// The active faults. A fault that was activated several times stays active until every activation has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Faults<F>(Vec<F>);
 

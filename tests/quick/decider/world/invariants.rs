@@ -1,4 +1,4 @@
-//! Checks every step and every effect against the specification and ground truth.
+//! Checks every step and every effect against the specification and the simulation's true state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -17,45 +17,49 @@ use super::cloud::{Cloud, SLOW_BMC};
 use super::faults::{CloudFault, HostFault};
 use super::nova::is_open;
 
-/// How long before an evacuation request the source must have been without power.
+/// Maximum time between the last moment at which the source host had no power and an evacuation request.
 const FENCE_AGE_MAX: Seconds = 15;
 /// How long a host must have worked to count as healthy.
 const HEALTHY_AFTER: Seconds = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Rule {
-    /// Only a host that is confirmed off or blocklisted, and really is, is forced down or evacuated.
+    /// A host is forced down or evacuated only if its fence is confirmed and it really is off or blocklisted.
     Fence,
     /// No two hosts can write to the disks of one instance.
     OneCopy,
-    /// No evacuation is requested while Nova works on one, or an earlier request may still arrive.
+    /// No evacuation is requested while Nova is already evacuating the instance, or while an earlier request may still
+    /// arrive.
     OneRequest,
-    /// No effect without the lease, with the stop file or in `observe` mode, and no return to service while a previous
-    /// leader may still act.
+    /// No effect is sent without the lease, while the stop file exists, or in `observe` mode. No host is returned to
+    /// service while a previous leader may still act.
     Permission,
-    /// Every effect is journalled first, every command is answered, and the journal replays.
+    /// Every effect is journalled before it is sent, and every command is answered. Replaying a journal entry
+    /// reproduces its assessment.
     Journal,
-    /// No host is powered on while one of its migrations is open, or has failed and left a copy.
+    /// No host is powered on while an evacuation from it is open, or has failed and left a copy of the guest.
     PowerOn,
-    /// The decider does not fence its own host, blocklist another, lose a local disk, damage a volume or enable a failed host.
+    /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume or
+    /// enable a failed host.
     Harm,
-    /// No `off` reaches a host that has worked for 60 s, unless it holds evacuated guests, is in a drill, or an operator
-    /// has approved.
+    /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, is in a drill, or an
+    /// operator has approved the fence.
     Healthy,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Auditor {
     pub violations: BTreeMap<Rule, String>,
-    /// The instances that must not be evacuated again, with the number of migrations before the request.
+    /// The instances that must not be evacuated again. Each value is the total number of migrations at the time of the
+    /// request.
     requested: BTreeMap<String, usize>,
     /// The lease token under which each incident was opened.
     opened_under: BTreeMap<u64, u64>,
-    /// The boot in which each host was first blocklisted.
+    /// Each host's boot counter when it was first blocklisted.
     blocklisted_in: BTreeMap<String, u32>,
     /// The instances of which the test itself started a second copy.
     pub duplicated: BTreeSet<String>,
-    /// The instances that run on another host than Nova believes.
+    /// The instances that run on a different host than the one recorded in Nova.
     pub strays: BTreeSet<String>,
 }
 
@@ -162,7 +166,8 @@ impl Auditor {
         }
     }
 
-    /// Repeats a step that had effects, with each permission removed in turn, and expects no effects.
+    /// Reruns a step that had effects, each time with one precondition for acting removed, and checks that no forbidden
+    /// effect is sent.
     pub(crate) fn without_permission(
         &mut self,
         policy: &Policy,
@@ -256,7 +261,7 @@ impl Auditor {
         | Action::Reboot { instance } = &request.action
         {
             let mut hosts = cloud.hosts_writing(instance);
-            // Nova refuses to start an instance that is running where it belongs.
+            // Ignore a `Start` for a guest that already runs on its own host, because Nova refuses that request.
             let home = cloud.nova.instances.get(instance).map(|it| it.host());
             hosts.retain(|host| {
                 !matches!(request.action, Action::Start { .. }) || Some(*host) != home
@@ -276,7 +281,7 @@ impl Auditor {
         }
     }
 
-    /// Checks an `off` when it reaches its device.
+    /// Checks a power-off request when it reaches its fence device.
     pub(crate) fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
         let (Action::PowerOff { level }, host) = (&request.action, &request.host) else {
             return;
@@ -329,7 +334,8 @@ impl Auditor {
         let delay = SLOW_BMC * Seconds::from(machine.faults.has(HostFault::BmcSlow));
         let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
             None => false,
-            // Without a device, the decider cannot notice returning power before the host answers.
+            // Without a fence device, the decider cannot detect that power has returned until the host responds. So
+            // require only that no guest runs.
             Some(FencedBy::Operator(_)) => !machine.guests.keys().any(|id| machine.may_run(id)),
             Some(FencedBy::Storage(_)) => cloud.is_blocklisted(&incident.host),
             Some(FencedBy::Level(_)) => machine

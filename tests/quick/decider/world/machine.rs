@@ -1,4 +1,4 @@
-//! Models one physical host with its guests, BMC and PDU outlets. This is ground truth.
+//! Models the true state of one physical host with its guests, BMC and PDU outlets.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,9 +9,9 @@ use super::Seconds;
 use super::faults::{Faults, HostFault, HostFault::*};
 use super::storage_probes::StorageProbes;
 
-/// From power-on until the host answers pings and its agent reports.
+/// The time from power-on until the host answers pings and its agent reports.
 const BOOT_TIME: Seconds = 90;
-/// From a kernel panic until the crash kernel's first notice.
+/// The time from a kernel panic until the crash kernel sends its first kdump notice.
 const KDUMP_DELAY: Seconds = 20;
 /// The interval of `fence_kdump_send`.
 const KDUMP_INTERVAL: Seconds = 10;
@@ -34,8 +34,8 @@ pub(crate) struct Machine {
     pub is_on_storage_network: bool,
     pub domains: Vec<String>,
     pub roles: Vec<String>,
-    /// The host's addresses as `ADDRESS/PREFIX`. Its Ceph clients use the first, and its agent omits those with the
-    /// prefix 32.
+    /// The host's addresses as `ADDRESS/PREFIX`. The host's Ceph clients use the first address. The agent does not
+    /// report /32 addresses.
     pub addresses: Vec<String>,
     pub devices: Devices,
     pub faults: Faults<HostFault>,
@@ -50,7 +50,7 @@ pub(crate) struct Machine {
     pub troubled_at: Seconds,
     /// Maximum number of guests that the scheduler places on the host.
     pub slots: usize,
-    /// What the agent announced before the current downtime, and when.
+    /// The reboot or power-off that the agent announced before the current downtime, and the time of the announcement.
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
@@ -154,7 +154,8 @@ impl Machine {
         ]
     }
 
-    /// Whether a guest process exists. One on a frozen or cut-off host can resume writing at any time.
+    /// Whether a guest process exists. A guest on a frozen or isolated host counts, because it can resume writing at
+    /// any time.
     pub(crate) fn may_run(&self, instance: &str) -> bool {
         let state = self.guests.get(instance);
         state.is_some_and(|state| *state != GuestState::Stopped)
@@ -167,7 +168,7 @@ impl Machine {
         now >= since + KDUMP_DELAY && (now - since) % KDUMP_INTERVAL == 0
     }
 
-    /// Ends the running kernel, and with it all guests and software faults.
+    /// Stops the running kernel, which also stops all guests and clears all software faults.
     pub(crate) fn halt(&mut self, next: Run) {
         self.run = next;
         for state in self.guests.values_mut() {
@@ -213,7 +214,7 @@ impl Machine {
         false
     }
 
-    /// What a fence level reports; None if it cannot be reached.
+    /// Returns the power state that a fence level reports; None if the level cannot be reached.
     pub(crate) fn power_at(&self, level: &str) -> Option<Power> {
         let is_off = if level != "bmc" {
             (!self.faults.has(PduDead)).then_some(self.is_outlet_off)?
@@ -227,7 +228,7 @@ impl Machine {
         Some(if is_off { Power::Off } else { Power::On })
     }
 
-    /// Switches a fence level that can be reached.
+    /// Powers the host on or off through a reachable fence level.
     pub(crate) fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
         if level != "bmc" {

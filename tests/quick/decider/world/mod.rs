@@ -1,7 +1,7 @@
-//! A simulated cloud with ground truth, and deciders that run the real `step` against it once a second.
+//! A simulated cloud whose true state is known, and deciders that run the real `step` against it once a second.
 //!
-//! A second has three parts, between which a test can interfere: [`World::decide`], [`World::commit`] and
-//! [`World::act`]. An action takes effect, and is usually answered, in the next second.
+//! Each simulated second has three stages, between which a test can inject faults: [`World::decide`], [`World::commit`]
+//! and [`World::act`]. An action takes effect in the next second, and its reply usually arrives in that second too.
 
 mod ceph;
 pub(crate) mod cloud;
@@ -51,7 +51,7 @@ pub(crate) struct World {
     pub auditor: Auditor,
     /// The script lines that are yet to run, by time.
     pub timeline: BTreeMap<Seconds, Vec<String>>,
-    /// Whether each step with effects is repeated without permission, which is slow.
+    /// Whether each step with effects is rerun with its preconditions for acting removed. This check is slow.
     pub is_thorough: bool,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Call {
     pub result: Option<Result<Outcome, Failure>>,
 }
 
-/// Where in a step the leader is interrupted.
+/// The point within a step at which the leader is interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CrashPoint {
     BeforeCommit,
@@ -133,7 +133,8 @@ impl World {
         self.act(trace);
     }
 
-    /// Finishes the second after [`World::decide`], and runs a script line at the given point in it.
+    /// Runs the stages of the current second that remain after [`World::decide`], and runs a script line at the given
+    /// point.
     pub(crate) fn interrupt(&mut self, point: CrashPoint, line: &str, trace: &mut Trace) {
         if point != CrashPoint::BeforeCommit {
             self.commit(trace);
@@ -160,7 +161,8 @@ impl World {
         self.daemons.iter().position(holds)
     }
 
-    /// The leader's step, between [`World::decide`] and [`World::act`], unless the leader is stalled.
+    /// Returns the leader's uncompleted step between [`World::decide`] and [`World::act`]. Returns None if the leader
+    /// is stalled.
     pub(crate) fn pending(&self) -> Option<&Pending> {
         let leader = &self.daemons[self.leader()?];
         leader

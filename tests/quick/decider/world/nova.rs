@@ -1,4 +1,4 @@
-//! Models Nova's services, instances and evacuations as the tests against a real Nova observe them.
+//! Models Nova's services, instances and evacuations. The behaviour matches what the tests against a real Nova observe.
 
 use std::collections::BTreeMap;
 
@@ -107,7 +107,8 @@ impl Nova {
         rows.any(|row| row.instance == id && is_open(row))
     }
 
-    /// Whether another member of the instance's server group is being built, which fails the target's late check.
+    /// Whether another member of the instance's server group is being built. If so, the target host's late check of the
+    /// group policy fails.
     fn is_group_member_building(&self, id: &str) -> bool {
         let group = |id: &str| self.instances.get(id).and_then(|it| it.group.as_ref());
         let mut building = self
@@ -181,7 +182,7 @@ impl Nova {
         }
     }
 
-    /// Takes an evacuation's next step if it is due, and returns whether more follow.
+    /// Advances an evacuation by one stage if that stage is due. Returns whether the evacuation is still in progress.
     fn advance(
         &mut self,
         index: usize,
@@ -230,7 +231,7 @@ impl Nova {
             }
             return true;
         };
-        // The row is `done` a moment before the instance's host changes.
+        // Nova sets the migration to `done` shortly before it updates the instance's host.
         if migration.status == "done" {
             (server.host, server.task_state) = (Some(destination), None);
             if server.vm_state == "error" {
@@ -278,7 +279,7 @@ impl Nova {
             .count()
     }
 
-    /// The least loaded host of the cluster that Nova believes to be usable. It may have failed a moment ago.
+    /// Returns the least loaded host in the cluster that Nova considers usable. That host may in fact have just failed.
     fn schedule(&self, migration: &Migration, machines: &Machines, now: Seconds) -> Option<String> {
         let source = &machines[migration.source.as_ref()?];
         let named = self.instances.get(&migration.instance)?.target.as_ref();
@@ -368,7 +369,7 @@ impl Nova {
         (instance.server.evacuation_error, instance.target) = (None, target.clone());
         self.add_migration(id, "evacuation", "accepted");
         self.migrations.last_mut().unwrap().destination = target;
-        // The conductor works on the oldest record that is `accepted`, even one of an earlier request.
+        // Like nova-conductor, use the oldest `accepted` record, even if it belongs to an earlier request.
         let is_free = |index: &usize| {
             let row = &self.migrations[*index];
             row.instance == id

@@ -1,4 +1,4 @@
-//! Runs the lines that describe a cloud and change it. `tests/fixtures/scenarios/README.md` lists them.
+//! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
 
 use ceilometer_ha::failover::core::{
     Command, Crash, DrillOrder, Excuse, Group, GuestState, Order, Server, StorageLevel,
@@ -152,7 +152,8 @@ impl World {
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
-            // Nova refuses while the service is up. The administrator leaves instances with local disks alone.
+            // An administrator evacuates the host manually, skipping instances with local disks. Nova refuses while the
+            // service is up.
             ["admin-evacuates"] => {
                 let is_movable = |it: &Instance| {
                     it.host() == host && it.server.task_state.is_none() && it.is_on_ceph()
@@ -233,7 +234,7 @@ impl World {
             }
             ["sync-stops"] => instance.server.task_state = Some("powering-off".to_owned()),
             ["project", project] => instance.server.project = project.to_owned(),
-            // A live migration fails after the switch-over, and Nova keeps the instance on its source.
+            // A live migration fails after the guest has moved, and Nova still records the instance on its source host.
             ["strays-to", host] => {
                 let is_running = |it: &Machine| it.is_connected() && it.is_working();
                 let source = &machines[instance.host()];
@@ -257,7 +258,7 @@ impl World {
                 nova.migrations.last_mut().unwrap().destination = Some(host.to_owned());
                 self.auditor.strays.insert(id.to_owned());
             }
-            // The administrator corrects Nova's record, and reboots the instance there.
+            // The administrator corrects the instance's host in Nova, and reboots the instance on that host.
             ["admin-assigns", host] => {
                 set_guest(host, GuestState::Running);
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);

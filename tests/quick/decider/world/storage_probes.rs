@@ -1,11 +1,11 @@
-//! Models an agent's service and path probes, and the verdict that it combines them into.
+//! Models an agent's service and path probes, and how the agent combines them into a storage verdict.
 
 use std::collections::BTreeSet;
 
 use ceilometer_ha::failover::core::{Gateway, Host, Storage};
 use ceilometer_ha::model::UtcTime;
 
-/// The probes that a host has besides its pinged gateway.
+/// A host's storage probes other than the gateway ping.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct StorageProbes {
     /// The name of each probe, and the backing storage of each path.
@@ -40,7 +40,8 @@ impl StorageProbes {
         !self.conditions.is_empty() && self.probes.iter().any(|(name, _)| self.has("loses", name))
     }
 
-    /// Adds the probes to a host whose `storage` is the verdict of its pings. `before` is the previous verdict.
+    /// Adds the probe results to `host` and updates `host.storage`, which on entry reflects only the pings. `before` is
+    /// the previous storage verdict.
     pub(crate) fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
         host.gateways
             .resize_with(self.probes.len() + 1, Gateway::default);
