@@ -1,4 +1,4 @@
-//! Names the instances that depend on failed storage.
+//! Identifies the instances that depend on failed storage.
 //!
 //! Pure: no I/O and no clock.
 
@@ -59,8 +59,8 @@ impl Resident {
         })
     }
 
-    /// Returns how the loss of the `lost` storage, which ended at `until`, affected this instance, or `None` if it did
-    /// not.
+    /// Returns how a storage outage affected this instance, or `None` if it did not. `lost` identifies the failed
+    /// storage, and `until` is the end of the outage, if it has ended.
     pub(super) fn affected_by(
         &self,
         host: &str,
@@ -90,18 +90,19 @@ impl Resident {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub(crate) struct Impact {
-    /// The storage that has failed, as patterns for `disks`. An entry that ends in `:` is a prefix, and `*` stands for
-    /// all shared storage. An NFS server is listed even while others keep the verdict at `reachable`.
+    /// The storage that has failed, as patterns that match entries of `disks`. An entry that ends in `:` is a prefix,
+    /// and `*` stands for all shared storage. A failed NFS server is listed even if the verdict is still `reachable`
+    /// because other servers respond.
     pub(crate) lost_storage: Vec<String>,
-    /// The instances with a disk on that storage, and those that I/O errors have paused, sorted by name.
+    /// The instances that have a disk on the failed storage or were paused by I/O errors, sorted by name.
     pub(crate) affected_instances: Vec<DependentInstance>,
-    /// The UUIDs of further instances that may be affected, because their disks are unknown.
+    /// The UUIDs of additional instances that may be affected, because their disks are unknown.
     pub(crate) possibly_affected: Vec<String>,
 }
 
 impl Impact {
-    /// Computes the impact from the last reported instances even if they are stale, since hung storage often hangs
-    /// libvirt too.
+    /// Computes the impact from the last reported instances. Stale reports are used too, because hung storage often
+    /// makes libvirt hang as well.
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let mut impact = Impact {
             lost_storage: lost_storage(rows),
@@ -147,8 +148,10 @@ fn lost_storage(rows: &HostRows<'_>) -> Vec<String> {
     lost
 }
 
-/// Extends `lost` with the storage that the failed probes imply beyond the verdict. Each NFS server has its own disks
-/// regardless of the quorum, and a failed path on unidentified storage most likely holds the unidentified disks.
+/// Adds to `lost` the storage that the failed probes point to, in addition to the storage that the verdict names. A
+/// failed NFS server is added regardless of the quorum, because each server holds its own disks. If a path probe failed
+/// and the lost storage is unidentified, disks with unidentified storage are added, because they are most likely on
+/// that path.
 pub(super) fn widen<'a>(lost: &mut Vec<String>, failed: impl Iterator<Item = &'a str>) {
     let is_unidentified = lost.iter().any(|entry| entry == ANY_STORAGE);
     for name in failed {

@@ -9,12 +9,13 @@ use super::instances::placed_instances;
 use super::rows::HostRows;
 use super::view::{HostView, ObserverView, OutsideView, PlacedInstanceView, StorageState};
 
-/// One agent's part of the fleet status. External probes of its host, its liveness and its aliases are added later.
+/// One agent's part of the fleet status. The host's liveness, its aliases and the results of external probes of the
+/// host are added later.
 #[derive(Debug, Clone)]
 pub(super) struct AgentStatus {
     /// The agent's own host, or `None` if the agent only probes other hosts.
     pub(super) host: Option<HostView>,
-    /// The agent as an external prober, or `None` if it probes no other hosts.
+    /// The agent in its role as an observer that probes other hosts, or `None` if it probes none.
     pub(super) observer: Option<ObserverView>,
     /// The results of the agent's external probes, by target host.
     pub(super) probes: Vec<(String, OutsideView)>,
@@ -57,7 +58,7 @@ impl AgentStatus {
         }
     }
 
-    /// Whether the agent is in an abnormal condition that can end without any value changing.
+    /// Whether the agent is in an abnormal condition. Such a condition can end without a change in any reading's value.
     pub(super) fn is_unsettled(&self) -> bool {
         let is_host_unsettled = |host: &HostView| {
             let instances = host.instances.as_ref();

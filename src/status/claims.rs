@@ -9,14 +9,15 @@ use super::instances::{reason_of, state_name};
 use super::rows::{HostRows, is_valid};
 use crate::model::{Place, StateRow, UtcTime, meters};
 
-/// How long, in seconds, after an instance started on one host another host must still report it to count as a
-/// duplicate. A migrating instance stops on the source at the moment that it resumes on the destination.
+/// An instance counts as a duplicate only if one host still reports it this many seconds after it started on another
+/// host. In a migration, the instance stops on the source at the moment that it resumes on the destination.
 const TWO_HOSTS_SECONDS: f64 = 2.0;
 
 /// libvirt's pause reasons for a guest that runs, or is about to run, on another host.
 const MIGRATING: [&str; 3] = ["migration", "postcopy", "starting_up"];
 
-/// Instances, by a hash of their UUID. Among a million, two collide with a probability of 3e-8.
+/// A set of instances, identified by hashes of their UUIDs. With a million instances, the probability of a collision is
+/// 3e-8.
 pub(super) type InstanceKeys = BTreeSet<u64>;
 
 /// A host's report that it runs an instance.
@@ -31,8 +32,8 @@ pub(super) struct Claim {
 #[derive(Debug, Default)]
 pub(super) struct Duplicates {
     pub(super) all: InstanceKeys,
-    /// The instances that each of two hosts reported after the other had started them. Both copies may write to the
-    /// same disks.
+    /// The instances that ran on two hosts at once: each host reported the instance after the other host had started
+    /// it. Both copies may write to the same disks.
     pub(super) contested: InstanceKeys,
 }
 
@@ -62,7 +63,7 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Marks the host's claims to the `contested` instances as duplicates.
+    /// Marks this host's instances as running on two hosts if they are in `contested`.
     pub(super) fn mark_contested(&mut self, contested: &InstanceKeys) {
         if !contested.is_empty() {
             let rows = self.claimed();

@@ -1,4 +1,4 @@
-//! Derives each collector's health and counts the hosts whose state is unknown because of it.
+//! Derives each collector's health, and counts the hosts whose state is unknown because of a collector problem.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,9 +11,9 @@ use crate::model::{
 };
 use crate::support::text::printable;
 
-/// Seconds for which a host may be overdue before its collector is reported as deaf (receiving nothing). Collector
-/// heartbeats are written every second, and until the next one it is unclear whether the host or the collector is at
-/// fault.
+/// Number of seconds for which a host's heartbeat may be overdue before its collector is reported as deaf (receiving
+/// nothing). A collector writes its own heartbeat every second. Until the next collector heartbeat, it is unclear
+/// whether the host or the collector is at fault.
 const OVERDUE_GRACE_SECONDS: f64 = 3.0;
 
 /// An agent's latest contact with a collector.
@@ -35,8 +35,8 @@ struct Beat {
 impl Contact {
     /// Returns one contact per agent record.
     pub(super) fn all(fleet: &Fleet) -> Vec<Contact> {
-        // Use the heartbeat of the newest epoch or, without one, the latest reading. Other readings can expire on a
-        // live host, for example when a gateway is removed.
+        // Use the heartbeat of the newest epoch. If there is no heartbeat, use the latest reading. The heartbeat is
+        // preferred because other readings can expire on a live host, for example when a gateway is removed.
         let mut beats: BTreeMap<&str, &StateRow> = BTreeMap::new();
         for row in &fleet.states {
             let known = beats.entry(&row.observer).or_insert(row);
@@ -82,7 +82,7 @@ pub(super) fn collector_views<'a>(
     let views = collectors.iter().map(move |row| {
         let assigned = contacts.clone();
         let assigned = assigned.filter(|contact| contact.agent.collector == row.collector);
-        // Readings from the collector's own machine do not show that it receives from the network.
+        // Readings from the collector's own machine do not prove that the collector can receive from the network.
         let machine = row
             .collector
             .rsplit_once(':')
@@ -129,14 +129,16 @@ impl CollectorView {
     }
 }
 
-/// Whether a host has been overdue for longer than a working collector needs to prove its silence.
+/// Whether a host's heartbeat has been overdue for so long that a working collector would have confirmed the host as
+/// silent.
 pub(super) fn is_long_overdue(host: &HostView) -> bool {
     let declared = host.heartbeat.as_ref().and_then(|it| it.interval_seconds);
     let timeout = believed_for(declared).as_secs_f64();
     host.heard_seconds >= Some(timeout + OVERDUE_GRACE_SECONDS)
 }
 
-/// Returns why a host is no longer reporting, judged by its heartbeat, or `None` if it is or may still be reporting.
+/// Returns the reason why a host has stopped reporting, based on its heartbeat. Returns `None` if the host is still
+/// reporting, or might be.
 fn silence_reason(beat: Beat) -> Option<UnknownReason> {
     let reason = beat.reason?;
     match reason {

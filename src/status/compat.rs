@@ -1,4 +1,4 @@
-//! The released names of `status` that the code has replaced.
+//! Re-exports renamed items of `status` under the names that earlier releases used.
 //!
 //! Pure: no I/O and no clock.
 

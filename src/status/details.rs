@@ -1,5 +1,5 @@
-//! Collects what is known about each agent's host beyond [`HostView`](super::HostView): liveness,
-//! maintenance, identity and evidence that contradicts its probes.
+//! Collects the details about each agent's host that [`HostView`](super::HostView) lacks: liveness, maintenance,
+//! identity and evidence that contradicts the host's probes.
 //!
 //! Pure: no I/O and no clock.
 
@@ -53,7 +53,8 @@ pub(crate) struct HostDetails {
     pub(crate) since: Option<UtcTime>,
     /// Why the messages received from the host are not used: a rejection reason, or `delayed`.
     pub(crate) unusable: Option<String>,
-    /// Whether the host kept reporting while it failed external probes. Such probes cannot show that it is dead.
+    /// Whether the host kept reporting while it failed external probes. If so, failed probes are no evidence that the
+    /// host is dead.
     pub(crate) ignores_pings: bool,
     /// The shutdown that the host's agent announced.
     pub(crate) announced: Option<Shutdown>,
@@ -67,9 +68,9 @@ pub(crate) struct HostDetails {
     pub(crate) system_uuid: Option<String>,
     /// The host's IP addresses, as `ADDRESS/PREFIX`.
     pub(crate) addresses: Vec<String>,
-    /// Other spellings of the host's name under which it is probed.
+    /// Other spellings of the host's name that observers use to probe it.
     pub(crate) aliases: Vec<String>,
-    /// Names that may denote this host or another one. They are not resolved.
+    /// Names that could refer to either this host or another host. They are not assigned to any host.
     pub(crate) ambiguous_names: Vec<String>,
     /// Publishers that still deliver over the storage network although storage is reported lost.
     pub(crate) storage_network_paths: Vec<String>,
@@ -81,7 +82,7 @@ pub(crate) struct HostDetails {
     #[serde(flatten, serialize_with = "serialize_shared")]
     #[cfg_attr(feature = "decider", schema(value_type = Impact))]
     pub(crate) impact: Arc<Impact>,
-    /// The instances that are or were on the host, needed for past events.
+    /// The instances that are or were on the host. They are needed to describe past events.
     #[serde(skip)]
     pub(crate) residents: Arc<[Resident]>,
 }
@@ -105,7 +106,8 @@ pub(crate) struct MtuFailure {
 }
 
 impl HostDetails {
-    /// Extracts the details from a host's own readings, except those that [`HostDetails::add_instances`] adds.
+    /// Extracts the details from a host's own readings. Instance details are added separately by
+    /// [`HostDetails::add_instances`].
     pub(super) fn of(rows: &HostRows<'_>) -> Self {
         let info = rows.get(&meters::HOST, rows.host);
         let heartbeat = rows.get(&meters::HEARTBEAT, rows.host);
@@ -223,7 +225,8 @@ impl HostDetails {
 /// How much the ages of rows from different queries of one snapshot can differ, in seconds.
 const SKEW_SECONDS: f64 = 0.1;
 
-/// Sets every host's liveness from `ha_host`. Without that view, it is derived from the readings.
+/// Sets every host's liveness from the SQL view `ha_host`. If the database lacks that view, liveness is derived from
+/// the readings.
 pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Option<LivenessRows>) {
     let rows = rows.unwrap_or_else(|| derived_liveness(fleet)).into_iter();
     let mut rows: LivenessRows = rows.map(|(host, row)| (printable(&host), row)).collect();
@@ -232,7 +235,7 @@ pub(super) fn set_liveness(details: &mut Details, fleet: &FleetView, rows: Optio
     }
 }
 
-/// Appends the affected instances of these hosts to a sentence about them.
+/// Appends the names of these hosts' affected instances to `words`, a sentence that describes the hosts.
 pub(super) fn append_affected(
     language: Language,
     words: &mut String,

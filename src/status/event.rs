@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::model::UtcTime;
 
-/// Maximum difference, in seconds, between the start times and between the end times of events that are merged.
+/// Events are merged only if their start times differ by at most this many seconds, and so do their end times.
 pub(super) const MERGE_WINDOW_SECONDS: f64 = 10.0;
 
 /// Maximum number of hosts or instances named in a sentence.

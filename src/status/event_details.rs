@@ -1,7 +1,7 @@
-//! Adds the failed probes and the affected instances to the events of lost storage.
+//! Adds the failed probes and the affected instances to storage loss events.
 //!
-//! The collector records what was lost with the state changes. An instance counts if it was on the host at that time,
-//! by its last reported disks.
+//! The collector records which storage was lost, along with the state changes. An instance is considered if it was on
+//! the host during the event. Whether it was affected is decided from its last reported disks.
 //!
 //! Pure: no I/O and no clock.
 
@@ -18,7 +18,8 @@ use crate::model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
 use crate::model::{ChangeRow, UtcTime, meters};
 use crate::support::text::printable;
 
-/// How long before an event a running instance may have been last reported and still count: two default polls.
+/// A running instance counts as present during an event if it was last reported at most this many seconds before the
+/// event. The value equals two default polling intervals.
 const LAST_POLL_SECONDS: f64 = 60.0;
 
 /// A past or ongoing event, with the instances that it affected.
@@ -95,7 +96,8 @@ struct History<'a> {
     losses: Vec<(UtcTime, &'a str)>,
     /// The status changes of services and paths, each with its time and whether it is a failure, oldest first.
     statuses: Vec<(UtcTime, (&'a str, bool))>,
-    /// The instances that changed, each with its arrival time on the host if that is among the changes.
+    /// The instances that have a state change in the range. The value is the time at which the instance arrived on the
+    /// host, or `None` if the changes don't include its arrival.
     arrivals: BTreeMap<&'a str, Option<UtcTime>>,
 }
 
@@ -114,7 +116,8 @@ impl<'a> History<'a> {
         }
     }
 
-    /// The probes that failed during the event, or shortly before it and had not recovered.
+    /// Returns the probes that failed during the event. Also includes probes that failed shortly before the event and
+    /// had not recovered when it began.
     fn failed_probes(&self, event: &Event) -> impl Iterator<Item = &'a str> {
         let start = event.at.before(MERGE_WINDOW_SECONDS);
         let mut failed = BTreeSet::new();
@@ -144,7 +147,8 @@ impl<'a> History<'a> {
         if event.until.is_none() {
             lost.extend(details.impact.lost_storage.iter().cloned());
         }
-        // Without a record, the loss was detected by pings alone, or was stored by an older collector.
+        // If there is no record of which storage was lost, assume that all shared storage was. Such a loss was detected
+        // by pings alone, or was stored by an older collector.
         if lost.is_empty() && self.failed_probes(event).next().is_none() {
             lost.push(ANY_STORAGE.to_owned());
         }
@@ -161,7 +165,8 @@ impl<'a> History<'a> {
         let has_arrived = match self.arrivals.get(resident.uuid.as_str()) {
             Some(Some(arrival)) => event.until.is_none_or(|until| *arrival <= until),
             Some(None) => true,
-            // The instance has no change in the range, so it arrived before the range or perhaps after it.
+            // The instance has no state change in the range, so it arrived on the host either before the range or after
+            // it.
             None => resident.since < end || event.until.is_none(),
         };
         // An instance that migrates or is deleted is last reported as shut off.

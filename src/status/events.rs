@@ -25,8 +25,8 @@ use crate::support::text::{age, printable};
 /// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
 const HOSTS_MIN: usize = 3;
 
-/// Maximum time, in seconds, by which a host's reporting gap may extend beyond a collector outage and still be part of
-/// it. Readings left in the socket buffer have gaps.
+/// Maximum time, in seconds, by which a host's reporting gap may extend beyond a collector outage and still count as
+/// part of that outage. The margin is needed because the readings that waited in the socket buffer are incomplete.
 const EDGE_SECONDS: f64 = 30.0;
 
 /// An event on one host, before simultaneous events are merged.
@@ -42,8 +42,8 @@ struct HostEvent<'a> {
 }
 
 /// Returns the events in a time range, newest first, optionally for one host. `changes` must cover that range and host,
-/// oldest first, and `notifications` that range. A host that is still silent has no change row yet, so the current
-/// state in `view` is used too.
+/// sorted oldest first. `notifications` must cover that range. The current state in `view` is needed too, because a
+/// host that is still silent has no change row yet.
 pub fn events(
     view: &FleetView,
     range: (UtcTime, UtcTime),
@@ -62,7 +62,7 @@ pub fn events(
     )
 }
 
-/// Like [`events`], given the fleet's problems in `language`.
+/// Like [`events`], but in `language`. `problems` must be the fleet's problems in that language.
 pub(crate) fn events_in(
     language: Language,
     view: &FleetView,
@@ -90,8 +90,8 @@ pub(crate) fn events_in(
     newest_first(events)
 }
 
-/// Replaces the host names in Nova's notifications with the agents' spellings. A host without an agent gets the
-/// spelling of `host`.
+/// Replaces the host names in Nova's notifications with the names that the agents report. The filter `host` also counts
+/// as a known name, so that it matches even if that host has no agent.
 fn with_agent_names(
     view: &FleetView,
     host: Option<&str>,
@@ -161,8 +161,8 @@ fn events_from_changes<'v>(
             (ProblemKind::HostSilent | ProblemKind::HostDead, Some(at)) => {
                 host_events.extend(problem.host.as_deref().map(|host| {
                     HostEvent {
-                        // Start at the last heartbeat. The problem's own start, when the silence was confirmed, can be
-                        // later.
+                        // Start the event at the last heartbeat. The problem starts only when the silence is confirmed,
+                        // which can be later.
                         at: known
                             .get(host)
                             .and_then(|it| it.last_seen_at)
@@ -198,7 +198,8 @@ fn events_from_changes<'v>(
         };
         host_event.at < to && !is_over
     });
-    // Drop gateway losses that coincide with the host's storage loss, which implies them.
+    // Drop gateway losses that coincide with a storage loss on the same host, because the storage loss event covers
+    // them.
     let lost = times_of(EventKind::StorageLost, &host_events);
     host_events.retain(|host_event| {
         let lost = lost.get(host_event.host).into_iter().flatten();
@@ -226,7 +227,8 @@ fn collector_outages(
     let is_first = |row: &&ChangeRow| row.meter == meters::HEARTBEAT.name && row.before.is_none();
     let first = changes.iter().filter(is_first);
     let first: BTreeMap<&str, UtcTime> = first.map(|row| (&*row.observer, row.since)).collect();
-    // The first and last time that each host was seen. In between, it was reporting except during its recorded gaps.
+    // The first and last time that each host was seen. Between these times, the host was reporting except during its
+    // recorded gaps.
     let seen_spans = known.iter().filter_map(|(host, known)| {
         let first = first.get(host).copied();
         let first = first.unwrap_or(UtcTime::from_unix_micros(0));
@@ -261,8 +263,8 @@ fn collector_outages(
     outages
 }
 
-/// Converts the periods in which no host was reporting into collector outage events, and removes the per-host gaps that
-/// they explain.
+/// Converts the periods in which no host was reporting into collector outage events. Removes the per-host reporting
+/// gaps that these outages explain.
 fn extract_collector_outages(
     language: Language,
     host_events: &mut Vec<HostEvent<'_>>,
@@ -270,7 +272,7 @@ fn extract_collector_outages(
     known: &KnownHosts<'_>,
 ) -> Vec<Event> {
     let mut outages = collector_outages(host_events, changes, known);
-    // Handle the longest outage first, so that it absorbs shorter ones at its edges.
+    // Handle the longest outage first, so that it absorbs the shorter outages next to its start and end.
     outages.sort_by_key(|(from, until)| Reverse(until.unix_micros() - from.unix_micros()));
     let mut events = Vec::new();
     for (from, until) in outages {
@@ -321,8 +323,8 @@ fn times_of<'a>(kind: EventKind, host_events: &[HostEvent<'a>]) -> Times<'a> {
     times
 }
 
-/// If a failure was over when its host resumed reporting, ends it at the start of the reporting gap, the last time it
-/// was known to persist.
+/// Shortens failures that ended while their host was not reporting. The end of such a failure is set to the start of
+/// the reporting gap, which is the last time that the failure is known to have existed.
 fn end_at_reporting_gaps(host_events: &mut [HostEvent<'_>]) {
     let gap = times_of(EventKind::HostUnheard, host_events);
     for host_event in host_events {
@@ -401,7 +403,8 @@ fn host_events_from(from: UtcTime, changes: &[ChangeRow]) -> Vec<HostEvent<'_>> 
             event_started_by(row, before) == event_started_by(row, row.volume)
         });
         if let Some(index) = started.filter(|_| continues) {
-            // The same failure continues, after a gap in the readings or with another gateway status.
+            // The same failure continues. This row only marks the end of a gap in the readings, or a different gateway
+            // status.
             ongoing.insert(key, index);
             continue;
         }
@@ -498,7 +501,7 @@ fn event(language: Language, group: &[HostEvent<'_>]) -> Option<Event> {
         None => language.text("duration-ongoing"),
     };
     let subject = &first.subject;
-    // Collector outages and notifications are described where they are detected.
+    // Collector outages and notifications never get here. The code that detects them also writes their descriptions.
     let key = match first.kind {
         EventKind::StorageLost => "event-storage-lost",
         EventKind::HostUnheard | EventKind::CollectorAway => "event-not-reporting",
@@ -625,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn ongoing_loss_keeps_its_start_and_spans_a_reporting_gap() {
+    fn ongoing_storage_loss_keeps_its_start_time_across_a_reporting_gap() {
         let storage = ("storage_connectivity", "a");
         let lost = change(20.0, "a", storage, 0.0, Some((1.0, 19.0)));
         let again = change(60.0, "a", storage, 0.0, Some((0.0, 40.0)));
@@ -661,7 +664,7 @@ mod tests {
         );
         let away = "200 no readings from any of 3 hosts for 30 s: the collector or its network was unavailable";
         assert_eq!(descriptions(&all, 3), [away]);
-        // A host that died during the outage does not prevent attributing it to the collector.
+        // The gap still counts as a collector outage if one host died during it.
         let dead = Problem {
             kind: ProblemKind::HostSilent,
             urgent: true,
@@ -688,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn loss_ends_at_a_reporting_gap_and_repeated_losses_stay_separate() {
+    fn storage_loss_ends_where_reporting_gap_starts_and_repeats_are_not_merged() {
         let lost = |from| change(from, "a", (STORAGE, "a"), 0.0, Some((1.0, from - 1.0)));
         let back = |from, until| change(from, "a", (STORAGE, "a"), 1.0, Some((0.0, until)));
         let resumed = change(
@@ -765,7 +768,8 @@ mod tests {
         change(until, host, beat, 9.0, Some((8.0, from)))
     }
 
-    /// Readings buffered while the collector was stopped have gaps, and the hosts reappear one after another.
+    /// The readings that were buffered while the collector was stopped have gaps. Afterwards, the hosts reappear one by
+    /// one.
     #[test]
     fn collector_outage_is_one_event_despite_staggered_recovery() {
         let hosts = (0_u8..9).zip(["a", "b", "c", "d", "e", "f", "g", "h", "i"]);
@@ -779,10 +783,11 @@ mod tests {
                 ]
             })
             .collect();
-        // Gaps of single hosts, one before the outage and one spanning it.
+        // Add two gaps that each affect a single host: one before the collector outage and one that spans it.
         changes.extend([gap("a", 120.0, 140.0), gap("j", 150.0, 270.0)]);
         changes.sort_by_key(|change| change.since);
-        // A host that is only probed externally and a new host sent nothing during the outage either.
+        // Add a host that is only probed externally and a host that joins later. Neither sent readings during the
+        // outage.
         changes.push(change(
             900.0,
             "new",

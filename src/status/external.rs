@@ -1,9 +1,9 @@
 //! Summarises external probes: pings sent to a host by another node, the observer.
 //!
 //! An observer reports `host.connectivity` for each host and two meters for each network. It reports a local error as
-//! `pollster.failed` for the whole poll (`host.connectivity`), a network (`host_network/NETWORK`) or one address
-//! (`host_network/HOST/NETWORK`). Readings older than such a failure are stale. Probes of the observer's own host are
-//! ignored.
+//! `pollster.failed`. The error can concern the whole poll (`host.connectivity`), a network (`host_network/NETWORK`) or
+//! one address (`host_network/HOST/NETWORK`). Readings older than such an error are stale. Probes of the observer's own
+//! host are ignored.
 //!
 //! Pure: no I/O and no clock.
 
@@ -146,8 +146,8 @@ impl<'a> ExternalProbes<'a> {
         })
     }
 
-    /// Whether a reading about a host on these networks is stale: too old, or followed by a failure of the probing
-    /// pollster.
+    /// Whether a reading about a host on these networks is stale. A reading is stale if it has expired, or if the
+    /// pollster that produced it has failed since.
     fn is_stale(&self, row: &StateRow, host: &str, networks: &BTreeSet<&str>) -> bool {
         let prevents = |pollster: &str| {
             let pollster = format!("{}/{pollster}", self.rows.host);
@@ -162,7 +162,8 @@ impl<'a> ExternalProbes<'a> {
             })
     }
 
-    /// Whether a failure to probe other hosts is still valid and has not been followed by a successful reading.
+    /// Whether a pollster's failure to probe other hosts is still active: its reading has not expired, and no
+    /// successful reading has arrived since.
     fn is_active(&self, pollster: &str, failure: &StateRow) -> bool {
         let is_after = |row: &StateRow| is_after(row, failure);
         let is_over = match pollster.strip_prefix(NETWORK_POLLSTER) {
@@ -188,7 +189,8 @@ fn network_readings<'a>(rows: &HostRows<'a>) -> Vec<&'a StateRow> {
     readings
 }
 
-/// Whether `row` is from a later poll than `other`. Sequence numbers alone cannot show this, since one poll uses many.
+/// Whether `row` is from a later poll than `other`. Comparing sequence numbers is not enough, because each reading
+/// within a poll has its own number.
 fn is_after(row: &StateRow, other: &StateRow) -> bool {
     order(row) > order(other) && !is_same_round(row, other)
 }

@@ -17,12 +17,13 @@ use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, met
 use crate::support::text::printable;
 
 impl FleetStatus {
-    /// Builds the status from current state and, if the database has that view, from `ha_host`.
+    /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`, if the database
+    /// has that view.
     pub(crate) fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
         without_problems(fleet, &[]).with_problems(liveness)
     }
 
-    /// Resolves a name that an operator gave. Hosts that are only probed count too.
+    /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
     pub(crate) fn resolve(&self, name: &str) -> Resolved<'_> {
         let observers = self.observers.iter().filter(|it| !it.is_host);
         let hosts = self.hosts.iter().map(|it| it.host.as_str());
@@ -39,7 +40,7 @@ impl FleetStatus {
         }
     }
 
-    /// Adds liveness and problems, and sorts the hosts by them.
+    /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
     pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
         set_liveness(&mut self.host_details, &self.view, liveness);
         self.view.problems = problems(Language::English, &self);
@@ -48,14 +49,14 @@ impl FleetStatus {
     }
 }
 
-/// Builds the fleet view as of `fleet.now`, which is by the database's clock like the rows' receipt times.
+/// Builds the fleet view as of `fleet.now`. That time and the rows' receipt times all come from the database's clock.
 pub fn view(fleet: &Fleet) -> FleetView {
     FleetStatus::new(fleet, None).view
 }
 
-/// Updates an earlier view with the current rows of some hosts; `updates` must hold all rows of those hosts. Results
-/// that need the whole fleet are kept from `before`: external probes, instances on two hosts, and each collector's
-/// count of unknown hosts.
+/// Updates an earlier view with the current rows of some hosts. `updates` must hold all rows of those hosts. Results
+/// that can only be computed from the whole fleet are copied from `before`: external probes, instances on two hosts,
+/// and each collector's count of unknown hosts.
 pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     let agents = before.hosts.iter().map(|it| &it.host);
     let agents = agents.chain(before.observers.iter().map(|it| &it.observer));
@@ -83,7 +84,7 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
         host_details,
     } = without_problems(updates, &twice);
     for (host, mut renewed) in host_details {
-        // Name matching needs the whole fleet.
+        // Discard these results, because matching host names requires the whole fleet.
         (renewed.aliases, renewed.ambiguous_names) = (Vec::new(), Vec::new());
         details.insert(host, renewed);
     }
@@ -111,7 +112,8 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     status.with_problems(None).view
 }
 
-/// Groups the rows by host. `twice` lists instances, by host and UUID, already known to be on two hosts.
+/// Builds the status without liveness and problems. `twice` lists the host and UUID of each instance that is already
+/// known to run on two hosts.
 fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
     let mut hosts = by_observer(fleet);
     let claims: Vec<Claim> = hosts.values().flat_map(HostRows::claims).collect();
@@ -135,7 +137,7 @@ fn without_problems(fleet: &Fleet, twice: &[(&str, &str)]) -> FleetStatus {
     assemble(fleet.now, agents, collectors)
 }
 
-/// Combines agents, given in the order of their names, into a status without liveness and problems.
+/// Combines the agents' statuses into a fleet status without liveness and problems. `agents` must be sorted by name.
 pub(super) fn assemble<'a>(
     now: UtcTime,
     agents: impl Iterator<Item = (&'a str, AgentStatus)>,
@@ -191,8 +193,8 @@ fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {
     instances.sort_by(|a, b| (&a.uuid, &a.host).cmp(&(&b.uuid, &b.host)));
 }
 
-/// Sorts hosts and observers in the order of their problems. Hosts without a problem follow, those with an unknown
-/// state first.
+/// Sorts hosts and observers in the order in which their problems are listed. Hosts without a problem come last. Among
+/// these, hosts with an unknown state come first.
 fn sort_by_urgency(fleet: &mut FleetView) {
     let mut ranks: BTreeMap<&str, usize> = BTreeMap::new();
     for (rank, problem) in fleet.problems.iter().enumerate() {

@@ -29,8 +29,8 @@ use crate::support::text::{age, printable};
 /// The prefix of the pollster name for one gateway.
 pub(super) const GATEWAY_POLLSTER: &str = "storage_gateway/";
 
-/// Seconds for which a host must have reported storage connectivity without a gateway for that gateway to count as
-/// removed from its configuration.
+/// A gateway counts as removed from a host's configuration once the host has reported storage connectivity for this
+/// many seconds without reporting on that gateway.
 const GATEWAY_REMOVED_SECONDS: f64 = 60.0;
 
 /// The per-gateway meters.
@@ -120,7 +120,7 @@ impl<'a> HostRows<'a> {
         StorageView {
             verdict,
             reason,
-            // Derived from the finished host view.
+            // Filled in later, because the text is derived from the finished host view.
             words: None,
             value: row.map(|row| row.volume).filter(|value| value.is_finite()),
             age_seconds: row.map(|row| row.age_seconds),
@@ -130,7 +130,7 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// Returns how long the storage verdict has held, including an unknown one.
+    /// Returns the seconds since the storage verdict last changed. This also covers the verdict `unknown`.
     fn verdict_seconds(
         &self,
         row: Option<&StateRow>,
@@ -191,19 +191,20 @@ impl<'a> HostRows<'a> {
         let status = self.get_part(&meters::GATEWAY_STATUS, address);
         let loss_ratio = self.get_part(&meters::GATEWAY_LOSS_RATIO, address);
         let rtt = self.get_part(&meters::GATEWAY_RTT, address);
-        // The status reading identifies the last evaluated poll. Without one, use the newest loss or round-trip
-        // reading.
+        // The status reading identifies the last evaluated poll. If there is no status reading, use the newest loss or
+        // round-trip time reading.
         let figures = loss_ratio.into_iter().chain(rtt);
         let anchor = status.or(figures.max_by_key(|row| order(row)))?;
         if self.is_removed_gateway(address, anchor) {
             return None;
         }
-        // A poll without replies has no round-trip time, but the database still holds the previous one.
+        // Use only readings of that poll. A poll without replies has no round-trip time, but the database still holds
+        // the value from an earlier poll.
         let of_round = |row: Option<&'a StateRow>| {
             row.filter(|row| is_same_round(row, anchor) && row.volume.is_finite())
         };
-        // A lost gateway can change its status, for example from silent to unreachable, so use the duration of total
-        // loss.
+        // Measure the outage by how long packet loss has been total. The status is unsuitable, because it can change
+        // during an outage, for example from silent to unreachable.
         let lost = of_round(loss_ratio).filter(|row| row.volume == 1.0);
         let held_seconds = lost.map_or(0.0, |row| self.held_seconds(row));
         let stale = !is_valid(anchor);
@@ -226,8 +227,8 @@ impl<'a> HostRows<'a> {
         })
     }
 
-    /// Whether the host has stopped probing a gateway: its storage reading is much newer than the gateway's `newest`
-    /// one.
+    /// Whether the host has stopped probing a gateway. This is assumed if the host's storage reading is much newer than
+    /// `newest`, the gateway's latest reading.
     fn is_removed_gateway(&self, address: &str, newest: &StateRow) -> bool {
         let storage = self.get(&meters::STORAGE_CONNECTIVITY, self.host);
         let is_older = storage.is_some_and(|storage| {

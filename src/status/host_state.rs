@@ -24,8 +24,8 @@ closed_list! {
 }
 
 impl HostView {
-    /// Returns the host's overall state, or `None` if it has never reported storage connectivity, as for a pure
-    /// observer.
+    /// Returns the host's overall state. Returns `None` if the host has never reported storage connectivity, for
+    /// example because it is only an observer.
     pub fn state(&self) -> Option<HostState> {
         Some(match (self.storage.verdict, self.storage.reason) {
             (StorageState::Lost, _) => HostState::Lost,
@@ -41,7 +41,8 @@ impl HostView {
         let is_reporting = || self.paths.iter().any(|path| path.fresh);
         match self.storage.reason {
             Some(UnknownReason::Silent) => true,
-            // Not every pipeline has a heartbeat.
+            // Not every pipeline sends heartbeats. Without them, a host counts as silent if none of its paths delivers
+            // readings.
             Some(UnknownReason::Stale) => self.heartbeat.is_none() && !is_reporting(),
             _ => false,
         }
@@ -53,7 +54,7 @@ impl HostView {
         hypervisor.filter(|hypervisor| !hypervisor.stale && !hypervisor.answers)
     }
 
-    /// Returns the pollster failures, except an instance poll failure that an unresponsive libvirt already explains.
+    /// Returns the pollster failures. A failed instance poll is omitted if libvirt is already reported as unresponsive.
     pub(super) fn reportable_failures(&self) -> impl Iterator<Item = &FailureView> {
         let is_implied = |failure: &&FailureView| {
             self.dead_hypervisor().is_some()
@@ -72,7 +73,8 @@ impl FailureView {
         let reason = language.reported("failure", &self.reason);
         let target = self.pollster.strip_prefix(GATEWAY_POLLSTER);
         match &self.detail {
-            // The reason texts describe pings, so use the detail for services and paths.
+            // The standard reason texts are worded for pings, so use the agent's detail message for service and path
+            // probes.
             Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
                 match self.reason.code == Some(FailReason::NeverAnswered.code()) {
                     true => tr!(language, "reply-never", detail = detail),

@@ -47,8 +47,8 @@ impl Language {
         self.format(key, None)
     }
 
-    /// Formats a message as plain text. A missing key or argument panics in debug builds and shows its name in release
-    /// builds.
+    /// Formats a message as plain text. If the key or an argument is missing, a debug build panics and a release build
+    /// shows the missing name.
     pub(crate) fn format(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> String {
         let text = self.lookup(key, arguments);
         debug_assert!(text.is_some(), "no {self:?} message {key}");
@@ -107,16 +107,17 @@ impl Language {
 
     fn load(self) -> Bundle {
         let mut bundle = Bundle::new_concurrent(self.tag().parse().into_iter().collect());
-        // Directional isolates would end up in terminals and JSON.
+        // Disable Fluent's Unicode directional isolate characters, which would otherwise appear in terminal output and
+        // JSON.
         bundle.set_use_isolating(false);
-        // A test rejects syntax errors and duplicate keys.
+        // Errors can be ignored here, because a test checks the catalogues for syntax errors and duplicate keys.
         let resource = FluentResource::try_new(self.source().to_owned());
         bundle.add_resource_overriding(resource.unwrap_or_else(|(valid_part, _)| valid_part));
         bundle
     }
 }
 
-/// The JSON name of an enum variant, which message keys use too.
+/// Returns the JSON name of an enum variant. Message keys use the same name.
 pub(crate) fn code_name(variant: impl Serialize) -> String {
     match serde_json::to_value(variant) {
         Ok(serde_json::Value::String(name)) => name,
@@ -137,7 +138,8 @@ mod tests {
     use crate::model::{FailReason, GatewayStatus, instance_state_name};
     use crate::status::{ProblemKind, Trouble};
 
-    /// Each key with the arguments that it prints. Plural selectors don't count: Chinese has none.
+    /// Returns each message key with the arguments that the message prints. Plural selectors are ignored, because
+    /// Chinese has no plural forms.
     fn catalogue(language: Language) -> BTreeMap<String, BTreeSet<&'static str>> {
         let resource = FluentResource::try_new(language.source().to_owned()).unwrap();
         Bundle::new_concurrent(Vec::new())

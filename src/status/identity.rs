@@ -13,11 +13,12 @@ use super::view::{ConflictView, OutsideView};
 use crate::model::{HostNames, ObserverRow, Resolved};
 use crate::support::text::{age, printable};
 
-/// Clock skew in seconds, including storage latency, above which it is reported. Batching and a busy database add less
-/// than this.
+/// Clock skew above this many seconds is reported. The measured skew includes the time taken to store a reading, but
+/// batching and a busy database add less than this threshold.
 pub(crate) const CLOCK_OFF_SECONDS: f64 = 1.0;
 
-/// Moves external probe results to the agent's spelling of each name, and records aliases and ambiguous names.
+/// Files external probe results under the host name that the probed host's agent reports. Also records aliases and
+/// ambiguous names.
 pub(super) fn match_names<'a>(
     agents: impl Iterator<Item = &'a str> + Clone,
     outside: &mut BTreeMap<&'a str, Vec<OutsideView>>,

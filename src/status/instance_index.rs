@@ -14,7 +14,8 @@ use crate::support::text::printable;
 #[derive(Debug, Default)]
 pub(crate) struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
 
-/// The instances of one agent. Each list has a line per instance; sanitised strings contain no line breaks.
+/// The instances of one agent. Each list is a string with one line per instance. This is safe because sanitised strings
+/// contain no line breaks.
 #[derive(Debug)]
 pub(super) struct AgentIndex {
     /// The agent's name in the database.

@@ -108,8 +108,8 @@ pub(super) fn state_name(volume: f64) -> Option<&'static str> {
     instance_state_name(code_of(volume)?)
 }
 
-/// Derives an instance's fault from libvirt's state and reason. A crash counts whether it leaves the guest running,
-/// paused or shut off.
+/// Derives an instance's fault from libvirt's state and reason. A crash is a fault regardless of whether the guest is
+/// then running, paused or shut off.
 pub(super) fn trouble_of(row: &StateRow) -> Option<Trouble> {
     match (state_name(row.volume)?, reason_of(row).unwrap_or_default()) {
         ("paused", "ioerror") => Some(Trouble::IoError),

@@ -5,8 +5,9 @@
 use super::view::{FleetView, OutsideView};
 use crate::model::{Liveness, LivenessRow, LivenessRows};
 
-/// Approximates `ha_host` where that view is unavailable: for the released [`view`](super::view()), which gets no rows
-/// of it, and for a database whose migration is pending. It knows nothing of maintenance or announced shutdowns.
+/// Approximates the SQL view `ha_host` where it is unavailable. That is the case in the public function
+/// [`view`](super::view()), which receives no `ha_host` rows, and in a database whose migration is pending. The
+/// approximation ignores maintenance and announced shutdowns.
 pub(super) fn derived_liveness(fleet: &FleetView) -> LivenessRows {
     let row = |name: &String, outside: &[OutsideView]| {
         let has = |answers| outside.iter().any(|view| view.answers == Some(answers));

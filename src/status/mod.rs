@@ -1,7 +1,7 @@
 //! Builds the fleet status, problems and events shown by the CLI, the dashboard and the API.
 //!
-//! Current-state rows become one [`FleetView`]. The SQL view `ha_present` decides whether a reading is still valid. If
-//! it is not, the verdict is `unknown` with a reason, never `lost`.
+//! The rows of the current state are combined into one [`FleetView`]. The SQL view `ha_present` decides whether a
+//! reading is still valid. An invalid reading gives the verdict `unknown` with a reason, never `lost`.
 //!
 //! Pure: no I/O and no clock.
 

@@ -110,7 +110,7 @@ impl<'a> Service<'a> {
     }
 }
 
-/// One event for each update that changed a service. `updates` are in chronological order.
+/// Returns one event for each update that changed a service. `updates` must be in chronological order.
 fn service_events(language: Language, updates: &[&NovaChange]) -> Vec<Event> {
     let mut states = HashMap::new();
     let mut events = Vec::new();

@@ -1,4 +1,5 @@
-//! Presents each of the decider's incidents once, with the host's problems as its symptoms.
+//! Combines each of the decider's incidents with its host's problems, so that a failure is reported only once. The
+//! problems are shown as symptoms of the incident.
 //!
 //! Pure: no I/O and no clock.
 
@@ -21,13 +22,13 @@ pub(crate) struct OpenIncident {
     pub(crate) words: String,
     /// The host's problems that the incident explains. They are also in `problems`.
     pub(crate) symptoms: Vec<Problem>,
-    /// Whether the host was powered off and has not returned. The symptoms are then merely effects of the power-off.
+    /// Whether the host was powered off and has not returned. If so, the symptoms are merely effects of the power-off.
     pub(crate) powered_off: bool,
 }
 
 impl Problem {
-    /// Returns the host whose failure or fence would explain this problem. Problems that endanger a disk are always
-    /// reported separately.
+    /// Returns the host whose failure or fence would explain this problem. Returns `None` for problems that risk disk
+    /// corruption, because they are always reported separately.
     pub(crate) fn symptom_of(&self) -> Option<&str> {
         let stands_alone = [ProblemKind::InstanceTwice, ProblemKind::IdentityConflict];
         self.host
@@ -36,7 +37,7 @@ impl Problem {
     }
 }
 
-/// The problems that no incident accounts for.
+/// Returns the problems that are not symptoms of an incident. `hosts` are the hosts that have an incident.
 pub(crate) fn unexplained<'a>(
     problems: &[Problem],
     hosts: impl Iterator<Item = &'a str>,

@@ -1,4 +1,5 @@
-//! Describes the service and path probes that are listed among a host's gateways, and compares them with its pings.
+//! Describes the service and path probes, which are listed among a host's gateways. Also compares their results with
+//! the host's ping results.
 //!
 //! Pure: no I/O and no clock.
 
@@ -42,8 +43,8 @@ impl GatewayView {
 }
 
 impl HostView {
-    /// Finds a responding service or path that contradicts a lost ping: one on the same server or, if no ping is
-    /// answered, any.
+    /// Finds a service or path probe that responds although pings to the gateway `lost` fail. The probe must be for the
+    /// same server. If no ping is answered at all, any responding probe qualifies.
     pub(super) fn contradiction(&self, lost: &GatewayView) -> Option<&GatewayView> {
         if !lost.is_ping() || !lost.is_lost() || self.storage.verdict != StorageState::Reachable {
             return None;
@@ -85,7 +86,7 @@ impl FleetView {
         }
     }
 
-    /// Returns the advice for an incident, based on one of its problems.
+    /// Returns the advice for a problem group, based on one of its problems.
     pub(crate) fn incident_advice(&self, language: Language, incident: &ProblemGroup) -> String {
         let same_kind = self.problems.iter().filter(|one| one.kind == incident.kind);
         let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == incident.hosts.first());
@@ -101,7 +102,8 @@ impl FleetView {
         }
     }
 
-    /// The key of the advice for a problem that is not about an unanswered ping.
+    /// Returns the message key of more specific advice, if the problem is a failed service or path probe, or a failed
+    /// ping that such a probe contradicts.
     fn probe_advice(&self, problem: &Problem) -> Option<&'static str> {
         let name = problem.host.as_ref();
         let host = || self.hosts.iter().find(|host| Some(&host.host) == name);

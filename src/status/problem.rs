@@ -36,7 +36,7 @@ kinds! {
     CollectorDeaf =>
         "check the collector, not the compute nodes: verify that the service is running and query its \
          `/readyz`",
-    /// A gateway is down for all hosts that probe it (at least two).
+    /// A gateway is down for all hosts that probe it, and at least two hosts do.
     GatewayDead =>
         "check the gateway and the storage network, not the compute nodes",
     /// An instance is active on two hosts and is not migrating.
@@ -53,14 +53,15 @@ kinds! {
     HostSilent =>
         "run `ceilometer-polling-ha --check` on the host; remove a decommissioned host with \
          `compute-ha forget HOST`",
-    /// Two agents use the same host name, or a name (the subject) may denote this host or another.
+    /// Two agents use the same host name, or the name in `subject` could refer to either this host or another host.
     IdentityConflict =>
         "give each machine a unique name in `[DEFAULT] host` and in probe lists, restart the agents \
          concerned, and remove an old name with `compute-ha forget HOST`",
-    /// A host's storage state is unknown, and it is not known to be silent.
+    /// A host's storage state is unknown, but the host is not known to be silent.
     StorageUnknown =>
         "run `ceilometer-polling-ha --check` on the host and `compute-ha doctor` on a controller",
-    /// A host cannot reach a gateway that other hosts reach or do not probe, or not with full-size packets.
+    /// A host cannot reach a gateway, or can reach it only with small packets. Other hosts either reach that gateway or
+    /// do not probe it.
     GatewayLost =>
         "check shared equipment such as switches first, then follow the advice for the gateway status \
          (docs/guide/troubleshooting.md)",
@@ -87,7 +88,8 @@ kinds! {
 }
 
 impl ProblemKind {
-    /// Whether this kind normally warrants paging an operator. [`Problem::urgent`] also accounts for the host.
+    /// Whether this kind normally warrants paging an operator. [`Problem::urgent`] also takes the host's situation into
+    /// account, such as maintenance.
     pub fn is_urgent(self) -> bool {
         self <= ProblemKind::IdentityConflict
     }

@@ -16,12 +16,12 @@ use crate::model::UtcTime;
 use crate::model::storage_probe::is_ping;
 use crate::support::text::age;
 
-/// Maximum time, in seconds, between the starts of consecutive problems of one group. Hosts that poll every 30 s
-/// detect the same loss at different times.
+/// Maximum time, in seconds, between the starts of consecutive problems in one group. The window is this wide because
+/// hosts that poll every 30 s detect the same loss at different times.
 const MERGE_WINDOW_SECONDS: f64 = 30.0;
 
-/// Maximum number of groups per kind, so that all fit on a screen. The last one absorbs the rest; the JSON output
-/// lists every problem.
+/// Maximum number of groups per kind, so that all groups fit on a screen. Any additional groups are merged into the
+/// last group. The JSON output lists every problem.
 const GROUPS_MAX: usize = 3;
 
 /// Maximum number of hosts or clusters named in a sentence. The rest are counted.
@@ -57,7 +57,8 @@ pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
     problem_groups_in(Language::English, fleet, &fleet.problems, &Details::new())
 }
 
-/// Like [`problem_groups`], given the fleet's problems in `language`. The details supply the affected instances.
+/// Like [`problem_groups`], but in `language`. `problems` must be the fleet's problems in that language. `details`
+/// supplies the affected instances.
 pub(crate) fn problem_groups_in(
     language: Language,
     fleet: &FleetView,
@@ -213,7 +214,8 @@ fn host_list(
     language.some_of(whole_clusters.iter().map(whole).chain(others), NAMED_MAX)
 }
 
-/// Summarizes the evidence, with a host count for each piece if the hosts differ.
+/// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
+/// applies to.
 fn evidence(language: Language, problems: &[&Problem]) -> String {
     let pieces = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
     let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();

@@ -18,10 +18,11 @@ use super::view::{
 };
 use crate::model::{Liveness, UnknownReason, UtcTime, meters};
 
-/// Age in seconds of a collector's last heartbeat beyond which it is reported as gone. A restart takes less.
+/// A collector is reported as gone once its last heartbeat is older than this many seconds. A normal restart is faster
+/// than that.
 const COLLECTOR_GONE_SECONDS: f64 = 15.0;
 
-/// Collects problems, and holds the host that the next ones belong to.
+/// Collects problems. Each added problem is attributed to the host that is currently set in this struct.
 struct Problems<'a> {
     language: Language,
     now: UtcTime,
@@ -109,7 +110,7 @@ impl Problems<'_> {
         );
     }
 
-    /// Adds a problem. Maintenance mutes it, unless it puts disks at risk.
+    /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
     fn push(
         &mut self,
         kind: ProblemKind,
@@ -170,14 +171,15 @@ impl Problems<'_> {
         self.push(kind, kind.is_urgent(), name, since, [unknown, refused]);
     }
 
-    /// Adds a problem for each name that may denote either this host or another.
+    /// Adds a problem for each name that could refer to either this host or another host.
     fn ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
             self.push(ProblemKind::IdentityConflict, false, name, None, []);
         }
     }
 
-    /// Adds a problem for each gateway that several hosts probe and none reaches. Returns those gateways' addresses.
+    /// Adds a problem for each gateway that is probed by several hosts and reachable from none of them. Returns those
+    /// gateways' addresses.
     fn dead_gateways<'v>(&mut self, hosts: &'v [HostView]) -> BTreeSet<&'v str> {
         let mut probed: BTreeMap<&str, Vec<&GatewayView>> = BTreeMap::new();
         let mut filtered = BTreeSet::new();
@@ -255,7 +257,8 @@ impl Problems<'_> {
         self.quiet_publishers(&host.paths);
     }
 
-    /// Adds the host's storage problem, or the silence or name conflict that hides its storage state.
+    /// Adds the host's storage problem. If the storage state is unknown because the host is silent or has a name
+    /// conflict, adds that problem instead.
     fn add_storage_problem(&mut self, host: &HostView) {
         let storage = &host.storage;
         let held = storage.verdict_seconds;
@@ -281,7 +284,8 @@ impl Problems<'_> {
                     [host.failed_probes(self.language), Some(gateways), caveat],
                 );
             }
-            // A host that never reported need not run an agent: it may be a router that serves as a witness.
+            // It is not a problem if a host has never reported. It may have no agent, for example if it is a router
+            // that is probed as a witness.
             None | Some(UnknownReason::NeverReported) => {}
             // Already reported as a collector problem.
             Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
@@ -291,7 +295,7 @@ impl Problems<'_> {
             }
             Some(_) if host.is_silent() => self.silent(&host.outside, since),
             Some(reason) => {
-                // A host whose readings are all missing or unusable is as urgent as a silent one.
+                // A host whose readings are all missing or unusable is treated as urgently as a silent host.
                 let is_urgent = match reason {
                     UnknownReason::ClockOff | UnknownReason::ClockWentBack => {
                         self.is_whole_fleet_unknown
@@ -310,7 +314,7 @@ impl Problems<'_> {
         }
     }
 
-    /// Adds a silent or dead host. `last_seen` applies if `ha_host` gives no start time.
+    /// Adds a problem for a silent or dead host. `last_seen` is used as the start time if `ha_host` provides none.
     fn silent(&mut self, outside: &[OutsideView], last_seen: Option<UtcTime>) {
         let (details, language) = (self.details, self.language);
         let observers = |key, answers| {
@@ -400,8 +404,8 @@ impl Problems<'_> {
         }
     }
 
-    /// Adds the publishers that deliver nothing while another does. If none delivers, the host is already reported as
-    /// silent.
+    /// Adds a problem for each publisher that delivers no readings while another publisher does. If no publisher
+    /// delivers, the host is already reported as silent.
     fn quiet_publishers(&mut self, paths: &[PathView]) {
         if paths.iter().any(|path| path.fresh) {
             for PathView {
@@ -441,7 +445,7 @@ impl Problems<'_> {
     }
 }
 
-/// Returns how long each duplicate instance has been active on two hosts, counted from the later start.
+/// Returns how long each duplicate instance has been active on two hosts, counted from when the second copy started.
 fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     let instances = hosts.iter().flat_map(|host| &host.instances);
     let troubled = instances.flat_map(|instances| &instances.troubled);
@@ -453,8 +457,8 @@ fn duplicate_seconds(hosts: &[HostView]) -> BTreeMap<&str, f64> {
     seconds
 }
 
-/// Describes how many pinged gateways are down and why, with a count per status if they differ. Empty if none is known
-/// to be down.
+/// Describes how many pinged gateways are down and why. If their statuses differ, gives a count per status. Returns an
+/// empty string if no gateway is known to be down.
 fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
     let pinged = gateways.iter().filter(|gateway| gateway.is_ping());
     let total = pinged
@@ -482,7 +486,8 @@ fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
     )
 }
 
-/// Why the storage state is unknown, without per-host figures, so that hosts can be grouped by it.
+/// Describes why the storage state is unknown. The text contains no host-specific numbers, so that hosts with the same
+/// reason can be grouped.
 fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) -> String {
     language.text(match reason {
         UnknownReason::ProbeFailed => match host.storage_failure() {
@@ -503,7 +508,8 @@ mod tests {
     use super::*;
     use crate::model::{CollectorRow, Fleet};
 
-    /// The problems of a fleet without hosts, given each collector's heartbeat age and refusals.
+    /// Returns the problems of a fleet without hosts, given each collector's heartbeat age and number of rejected
+    /// messages.
     fn of_collectors(collectors: &[(f64, u64)]) -> Vec<(ProblemKind, bool)> {
         let collector = |&(age_seconds, refused): &(f64, u64)| CollectorRow {
             collector: age_seconds.to_string(),
@@ -534,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn losing_the_last_collector_or_refusing_every_host_is_urgent() {
+    fn last_collector_going_silent_or_rejecting_all_messages_is_urgent() {
         let silent = (ProblemKind::CollectorSilent, true);
         assert_eq!(of_collectors(&[(60.0, 0)]), [silent]);
         let deaf = (ProblemKind::CollectorDeaf, true);

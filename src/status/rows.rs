@@ -44,7 +44,8 @@ impl<'a> HostRows<'a> {
         }
     }
 
-    /// Adds a reading. Of two for the same meter and resource, the one with the greater (epoch, seq) is kept.
+    /// Adds a reading. If there is already a reading for the same meter and resource, keeps the one with the greater
+    /// (epoch, seq).
     pub(super) fn add(&mut self, row: &'a StateRow) {
         let key = (row.meter.as_str(), row.resource_id.as_str());
         let kept = self.states.entry(key).or_insert(row);

@@ -12,7 +12,8 @@ use super::rows::by_observer;
 use super::summary::Contested;
 use crate::model::{CollectorRow, Fleet, LivenessRows, UtcTime};
 
-/// The agents that were read so far, each with the time that its ages are relative to.
+/// Accumulates the agents read so far. Each is stored with the time at which it was read, because its ages are relative
+/// to that time.
 #[derive(Debug)]
 pub(crate) struct Selection {
     now: UtcTime,
@@ -31,7 +32,7 @@ impl Selection {
         }
     }
 
-    /// Adds the agents of a chunk, which must hold all their rows.
+    /// Adds the agents in a chunk. The chunk must hold all rows of those agents.
     pub(crate) fn add(&mut self, chunk: &Fleet, contested: &Contested) {
         for (name, mut rows) in by_observer(chunk) {
             rows.mark_contested(&contested.0);
@@ -49,9 +50,9 @@ impl Selection {
         self.assembled().with_problems(liveness)
     }
 
-    /// Returns the views, details and instances of the named hosts, whose agents must have been added. External probes,
-    /// aliases and collectors depend on other agents and are taken from `fleet`. The result has no problems or
-    /// observers.
+    /// Returns the views, details and instances of the named hosts. The agents of these hosts must already have been
+    /// added. External probes, aliases and collectors depend on other agents, so they are copied from `fleet`. The
+    /// result has no problems or observers.
     pub(crate) fn into_hosts(
         mut self,
         names: &BTreeSet<&str>,

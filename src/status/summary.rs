@@ -1,4 +1,4 @@
-//! Keeps a summary of each agent, so that the fleet status can be rebuilt after reading only some of them.
+//! Keeps a summary of each agent, so that the fleet status can be rebuilt without reading every agent again.
 //!
 //! Pure: no I/O and no clock.
 
@@ -32,7 +32,8 @@ struct Summary {
 }
 
 impl FleetSummary {
-    /// Replaces the summaries of these agents. `fleet` has all their rows; an agent without any is removed.
+    /// Replaces the summaries of the named agents. `fleet` must hold all their rows. An agent that has no rows is
+    /// removed.
     pub(crate) fn update(&mut self, names: &[String], fleet: &Fleet) {
         for name in names {
             self.agents.remove(name);
@@ -55,8 +56,8 @@ impl FleetSummary {
         }
     }
 
-    /// Updates when an agent was last seen. Returns whether it must be read again, because it has restarted or
-    /// resumed reporting.
+    /// Updates the time at which an agent was last seen. Returns true if the agent's rows must be read again because it
+    /// has restarted or resumed reporting.
     pub(crate) fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
         let Some(summary) = self.agents.get_mut(&agent.observer) else {
             return false;
@@ -81,8 +82,8 @@ impl FleetSummary {
         false
     }
 
-    /// Compares the instances of all agents. Returns the agents that must be read again, because one of their
-    /// instances began or ceased to be active on two hosts.
+    /// Compares the instances of all agents to find duplicates. Returns the agents that must be read again because one
+    /// of their instances has become a duplicate or is no longer one.
     pub(crate) fn compare_instances(&mut self) -> Vec<String> {
         let found = Duplicates::among(self.agents.values().flat_map(|it| &it.claims));
         let changed = &found.contested ^ &self.duplicates.contested;

@@ -23,8 +23,8 @@ use crate::support::text::{age, columns, counted, pad_right, wrap};
 /// `119 min` and `119 min ago`.
 const FIXED_COLUMNS: usize = "  STORAGE    FOR      LAST SEEN    ".len();
 
-/// Minimum width of the CLUSTER column. A longer tag is truncated if necessary. Host names never are, since an operator
-/// may power off a machine by its name.
+/// Minimum width of the CLUSTER column. A longer cluster name is truncated if necessary. Host names are never
+/// truncated, because an operator may use the displayed name to power off a machine.
 const CLUSTER_COLUMNS: usize = 10;
 
 /// Width of a gateway's line without its address and status, including the indent and gaps.
@@ -34,14 +34,15 @@ const FIGURE_COLUMNS: usize = "    >99 %  99000 ms  ".len();
 /// line.
 const STATUS_COLUMNS_MIN: usize = 20;
 
-/// Maximum displayed round-trip time, in microseconds: 99 s, beyond any timeout.
+/// Maximum displayed round-trip time, in microseconds. The value is 99 s, which is longer than any probe timeout.
 const RTT_US_MAX: f64 = 99e6;
 
-/// Maximum number of faulty instances listed per host. A storage outage pauses all of them at once, which would crowd
-/// out other hosts. The JSON output lists all.
+/// Maximum number of faulty instances listed per host. A storage outage pauses all of a host's instances at once, and
+/// listing them all would crowd out other hosts. The JSON output lists every instance.
 const INSTANCES_LISTED_MAX: usize = 10;
 
-/// Maximum number of the decider's incidents that are described. The problems of further hosts are grouped as usual.
+/// Maximum number of the decider's incidents that are described. For hosts with additional incidents, the problems are
+/// shown in ordinary problem groups.
 const OPEN_INCIDENTS_MAX: usize = 5;
 
 /// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
@@ -50,7 +51,7 @@ pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
     render_with_details(view, &Details::new(), &[], options)
 }
 
-/// Like [`render_table`], with each host's maintenance and announced shutdown.
+/// Like [`render_table`], but also shows the open incidents and each host's maintenance and announced shutdown.
 pub(crate) fn render_status(
     status: &FleetStatus,
     open: &[OpenIncident],
@@ -79,7 +80,7 @@ pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
     render_problems_with(view, &Details::new(), &[], options)
 }
 
-/// Like [`render_problems`], with the affected instances.
+/// Like [`render_problems`], but also shows the open incidents and the affected instances.
 pub(crate) fn render_problems_with(
     view: &FleetView,
     details: &Details,
@@ -95,7 +96,7 @@ fn is_empty(view: &FleetView) -> bool {
     view.hosts.is_empty() && view.observers.is_empty()
 }
 
-/// Prints one sentence per incident, followed by the fleet's caption.
+/// Prints one sentence per open incident and per problem group, followed by the fleet's caption.
 fn print_problems(
     printer: &mut Printer,
     view: &FleetView,
@@ -378,7 +379,7 @@ impl<'p> Table<'p> {
         self.list("  via ", words, is_doubtful.then_some(Tone::Doubtful));
     }
 
-    /// Adds the items, if any, as one paragraph. An item is not split across lines if it fits on one.
+    /// Adds the items, if any, as one paragraph. An item is split across lines only if it is longer than a whole line.
     fn list(&mut self, prefix: &str, all: impl Iterator<Item = String>, tone: Option<Tone>) {
         let words = Vec::from_iter(all.map(|one| unbreakable(&one))).join(", ");
         if !words.is_empty() {
@@ -386,8 +387,8 @@ impl<'p> Table<'p> {
         }
     }
 
-    /// Pads a name to its column. A name is never truncated, because an operator may act on it; one that is too long is
-    /// printed on its own lines and its column stays blank.
+    /// Pads a name to the width of its column. A name is never truncated, because an operator may act on it. A name
+    /// that is too long is printed on separate lines, and its column is left blank.
     fn name(&mut self, indent: &str, name: &str, width: usize) -> String {
         if columns(name) <= width {
             return format!("{indent}{}", pad_right(name, width));

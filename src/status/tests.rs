@@ -147,7 +147,7 @@ fn any_path() -> impl Strategy<Value = PathRow> {
 proptest! {
     /// For arbitrary rows, the table fits the terminal and contains no control characters.
     #[test]
-    fn any_rows_can_be_shown(
+    fn table_fits_the_width_and_has_no_control_characters_for_any_rows(
         states in prop::collection::vec(any_row(), 0..24),
         paths in prop::collection::vec(any_path(), 0..4),
         at in any_time(),

@@ -24,7 +24,8 @@ pub struct FleetView {
     pub problems: Vec<Problem>,
     /// All hosts that have reported or are probed externally, sorted by severity, then by name.
     pub hosts: Vec<HostView>,
-    /// Nodes that run external probes, in the same order. One that also monitors itself appears in `hosts` too.
+    /// Nodes that run external probes, sorted like `hosts`. An observer that also monitors itself appears in `hosts`
+    /// too.
     pub observers: Vec<ObserverView>,
     /// All known instances, sorted by UUID and host. A migrated instance has an entry for each host.
     pub instances: Vec<PlacedInstanceView>,
@@ -38,13 +39,14 @@ pub struct FleetView {
 pub struct CollectorView {
     /// The collector's host name and listening port.
     pub collector: String,
-    /// Seconds since its last heartbeat. Collectors send at least one per second.
+    /// Seconds since the collector's last heartbeat. Collectors send at least one heartbeat per second.
     pub age_seconds: f64,
-    /// Seconds since it last received a reading; null if it never has.
+    /// Seconds since the collector last received a reading; null if it never has.
     pub heard_seconds: Option<f64>,
-    /// Number of hosts reporting to it, or the last such number if all have stopped.
+    /// Number of hosts that report to the collector. If all hosts have stopped reporting, this keeps its previous
+    /// value.
     pub hosts: u64,
-    /// Seconds its last heartbeat took to pass through the socket, queue and database.
+    /// Seconds that the collector's last heartbeat took to pass through the socket, queue and database.
     pub lag_seconds: f64,
     /// Messages rejected since startup, by reason, such as `bad_signature`.
     pub refused: BTreeMap<String, u64>,
@@ -69,8 +71,8 @@ pub struct HostView {
     /// Seconds by which the host clock lags the database clock, including delivery latency. Negative if ahead; null if
     /// the latest reading is stale.
     pub clock_behind_seconds: Option<f64>,
-    /// How the latest reading was authenticated, such as `host_key` (per-host key) or `shared_secret` (fleet-wide
-    /// secret, which other hosts know too); null without readings.
+    /// How the latest reading was authenticated, such as `host_key` or `shared_secret`; null without readings.
+    /// `host_key` is a per-host key. `shared_secret` is the fleet-wide secret, which other hosts also know.
     pub quality: Option<String>,
     /// Seconds since the latest reading; null without readings.
     pub heard_seconds: Option<f64>,
@@ -86,7 +88,7 @@ pub struct HostView {
     pub outside: Vec<OutsideView>,
     /// Pollsters that currently fail because of a local error.
     pub failures: Vec<FailureView>,
-    /// Publishers that have delivered its readings, sorted by name.
+    /// Publishers that have delivered the host's readings, sorted by name.
     pub paths: Vec<PathView>,
 }
 
@@ -109,7 +111,7 @@ pub enum StorageState {
 pub struct StorageView {
     /// The verdict.
     pub verdict: StorageState,
-    /// Why the verdict is `unknown`; null for the other two.
+    /// Why the verdict is `unknown`; null for any other verdict.
     pub reason: Option<UnknownReason>,
     /// Human-readable form of `reason`.
     pub words: Option<String>,
@@ -119,7 +121,7 @@ pub struct StorageView {
     pub age_seconds: Option<f64>,
     /// Seconds since the value last changed.
     pub held_seconds: Option<f64>,
-    /// Minimum number of consecutive readings with this value.
+    /// A lower bound for the number of consecutive readings with this value.
     pub rounds: Option<u64>,
     /// Seconds since the verdict last changed; null if unknown.
     pub verdict_seconds: Option<f64>,
@@ -181,9 +183,10 @@ pub struct GatewayView {
     pub probed: Option<String>,
     /// Result of the last poll; null if no status was received.
     pub status: Option<CodeView>,
-    /// Fraction of probes lost in that poll, 0 to 1; null if not received, and for a service or path.
+    /// Fraction of probes lost in the last poll, from 0 to 1. Null if no loss ratio was received, and always null for a
+    /// service or path probe.
     pub loss_ratio: Option<f64>,
-    /// Median round-trip time in that poll, in microseconds; null without replies.
+    /// Median round-trip time in the last poll, in microseconds; null without replies.
     pub rtt_us: Option<f64>,
     /// Seconds since the last poll.
     pub age_seconds: f64,
@@ -218,7 +221,7 @@ pub struct FailureView {
 pub struct PathView {
     /// The publisher, as the agent names it.
     pub path: String,
-    /// Seconds since it last delivered an authenticated reading.
+    /// Seconds since the publisher last delivered an authenticated reading.
     pub age_seconds: f64,
     /// Whether the publisher's last delivery is recent enough.
     pub fresh: bool,
@@ -244,21 +247,21 @@ pub struct HypervisorView {
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
 pub struct InstancesView {
-    /// Number of instances found by the last complete poll or reported since.
+    /// Number of instances on the host: those found by the last complete poll, plus any reported since.
     pub there: usize,
     /// The number of those instances per state: `nostate`, `running`, `blocked`, `paused`, `shutdown`, `shutoff`,
     /// `crashed`, `pmsuspended`, or `unknown` for a code that this build doesn't know.
     pub by_state: BTreeMap<String, usize>,
     /// Instances with a fault.
     pub troubled: Vec<InstanceView>,
-    /// Instances absent from an incompletely received poll, most recently seen first. They may still exist and are not
-    /// counted in `there`.
+    /// Instances that are missing from a poll whose readings did not all arrive, most recently seen first. They may
+    /// still exist, but are not counted in `there`.
     pub unconfirmed: Vec<InstanceView>,
     /// The latest poll; null if none was received.
     pub round: Option<RoundView>,
     /// The latest poll that was received in full; null if there is none.
     pub complete_round: Option<CompleteRoundView>,
-    /// Seconds since the latest poll, or else since the latest instance reading.
+    /// Seconds since the latest poll. If no poll was received, seconds since the latest instance reading.
     pub age_seconds: f64,
     /// The data is too old, predates an agent restart, or was followed by a pollster failure.
     pub stale: bool,
@@ -270,7 +273,8 @@ pub struct InstancesView {
 pub struct RoundView {
     /// Number of instances found.
     pub instances: u64,
-    /// Readings of this poll that were not received. Instances are considered gone only when this is 0.
+    /// Number of this poll's readings that were not received. An instance that is absent from the poll counts as gone
+    /// only if this is 0.
     pub missing_readings: u64,
 }
 
@@ -412,21 +416,22 @@ pub struct ObserverView {
     pub hosts_silent: usize,
     /// Number of hosts without a valid result.
     pub hosts_unknown: usize,
-    /// Seconds since its latest probe result or pollster failure.
+    /// Seconds since the observer's latest probe result or pollster failure.
     pub age_seconds: f64,
     /// Whether the latest probe result is overdue or predates a restart.
     pub stale: bool,
     /// Set if two agents use this host name; their readings are then not trusted.
     pub conflict: Option<ConflictView>,
-    /// Seconds by which its clock lags the database clock, as for a host.
+    /// Seconds by which the observer's clock lags the database clock, measured in the same way as for a host.
     pub clock_behind_seconds: Option<f64>,
-    /// Its latest heartbeat; null if none was received.
+    /// The observer's latest heartbeat; null if none was received.
     pub heartbeat: Option<HeartbeatView>,
     /// Probes that currently fail because of a local error.
     pub failures: Vec<FailureView>,
-    /// Other observers' probes of this node, unless it is listed in `hosts`.
+    /// Results of other observers' probes of this node. Empty if the node is listed in `hosts`, where the results
+    /// appear instead.
     pub outside: Vec<OutsideView>,
-    /// Publishers that have delivered its readings, sorted by name.
+    /// Publishers that have delivered the observer's readings, sorted by name.
     pub paths: Vec<PathView>,
 }
 

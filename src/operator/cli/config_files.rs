@@ -1,4 +1,4 @@
-//! Creates configuration files for `init` and `migrate-from-original` without overwriting any.
+//! Creates configuration files for `init` and `migrate-from-original`. Existing files are never overwritten.
 
 use std::fs;
 use std::io;
@@ -29,7 +29,7 @@ pub(super) fn create(directory: &Path, files: &[(&str, String)]) -> Result<(), D
     for (path, text) in paths.clone() {
         key_files::write_private_file(&path, text).map_err(|error| failed(&path, error))?;
     }
-    // Report afterwards, so that a closed stdout can't leave the set incomplete.
+    // Print only after all files are written, so that a closed stdout cannot prevent a file from being written.
     for (path, _) in paths {
         output::print_line!("wrote {}", path.display())?;
     }

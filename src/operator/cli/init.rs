@@ -43,7 +43,7 @@ pub fn run(config: &ConfigArgs, args: &InitArgs) -> Result<(), DaemonError> {
     )
 }
 
-/// Replaces the sample's commented-out line for an option with an active one.
+/// Sets an option in the sample configuration by replacing the option's commented-out line.
 fn set_option(sample: &str, name: &str, value: &str) -> String {
     let commented = format!("#{name} =");
     let lines = sample

@@ -14,7 +14,7 @@ use crate::status::identity::ambiguous_words;
 use crate::support::clock;
 use crate::support::text::printable;
 
-/// Maximum length of a reason, in characters: the size of its database column.
+/// Maximum length of a reason, in characters. This is the size of the database column that stores it.
 const REASON_CHARS_MAX: usize = 255;
 
 /// Maximum maintenance period, in days, so that a mistyped year cannot mute a host indefinitely.
@@ -108,7 +108,8 @@ async fn change(
     output::print_line!("{message}")
 }
 
-/// Returns the period to store, or `None` to end maintenance. `now` is the database's time, which determines expiry.
+/// Returns the maintenance period to store, or `None` to end maintenance. `now` must come from the database's clock,
+/// because that clock decides when the period expires.
 fn window(
     settings: &Settings,
     args: &MaintenanceArgs,

@@ -1,4 +1,5 @@
-//! `compute-ha migrate-from-original`: converts the files of the patched Ceilometer that this project replaces.
+//! `compute-ha migrate-from-original`: converts the configuration files of "the original", the patched Ceilometer that
+//! this project replaces.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,11 +18,12 @@ use crate::support::log::Chain;
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
 
-/// The original's hard-coded behaviour, applied unless its files override it.
+/// The meaning of `ping_loss_ratio` that the original Ceilometer hard-coded. Applied unless the original's files
+/// override it.
 const ORIGINAL_RATIO_MEANING: &str = "[compute]\nping_ratio_meaning = success\n";
 /// Ceilometer's default port, applied if the original collector configured none.
 const PORT: &str = "[collector]\nudp_port = 4952\n";
-/// Allows a publicly known secret, which must stay in use while unmigrated hosts share it.
+/// Allows a publicly known secret. Such a secret must stay in use as long as hosts that are not yet migrated use it.
 const ALLOW_WEAK_SECRET: &str = "[publisher]\nallow_weak_secret = true\n";
 /// Ceilometer's default secret, applied if the original's files set none.
 const SECRET: &str = "[publisher]\ntelemetry_secret = change this for valid signing\n";
@@ -86,7 +88,8 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
         None => Job::default(),
     };
     let texts = read_sources(config, args, &mut job)?;
-    // This pass only reads the options. Problems are reported below, once the daemon is identified.
+    // This first load only reads the option values. Configuration problems are reported by the second load, once it is
+    // known whether the files belong to an agent or a collector.
     let found = load(&texts, Scope::Agent, false, "")?;
     let has_gateways = !found.settings.compute.storage_server_address.is_empty();
     let scope = match has_gateways {
@@ -209,7 +212,8 @@ fn print_options(kept: &[&SetOption], old: &Loaded, new: &Loaded) -> Result<(), 
     print_section("corrected or removed", corrected.map(Problem::to_string))
 }
 
-/// Reads the configuration in the original's order, with the job's command-line options last.
+/// Reads the configuration files in the same order as the original daemon. The upstart job's command-line options come
+/// last.
 fn read_sources(
     config: &ConfigArgs,
     args: &MigrateArgs,
@@ -275,7 +279,8 @@ fn altered(kept: &[&SetOption], new: &Loaded) -> Vec<String> {
     .collect()
 }
 
-/// Loads the original's files on top of `defaults`, the original's defaults that differ from this project's.
+/// Loads the original's configuration files on top of `defaults`. `defaults` contains those default values of the
+/// original that differ from this project's defaults.
 fn load(
     texts: &[ConfigText],
     scope: Scope,
@@ -303,7 +308,7 @@ fn kept(options: &[SetOption]) -> Vec<&SetOption> {
     let is_kept = |option: &&SetOption| match option.spec.name {
         // The new pipeline is written next to the new configuration file, under its default name.
         "pipeline_cfg_file" => false,
-        // At the default `ping_loss_ratio`, both meanings are equivalent.
+        // With the default `ping_loss_ratio`, both values of this option behave the same, so it can be omitted.
         "ping_ratio_meaning" => has_ratio,
         // Setting any broker option enables the broker, even with the default value.
         _ => !option.is_default || option.spec.group == "oslo_messaging_rabbit",
@@ -347,7 +352,8 @@ fn read_pipeline(
     let against = Against {
         topic: settings.publisher_notifier.metering_topic.clone(),
         collectors: settings.publisher.collectors.clone(),
-        // Only the agent knows its meters; its --check-config is one of the next steps.
+        // Accept any meter, because only the agent knows which meters exist. The printed next steps include the agent's
+        // --check-config, which checks them.
         meters: KnownMeters::any(),
         ..Against::default()
     };
@@ -356,7 +362,7 @@ fn read_pipeline(
     Ok((file, pipeline, warnings))
 }
 
-/// Checks read-only whether the database can be taken over, and describes the result.
+/// Checks whether the database can be taken over, without writing to it, and describes the result.
 fn check_database(settings: &DatabaseSettings) -> Result<String, DaemonError> {
     let opened = signals::runtime()?.block_on(async {
         let database = Database::open_read_only(&settings.connection).await?;

@@ -54,8 +54,8 @@ pub(crate) async fn with_database<T>(
     answer.map_err(failed)
 }
 
-/// Sends readings to the publisher URLs, by default to the local UDP port of `[collector]`, and prints a summary. Fails
-/// if any reading was not sent or, with a broker, not confirmed.
+/// Sends readings to the publisher URLs and prints a summary. Without URLs, sends to the `[collector]` UDP port on this
+/// machine. Fails if any reading was not sent, or if a broker did not confirm one.
 fn send(
     config: &ConfigArgs,
     (urls, default_options): (&[String], &str),

@@ -16,8 +16,8 @@ pub struct ResetArgs {
     yes: bool,
 }
 
-/// Resets the identity, or without `--yes` only describes the reset. If it is refused, prints the reason and exits with
-/// code 1.
+/// Resets the host's identity. Without `--yes`, only describes what would change. If the reset is refused, prints the
+/// reason and exits with code 1.
 pub fn run(config: &ConfigArgs, args: &ResetArgs) -> Result<(), DaemonError> {
     let ResetArgs { host, yes } = args;
     let shown = printable(host);

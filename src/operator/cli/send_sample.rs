@@ -10,13 +10,14 @@ use crate::model::{Metadata, Meter, MeterType, Sample, Volume};
 use crate::support::clock;
 use crate::transport::publisher::queue::Batch;
 
-/// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a node's.
+/// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a reading from a
+/// real node.
 const OBSERVER: &str = "send-sample@";
-/// Maximum number of readings per batch. Further readings follow in later batches, so none is lost.
+/// Maximum number of readings per batch. Any remaining readings are sent in later batches, so none is lost.
 const BATCH_MAX: u64 = 64;
 /// Interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum `--rate`, in readings per second. The agent's sender achieves about a third of it.
+/// Maximum `--rate`, in readings per second. In practice, the agent's sending code reaches about a third of this rate.
 const RATE_MAX: f64 = 1e6;
 
 /// The arguments of `compute-ha send-sample`.
@@ -52,7 +53,7 @@ pub struct SendArgs {
     metadata: Vec<(String, String)>,
 }
 
-/// Sends the readings and prints a summary. Succeeds if all were sent or, with a broker, confirmed.
+/// Sends the readings and prints a summary. Succeeds if all readings were sent and, if a broker is used, confirmed.
 pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
     super::send(
         args,

@@ -79,7 +79,8 @@ pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonErro
     with_database(what, database, async |database| database.status().await).await
 }
 
-/// Reads the open incidents, with those that need an operator first. Returns none if the journal cannot be read.
+/// Reads the open incidents. Incidents that require operator action come first. Returns an empty list if the journal
+/// cannot be read.
 async fn open_incidents(connection: &Secret) -> Vec<Incident> {
     let Ok(journal) = Journal::new(connection) else {
         return Vec::new();

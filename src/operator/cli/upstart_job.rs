@@ -9,15 +9,16 @@ use crate::config::Scope;
 use crate::config::lookup::find_by_any_name;
 use crate::config::spec::{DEFAULT, Form};
 
-/// Maximum length of a variable. A longer one stays unresolved, so that repeated self-references cannot exhaust memory.
+/// Maximum length of a variable's value, in bytes. A longer variable is not expanded, so that repeated self-references
+/// cannot exhaust memory.
 const VARIABLE_BYTES_MAX: usize = 4096;
 
 /// The arguments that an upstart job passes to its daemon.
 #[derive(Debug, Default)]
 pub(super) struct Job {
-    /// The daemon, if the job names it.
+    /// The daemon that the job starts, if it can be identified.
     pub(super) scope: Option<Scope>,
-    /// Configuration in the order in which oslo.config reads it.
+    /// The configuration files and directories, in the order in which oslo.config reads them.
     pub(super) sources: Vec<Source>,
     /// The other command-line options, in the syntax of a configuration file.
     pub(super) overrides: String,
@@ -83,7 +84,7 @@ impl Job {
                 commands.push(words);
             }
         }
-        // Scripts before and after the main process may run other commands.
+        // Select the daemon's command. The job's pre-start and post-stop scripts may contain other commands.
         let names_config =
             |words: &&Vec<String>| words.iter().any(|it| it.starts_with("--config-"));
         let names_daemon = |words: &&Vec<String>| words.iter().any(|it| daemon(it).is_some());
@@ -104,7 +105,7 @@ impl Job {
 
     fn read_command(&mut self, words: &[String]) {
         self.scope = words.iter().rev().find_map(|word| daemon(word));
-        // Earlier options belong to a wrapper such as start-stop-daemon or su.
+        // Skip the options before `--` or the daemon's name. They belong to a wrapper such as start-stop-daemon or su.
         let start = words.iter().position(|word| word == "--");
         let start = start.or_else(|| words.iter().position(|word| daemon(word).is_some()));
         let arguments = words.iter().skip(start.map_or(0, |at| at + 1));
@@ -131,7 +132,7 @@ impl Job {
         }
     }
 
-    /// Returns how many of the words after the flag belong to it.
+    /// Applies one command-line option. Returns how many of the words after the flag were consumed as its value.
     fn read_option(&mut self, flag: &str, values: &[&str]) -> usize {
         let name = match flag {
             "-d" => "debug".to_owned(),
@@ -195,7 +196,7 @@ fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(is_name_character)
 }
 
-/// Ignores quoting, so that a command nested in `su -c "…"` is split as well.
+/// Splits a line into words. Quoting is ignored, so that a command nested in `su -c "…"` is split as well.
 fn split(line: &str) -> Vec<String> {
     let line = line.replace(['"', '\''], "");
     let words = line

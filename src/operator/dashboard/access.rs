@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_token_foreign_host_names_are_rejected() {
+    fn without_a_token_host_header_must_be_localhost_or_an_ip_address() {
         let refused = Some(StatusCode::MISDIRECTED_REQUEST);
         for (host, expected) in [
             ("localhost:8780", None),

@@ -165,7 +165,7 @@ pub(super) struct InstanceFilter {
     host: Option<String>,
     /// Only the instance with this UUID.
     uuid: Option<String>,
-    /// Only instances that do, or do not, depend on storage that has failed.
+    /// If true, only instances that depend on failed storage. If false, only instances that do not.
     affected: Option<bool>,
 }
 
@@ -192,7 +192,8 @@ impl InstanceFilter {
             None => 0,
         };
         let limit = page.limit.and_then(|limit| usize::try_from(limit).ok());
-        // Twice the limit, in case instances were deleted since they were indexed.
+        // Select hosts for twice as many instances as requested, in case some instances were deleted after they were
+        // indexed.
         let count = limit.map_or(usize::MAX, |it| {
             it.saturating_mul(2).saturating_add(skipped)
         });
@@ -205,7 +206,7 @@ impl InstanceFilter {
 struct DetailedInstance<'a> {
     #[serde(flatten)]
     instance: &'a PlacedInstanceView,
-    /// Whether the instance depends on failed storage, and is thus among the host's `affected_instances`.
+    /// Whether the instance depends on failed storage. If so, it is also listed in the host's `affected_instances`.
     affected: bool,
 }
 
@@ -312,7 +313,7 @@ pub(super) async fn follow_events(
 pub(super) struct AgentTargets {
     /// The endpoint as `host:port`.
     targets: [String; 1],
-    /// The labels `host` and, if it has one, `cluster`.
+    /// The labels `host` and, if the host belongs to a cluster, `cluster`.
     labels: BTreeMap<&'static str, String>,
 }
 
@@ -370,8 +371,8 @@ pub(super) async fn description() -> Response {
     ([(CONTENT_TYPE, "application/json")], DESCRIPTION.as_str()).into_response()
 }
 
-/// Returns the response with `hash` as a weak ETag, or 304 if `If-None-Match` matches, which means that only ages have
-/// changed.
+/// Returns the response with `hash` as a weak ETag. Returns 304 instead if `If-None-Match` matches that ETag. A match
+/// means that nothing has changed except the age fields.
 async fn with_etag(
     hash: u64,
     headers: &HeaderMap,

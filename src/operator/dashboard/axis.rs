@@ -11,7 +11,7 @@ use crate::model::UtcTime;
 /// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
 const PERIOD_WIDTH_MIN: f64 = 1.0;
 
-/// How far back the charts reach: the `span` query parameter.
+/// The time range that the charts cover, as selected by the `span` query parameter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(super) enum Span {
@@ -76,7 +76,7 @@ impl TimeAxis {
         html! { rect .(class) x=(percent(x)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }
     }
 
-    /// Grid lines with labels below them. Labels are in UTC until the script converts them.
+    /// Draws the grid lines with labels below them. The labels are in UTC until the page's JavaScript converts them.
     pub(super) fn ticks(self) -> Markup {
         let step = self.span.tick_seconds() * 1_000_000;
         let [first, last] = [self.start(), self.end].map(|at| at.unix_micros().div_euclid(step));
@@ -103,7 +103,8 @@ pub(super) fn percent(value: f64) -> String {
     format!("{value:.2}%")
 }
 
-/// A native SVG tooltip: the time, then the text. The script replaces it with one that appears without delay.
+/// Renders a native SVG tooltip with the time followed by the text. The page's JavaScript replaces it with a tooltip
+/// that appears without delay.
 pub(super) fn tooltip(at: UtcTime, text: &str) -> Markup {
     html! { title data-at=(iso(at)) { (at.to_second_text()) " UTC\n" (text) } }
 }

@@ -11,7 +11,7 @@ use crate::status::i18n::{Language, tr};
 use crate::status::{gateway_status, probes};
 use crate::support::text::{age, printable};
 
-/// The loss and round-trip time charts of one gateway. A service or path has only a response time chart.
+/// The loss and round-trip time charts of one gateway. A probed service or file path has only a response time chart.
 pub(super) struct GatewayCharts<'a> {
     pub(super) language: Language,
     pub(super) axis: TimeAxis,
@@ -135,7 +135,7 @@ impl GatewayCharts<'_> {
         }
     }
 
-    /// One line through adjacent segments, with a vertical step from each to the next.
+    /// Draws one line through adjacent segments, with a vertical step between consecutive segments.
     fn line(&self, adjacent: &[Segment], scale: &Scale) -> Markup {
         let corners = adjacent.iter().flat_map(|Segment { period, points }| {
             let start = points.first().map(|(_, value)| (period.0, *value));
@@ -144,7 +144,7 @@ impl GatewayCharts<'_> {
         });
         let corners =
             corners.map(|(at, value)| format!("{:.2},{:.2}", self.axis.x(at), scale.y(value)));
-        // A polyline does not accept percentages, hence the nested coordinate system.
+        // A polyline does not accept percentages, so wrap it in a nested SVG element with coordinates from 0 to 100.
         html! { svg viewBox="0 0 100 100" preserveAspectRatio="none" { polyline points=(Vec::from_iter(corners).join(" ")) {} } }
     }
 

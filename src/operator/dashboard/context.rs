@@ -42,7 +42,8 @@ impl Context {
         self.language.text(key)
     }
 
-    /// The URL of `path`, given from the dashboard's root without a leading slash, relative to this page.
+    /// Returns the URL of `path` relative to this page. `path` is relative to the dashboard's root and has no leading
+    /// slash.
     pub(super) fn url(self, path: &str) -> String {
         match self.depth {
             0 => format!("./{path}"),

@@ -13,7 +13,7 @@ use crate::failover::journal::Journal;
 use crate::operator::dashboard::failover_cache::or_empty;
 use crate::support::clock;
 
-/// Interval for checking the database for a newer report while there are clients.
+/// Interval between checks of the database for a newer report. Checks run only when a client requests the report.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// The published report.

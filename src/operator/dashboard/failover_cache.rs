@@ -1,4 +1,5 @@
-//! Polls the journal for the deciders and the open incidents while there are clients, who all share the result.
+//! Polls the journal for the running deciders and the open incidents. Polling runs only while there are clients, and
+//! all clients share the result.
 //!
 //! This is separate from the fleet's snapshot, so that a missing or slow journal cannot break the other pages.
 
@@ -20,13 +21,16 @@ use crate::support::log::Chain;
 
 /// Minimum pause between two reads.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
-/// The pause is at least this many times as long as the read, so that a mass outage does not keep the database busy.
+/// The pause between reads is at least this multiple of the last read's duration, so that polling does not overload the
+/// database during a mass outage.
 const PAUSE_FACTOR: u32 = 4;
-/// The pause while no decider has ever run, or after a failed read, since a retry needs a new connection.
+/// The pause between reads if no decider has ever run. It also applies after a failed read, because a retry has to open
+/// a new connection.
 const IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// How long the fleet and host pages wait for the journal.
 const WAIT_MAX: Duration = Duration::from_secs(1);
-/// How long those pages may show an overdue result after that wait times out.
+/// If `WAIT_MAX` expires, the fleet and host pages show the previous result, provided that its refresh is overdue by
+/// less than this.
 const OVERDUE_MAX: Duration = Duration::from_secs(10);
 
 /// The decider's state at one moment.
@@ -37,9 +41,10 @@ pub(super) struct Failover {
     pub(super) has_run: bool,
     /// The running deciders, with the leader first.
     pub(super) deciders: Vec<RunningDecider>,
-    /// The open incidents: those that need an operator first, then newest first.
+    /// The open incidents. Incidents that require operator action come first; otherwise the order is newest first.
     pub(super) open: Vec<Incident>,
-    /// Live previews, only from a leader that is still publishing.
+    /// The leader's current assessments of incidents that await a fence. Previews that the leader has stopped updating
+    /// are excluded.
     previews: Vec<LivePreview>,
     last_entry: u64,
 }
@@ -51,13 +56,13 @@ pub(super) type FailoverResult = Result<Arc<Failover>, Arc<str>>;
 #[derive(Debug, Clone)]
 pub(super) struct Poll {
     result: FailoverResult,
-    /// A hash of the state. It changes when open pages should be refreshed.
+    /// A hash of the state. A change in the hash tells pages that are open in a browser to refresh.
     pub(super) fingerprint: u64,
     /// When the next read begins, if there are clients.
     next_at: Instant,
 }
 
-/// The latest [`Failover`].
+/// Caches the latest [`Failover`] state.
 pub(super) struct FailoverCache {
     /// The journal, or an error if the database URL is invalid.
     journal: Result<Journal, Arc<str>>,
@@ -104,13 +109,14 @@ impl FailoverCache {
             return poll.result;
         }
         self.wanted.notify_one();
-        // The sender outlives this call.
+        // `changed` cannot fail, because the sender outlives this call.
         let _ = newest.changed().await;
         let poll = newest.borrow().clone();
         poll.map_or_else(|| Err("the server is shutting down".into()), |it| it.result)
     }
 
-    /// Like [`Self::latest`], but waits at most `WAIT_MAX`. For pages that are useful without the decider's state.
+    /// Like [`Self::latest`], but waits at most `WAIT_MAX`. Used by pages that are useful even without the decider's
+    /// state.
     pub(super) async fn latest_or_fallback(&self) -> FailoverResult {
         if let Ok(latest) = tokio::time::timeout(WAIT_MAX, self.latest()).await {
             return latest;
@@ -123,7 +129,7 @@ impl FailoverCache {
         )
     }
 
-    /// Subscribes to all further polls. Polling continues as long as the receiver exists.
+    /// Subscribes to the results of all future polls. Polling continues as long as the receiver exists.
     pub(super) fn follow(&self) -> watch::Receiver<Option<Poll>> {
         self.wanted.notify_one();
         self.newest.subscribe()
@@ -175,7 +181,7 @@ impl Failover {
         self.leader()?.status.as_ref()
     }
 
-    /// The leader's current view of an incident that awaits its fence.
+    /// Returns the leader's current assessment of an incident whose host has not been fenced yet.
     pub(super) fn preview(&self, incident: &Incident) -> Option<&LivePreview> {
         let is_pending = incident.phase == Phase::Failed && incident.closed.is_none();
         let mut previews = self.previews.iter();
@@ -196,7 +202,7 @@ impl Failover {
     }
 }
 
-/// Converts a journal result, treating a database without the decider's tables as one with empty tables.
+/// Converts a journal result. A database that lacks the decider's tables is treated as if those tables were empty.
 pub(super) fn or_empty<T: Default>(result: Result<T, JournalError>) -> Result<T, Arc<str>> {
     match result {
         Err(JournalError::NotMigrated) => Ok(T::default()),

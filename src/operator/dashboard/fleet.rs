@@ -1,4 +1,4 @@
-//! Renders the fleet page: incidents, a map of hosts by cluster, and the host table.
+//! Renders the fleet page: open incidents, problem groups, a map of hosts by cluster, and the host table.
 //!
 //! Filters are query parameters, so a filtered view can be shared as a link.
 //!
@@ -27,10 +27,10 @@ use crate::status::{
     problem_groups_in,
 };
 
-/// Maximum number of hosts in the table. Filters give access to the rest.
+/// Maximum number of hosts in the table. The remaining hosts can be found with filters.
 const LISTED_MAX: usize = 200;
 
-/// Minimum number of hosts for the cluster map. For fewer, the table is enough.
+/// Minimum number of hosts for which the cluster map is shown. A smaller fleet gets only the table.
 const MAP_HOSTS_MIN: usize = 20;
 
 /// Maximum number of hosts for which every map cell has a name tooltip. In a larger fleet, only unhealthy hosts have
@@ -84,7 +84,7 @@ pub(super) fn page(
             (hosts(cx, snapshot, failover, &shown))
         }
     };
-    // A background tab shows only the title, so it includes the count.
+    // Put the count in the title, because a background browser tab shows nothing else.
     let title = match urgent {
         0 if open > 0 => tr!(cx.language, "incident-count", count = open),
         0 => cx.text("page-fleet"),
@@ -93,7 +93,7 @@ pub(super) fn page(
     layout::page(cx, snapshot, Some(""), &title, &main)
 }
 
-/// Returns the page heading, which summarizes the fleet's health. `count` is the number of urgent incidents.
+/// Returns the page heading, which summarizes the fleet's health. `count` is the number of urgent problem groups.
 fn heading(
     cx: Context,
     snapshot: &FleetSnapshot,
@@ -140,7 +140,7 @@ fn incidents(
     }
 }
 
-/// Renders an incident's description as a link to the affected host or hosts.
+/// Renders a problem group's description as a link to the affected host or hosts.
 fn incident_link(cx: Context, incident: &ProblemGroup) -> Markup {
     let path = match &incident.hosts[..] {
         [] => return html! { span { (incident.words) } },

@@ -90,7 +90,7 @@ fn storage(cx: Context, current: &FleetStatus, host: &HostView) -> Markup {
     }
 }
 
-/// List items for the host's maintenance, announced shutdown and identity.
+/// Renders list items for the host's maintenance, announced shutdown and identity.
 fn facts(cx: Context, details: &HostDetails) -> Markup {
     html! {
         @for notice in details.notices(cx.language) { li .silent { (notice) } }
@@ -196,7 +196,7 @@ fn instances(
     let is_possibly_affected = |one: &PlacedInstanceView| {
         details.is_some_and(|it| it.impact.possibly_affected.contains(&one.uuid))
     };
-    // Affected instances come first, and unnamed ones last, in UUID order.
+    // Sort affected instances first. Within each group, unnamed instances come last, in UUID order.
     here.sort_by_cached_key(|&one| {
         (
             !is_affected(one),

@@ -21,7 +21,7 @@ use crate::support::text::age;
 pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
 pub(super) const SCRIPT: &str = include_str!("assets/live.js");
 
-/// Part of the assets' URLs, so that browsers don't use cached copies after an upgrade.
+/// A hash of the static assets. It is part of their URLs, so that browsers don't use cached copies after an upgrade.
 static ASSET_VERSION: LazyLock<u64> =
     LazyLock::new(|| BuildHasherDefault::<DefaultHasher>::new().hash_one((STYLE, SCRIPT)));
 
@@ -58,7 +58,7 @@ pub(super) fn page_at(
     frame(cx, path, title, &clock, main)
 }
 
-/// Renders the error page that replaces all others while the database cannot be read.
+/// Renders the error page that is shown instead of any other page while the database cannot be read.
 pub(super) fn no_database(cx: Context, why: &str) -> Markup {
     let main = html! {
         h1 { (cx.text("page-no-database")) }
@@ -123,13 +123,13 @@ pub(super) fn time_of_day(at: UtcTime) -> Markup {
     html! { time datetime=(iso(at)) title=(clock(at)) data-time { (time) } }
 }
 
-/// Renders the whole seconds until `end`. The script keeps the countdown running.
+/// Renders the whole seconds until `end`. The page's JavaScript keeps the countdown running.
 pub(super) fn countdown(now: UtcTime, end: UtcTime) -> Markup {
     let seconds = end.seconds_since(now).max(0.0).ceil();
     html! { time datetime=(iso(end)) data-countdown { (format!("{seconds} s")) } }
 }
 
-/// Renders a duration, with its start time as a tooltip. The script keeps the duration up to date.
+/// Renders a duration, with its start time as a tooltip. The page's JavaScript keeps the duration up to date.
 pub(super) fn live_duration(now: UtcTime, seconds: Option<f64>) -> Markup {
     let Some(seconds) = seconds.filter(|seconds| seconds.is_finite()) else {
         return html! { span .faint { "–" } };
@@ -160,7 +160,7 @@ pub(super) fn badge(cx: Context, host: &HostView) -> Markup {
     html! { span class=(format!("badge {}", class_of(host))) { (state_label(cx, host.state())) } }
 }
 
-/// Marks a host in maintenance; empty for other hosts.
+/// Renders a badge if the host is in maintenance, and nothing otherwise.
 pub(super) fn maintenance_badge(cx: Context, details: Option<&HostDetails>) -> Markup {
     html! {
         @if let Some(words) = details.and_then(|it| it.maintenance_words(cx.language)) {
@@ -197,7 +197,7 @@ pub(super) fn table(cx: Context, caption: &str, columns: &[&str], rows: &Markup)
     }
 }
 
-/// A message with the parts between backticks marked up as code.
+/// Renders a message, formatting the parts between backticks as code.
 pub(super) fn with_code(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() {
@@ -223,7 +223,7 @@ pub(super) fn natural_key(name: &str) -> NaturalKey<'_> {
     parts
 }
 
-/// The page, or an error page if the database could not be read.
+/// Responds with the page, or with an error page if the database could not be read.
 pub(super) fn respond(cx: Context, page: Result<impl IntoResponse, Arc<str>>) -> Response {
     let page = page.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, no_database(cx, &error)));
     ([(VARY, "accept-language")], page).into_response()

@@ -16,8 +16,8 @@ use crate::model::UtcTime;
 use crate::status;
 use crate::status::i18n::Language;
 
-/// Maximum number of concurrent event streams, which leaves connections for other requests. Further pages poll every
-/// few seconds instead.
+/// Maximum number of concurrent event streams. The limit leaves connections free for other requests. A page that gets
+/// no stream polls every few seconds instead.
 const FOLLOWERS_MAX: usize = 512;
 
 static FOLLOWERS: Semaphore = Semaphore::const_new(FOLLOWERS_MAX);
@@ -37,7 +37,7 @@ pub(super) async fn changes(
             }
             let fleet_fingerprint = match &*cache.borrow_and_update() {
                 Some(Ok(snapshot)) => snapshot.fingerprint,
-                // The page then shows the database error.
+                // There is no snapshot, so the page shows the database error.
                 _ => 0,
             };
             let failover_fingerprint = failover
@@ -70,7 +70,7 @@ pub(super) async fn events(
         since: last,
         ..EventCursor::default()
     };
-    // Without `Last-Event-ID`, this only records the existing events, which are not sent.
+    // If the client sent no `Last-Event-ID`, this call only marks the existing events as seen and returns none of them.
     let missed = cursor.next(&cache, Some(cache.latest().await)).await;
     let state = (cache.follow(), cache, cursor, permit);
     let batches = unfold(state, async |(mut newest, cache, mut cursor, permit)| {

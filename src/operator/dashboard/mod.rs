@@ -1,8 +1,8 @@
 //! Serves the read-only dashboard and its JSON API (`compute-ha serve`).
 //!
-//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). It
-//! reads only the hosts that have changed or are due ([`tracker`]); instances are read when a request needs them. Pages
-//! work without JavaScript; with it, they update when the state changes ([`live`]).
+//! One task polls the database while clients are connected, and all requests share its result ([`snapshot`]). The task
+//! reads only the hosts that have changed or are due for a refresh ([`tracker`]). Instances are read when a request
+//! needs them. Pages work without JavaScript. With JavaScript, they update when the state changes ([`live`]).
 
 mod access;
 mod api;

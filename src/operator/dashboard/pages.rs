@@ -20,7 +20,7 @@ use crate::model::{StateRow, UtcTime};
 use crate::status::HostView;
 use crate::status::identity::CLOCK_OFF_SECONDS;
 
-/// How much older than a fresh query the cached snapshot can be, in seconds.
+/// Maximum time, in seconds, by which the cached snapshot can lag behind a fresh query.
 const SNAPSHOT_LAG_SECONDS: f64 = 10.0;
 
 /// The query parameters of the host page.
@@ -107,7 +107,7 @@ async fn history(
 ) -> Result<History, Arc<str>> {
     let name = host.host.as_str();
     let states = cache.states_of(name).await?;
-    // The states may be newer than the snapshot.
+    // The states may be newer than the snapshot, so extend the time axis to the latest state change.
     let changed = states.iter().map(|row| row.since);
     let changed = changed.filter(|at| at.seconds_since(now) < SNAPSHOT_LAG_SECONDS);
     let axis = TimeAxis {

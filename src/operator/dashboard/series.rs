@@ -1,8 +1,8 @@
 //! Assembles the time series of a host's gateways for the charts.
 //!
-//! By default, history keeps one sample every 30 s, so it shows an outage late and can miss a short one. Two more
-//! sources fill in: status changes give the exact start and end of each outage, and the current state gives the
-//! latest value and the time since which it has held.
+//! By default, history keeps one sample every 30 s, so it shows an outage late and can miss a short outage. Two other
+//! sources fill these gaps. Status changes give the exact start and end of each outage. The current state gives the
+//! latest value and the time at which that value first appeared.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,13 +17,14 @@ use crate::status::identity::CLOCK_OFF_SECONDS;
 /// The default of `[compute] ping_loss_ratio`, assumed for agents that don't report their threshold.
 pub(super) const DEFAULT_THRESHOLD: f64 = 0.5;
 
-/// Number of intervals across a chart. Only the highest sample of each is drawn.
+/// Number of time buckets across a chart. Only the highest sample in each bucket is drawn.
 const BUCKETS: f64 = 300.0;
 
-/// A line is interrupted where samples are this many times further apart than usual.
+/// A chart line is interrupted where the gap between two samples exceeds this multiple of the usual gap.
 const GAP_FACTOR: f64 = 5.0;
 
-/// Samples up to this many seconds apart are always joined: three default history intervals.
+/// A gap of up to this many seconds between samples is never long enough to interrupt a chart line. The value equals
+/// three default history intervals.
 const JOINED_SECONDS: f64 = 90.0;
 
 /// A start and an end time.
@@ -51,7 +52,8 @@ pub(super) struct HostData {
     /// State changes, oldest first.
     pub(super) changes: Vec<ChangeRow>,
     pub(super) states: Vec<StateRow>,
-    /// Seconds by which the host's clock, which timestamps samples, is behind the database's.
+    /// The number of seconds by which the host's clock is behind the database's clock. Sample timestamps come from the
+    /// host's clock.
     pub(super) clock_behind: f64,
 }
 
@@ -69,7 +71,7 @@ pub(super) fn shifted(at: UtcTime, seconds: f64) -> UtcTime {
 }
 
 impl HostData {
-    /// The series of each gateway that has data in the range, by its configured name.
+    /// Returns the series of each gateway that has data in the range, keyed by the gateway's configured name.
     pub(super) fn gateways(&self, axis: TimeAxis) -> BTreeMap<&str, GatewaySeries> {
         let mut all: BTreeMap<&str, GatewaySeries> = BTreeMap::new();
         for row in &self.samples {
@@ -153,7 +155,8 @@ impl GatewaySeries {
         }
     }
 
-    /// Merges outages that differ only in status, drops what is out of range and sorts the rest.
+    /// Merges adjacent outages, which differ only in their status code. Drops the data outside the time range and sorts
+    /// the remaining points.
     fn finish(&mut self, axis: TimeAxis) {
         self.outages.dedup_by(|(next, _), (kept, _)| {
             let is_adjacent = next.0 == kept.1;
@@ -181,8 +184,9 @@ impl GatewaySeries {
     }
 }
 
-/// Samples and outages are timed by different clocks. Moves a sample that is just on the wrong side of an
-/// outage's start or end to the side that matches its value.
+/// Returns a sample's time, adjusted to agree with the outages. Samples and outages are timed by different clocks, so a
+/// sample can fall just on the wrong side of an outage's start or end. Such a sample is moved to the side that matches
+/// its value.
 fn aligned(at: UtcTime, is_down: bool, outages: &[Period]) -> UtcTime {
     let is_near = |edge: UtcTime| edge.seconds_since(at).abs() <= CLOCK_OFF_SECONDS;
     let next = outages.partition_point(|(_, until)| *until < at && !is_near(*until));

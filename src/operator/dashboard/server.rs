@@ -32,8 +32,8 @@ use crate::app::DaemonError;
 use crate::config::Settings;
 use crate::model::Secret;
 
-/// Maximum number of concurrent connections; each open page may hold one. Further clients wait. The value leaves room
-/// below the usual limit of 1,024 file descriptors.
+/// Maximum number of concurrent connections. Each open page may hold one connection, and additional clients must wait.
+/// The value stays well below the usual limit of 1,024 file descriptors.
 const CONNECTIONS_MAX: usize = 768;
 /// Timeout for the TLS handshake and for reading request headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ impl Dashboard {
         })
     }
 
-    /// Adds routes, which get the same access checks, and a banner.
+    /// Adds extra routes and a banner. The extra routes get the same access checks as the built-in routes.
     pub(crate) fn extended(self, extra_routes: Router, banner: Banner) -> Self {
         Dashboard {
             extra_routes,

@@ -1,6 +1,7 @@
 //! Polls the database for fleet snapshots and caches the latest one.
 //!
-//! All clients share the cache, so database load does not grow with their number. Polling stops when there are none.
+//! All clients share the cache, so database load does not grow with the number of clients. Polling stops when there are
+//! no clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -27,7 +28,7 @@ use crate::support::log::Chain;
 
 /// The pause between two polls for changes.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
-/// The minimum pause after a failure, which is followed by a read of the whole fleet.
+/// Minimum pause after a failed poll. The next poll has to read the whole fleet again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The pause after a failure is also at least this multiple of the failed attempt's duration.
 const RETRY_PAUSE_FACTOR: u32 = 4;
@@ -35,10 +36,11 @@ const RETRY_PAUSE_FACTOR: u32 = 4;
 const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a partial snapshot is served.
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of samples read for a host's charts; beyond it, only every n-th is read. It is below the
-/// query's row limit, which would drop the newest samples.
+/// Maximum number of samples read for a host's charts. If the range has more, only every n-th sample is read. The value
+/// is below the query's row limit, because reaching that limit would drop the newest samples.
 const SAMPLES_MAX: usize = 20_000;
-/// The possible sampling strides. They are primes, to avoid picking the same meter from every poll.
+/// The possible values of n when only every n-th sample is read. They are primes, so that the selection does not pick
+/// the same meter from every poll.
 const STRIDES: [i32; 6] = [19, 53, 211, 1009, 5003, 20_011];
 /// How long the fleet page waits for a full snapshot before it falls back to a partial one.
 const FULL_SNAPSHOT_TIMEOUT: Duration = Duration::from_millis(250);
@@ -52,33 +54,34 @@ pub(super) struct FleetSnapshot {
     contested: Arc<Contested>,
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
-    /// The problems grouped into incidents, described in English.
+    /// The problem groups, described in English.
     incidents: Arc<[ProblemGroup]>,
-    /// Problems and incidents in Chinese, formatted on first use.
+    /// Problems and problem groups in Chinese, formatted on first use.
     chinese: Arc<OnceLock<(Vec<Problem>, Vec<ProblemGroup>)>>,
     /// A hash of the problems and of the host, gateway and collector states.
     pub(super) fingerprint: u64,
-    /// A hash that also covers the instances' states and placement.
+    /// Like `fingerprint`, but also covers the instances' states and placement.
     pub(super) full_fingerprint: u64,
     /// When the database was last polled for changes.
     checked_at: Instant,
 }
 
-/// A snapshot, or the database error that prevented it.
+/// A snapshot, or the database error that occurred while reading it.
 pub(super) type SnapshotResult = Result<Arc<FleetSnapshot>, Arc<str>>;
 
-/// Caches the newest snapshot and runs the database queries of requests.
+/// Caches the newest snapshot and runs database queries on behalf of HTTP requests.
 pub(super) struct SnapshotCache {
     pub(super) failover: FailoverCache,
     pub(super) coverage: CoverageCache,
     connection: Secret,
-    /// The connection for requests.
+    /// The database connection used by HTTP requests.
     database: OnceCell<Database>,
-    /// The connection for polling, which must not wait for requests.
+    /// A separate database connection for polling, so that polling never waits for a request's query.
     polled: OnceCell<Database>,
     newest: watch::Sender<Option<SnapshotResult>>,
     wanted: Notify,
-    /// Held while the instances of many hosts are read, which limits the memory that concurrent requests take.
+    /// A lock that is held while the instances of many hosts are read. It limits the memory that concurrent requests
+    /// use.
     bulk_read: Mutex<()>,
     /// The newest partial snapshot.
     partial_snapshot: Mutex<Option<Arc<FleetSnapshot>>>,
@@ -143,7 +146,8 @@ impl SnapshotCache {
         let began = clock::now();
         let known = partial.clone();
         let known = known.filter(|snapshot| began < snapshot.checked_at + PARTIAL_AGE_MAX);
-        // A recent partial snapshot means that another request has just timed out, so don't wait again.
+        // If a recent partial snapshot exists, another request has just timed out waiting for the full snapshot. Don't
+        // wait again.
         let wait = known
             .as_ref()
             .map_or(FULL_SNAPSHOT_TIMEOUT, |_| Duration::ZERO);
@@ -189,7 +193,7 @@ impl SnapshotCache {
             return Ok(snapshot);
         }
         self.wanted.notify_one();
-        // The sender outlives this call.
+        // `changed` cannot fail, because the sender outlives this call.
         let _ = newest.changed().await;
         let found = newest.borrow().clone();
         found.unwrap_or_else(|| Err("the server is shutting down".into()))
@@ -225,7 +229,7 @@ impl SnapshotCache {
         let mut selection = Selection::new(snapshot.view.now);
         let read = async {
             let database = self.database().await?;
-            // Without agents, one empty chunk supplies the time and the collectors.
+            // If no agents are selected, run one query with an empty list to get the current time and the collectors.
             let empty = agents.is_empty().then_some(agents);
             for names in agents.chunks(CHUNK_HOSTS).chain(empty) {
                 selection.add(&database.fleet_of(names).await?, &snapshot.contested);
@@ -307,7 +311,7 @@ impl SnapshotCache {
         Ok(key_users(uses))
     }
 
-    /// Loss and round-trip samples of a host's gateways, thinned if the range holds too many.
+    /// Reads the loss and round-trip time samples of a host's gateways. Downsamples them if the range holds too many.
     pub(super) async fn figures(
         &self,
         host: &str,
@@ -339,7 +343,7 @@ impl SnapshotCache {
         database.get_or_try_init(open).await
     }
 
-    /// Subscribes to all further snapshots. Polling continues as long as the receiver exists.
+    /// Subscribes to all future snapshots. Polling continues as long as the receiver exists.
     pub(super) fn follow(&self) -> watch::Receiver<Option<SnapshotResult>> {
         self.wanted.notify_one();
         self.newest.subscribe()
@@ -381,7 +385,7 @@ impl FleetSnapshot {
         }
     }
 
-    /// Returns a copy with a renewed check time, for a poll that found no changes.
+    /// Returns a copy with `checked_at` set to the current time. Used when a poll found no changes.
     fn confirmed(&self) -> Arc<Self> {
         Arc::new(FleetSnapshot {
             checked_at: clock::now(),
@@ -411,7 +415,7 @@ impl FleetSnapshot {
         (problems, incidents)
     }
 
-    /// A host, by any unambiguous spelling of its name.
+    /// Finds a host by any unambiguous spelling of its name.
     pub(super) fn host(&self, name: &str) -> Option<&HostView> {
         let find = |name: &str| self.view.hosts.iter().find(|host| host.host == name);
         find(name).or_else(|| match self.view.resolve(name) {

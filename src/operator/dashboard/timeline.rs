@@ -13,10 +13,11 @@ use crate::model::meters;
 use crate::status::i18n::tr;
 use crate::status::{DetailedEvent, Event, EventKind, HostView, StorageState};
 
-/// Maximum number of gateways charted on a host page; those with outages take priority. The table lists all.
+/// Maximum number of gateways that get charts on a host page. Gateways with outages take priority. The gateway table
+/// still lists all of them.
 const CHARTED_MAX: usize = 16;
 
-/// The events during which no readings arrived.
+/// The kinds of event during which no readings arrive from the host.
 const NOT_REPORTING: [EventKind; 2] = [EventKind::HostUnheard, EventKind::CollectorAway];
 
 /// A host's history over the selected range.
@@ -60,7 +61,7 @@ impl History {
             .filter(move |event| kinds.contains(&event.kind))
     }
 
-    /// When the host was not reporting, including the time before its first heartbeat.
+    /// Returns the periods in which the host was not reporting, including the time before its first heartbeat.
     fn no_data(&self) -> Vec<Period> {
         let start = self.axis.start();
         let first = self

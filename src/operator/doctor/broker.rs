@@ -15,8 +15,9 @@ use crate::transport::broker::{Broker, BrokerError, Link, Queue, QueueState};
 /// messages.
 const BACKLOG: u32 = 10_000;
 
-/// Checks all cluster members in parallel; `name` is the connection name shown in RabbitMQ. Returns a finding per
-/// member and one open connection, if any. The caller must close it, or RabbitMQ logs a warning.
+/// Checks all cluster members in parallel. `name` is the connection name shown in RabbitMQ. Returns one finding per
+/// member and, if any member works, one open connection. The caller must close that connection, or RabbitMQ logs a
+/// warning.
 pub(super) async fn check_members(
     settings: &BrokerSettings,
     name: &str,
@@ -32,7 +33,7 @@ pub(super) async fn check_members(
     }
     let mut answers = checks.join_all().await;
     answers.sort_by_key(|(index, _)| *index);
-    // An unavailable member is only a warning while another one works.
+    // An unavailable member causes only a warning as long as at least one member works.
     let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
     let (mut findings, mut kept) = (Vec::new(), None);
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {

@@ -12,7 +12,7 @@ use serde::Serialize;
 pub enum Subject {
     /// A compute node and its agent, checked by `ceilometer-polling-ha --check`.
     Node,
-    /// A controller, its database and the fleet recorded there, checked by `compute-ha doctor`.
+    /// A controller, its database and the hosts recorded in that database, checked by `compute-ha doctor`.
     Controller,
 }
 
@@ -49,13 +49,14 @@ checks! {
     Retention: [Controller];
     /// The local collector's readiness.
     Collector: [Controller];
-    /// Host names that two agents use.
+    /// Host names that are used by two agents at once.
     Identity: [Controller];
     /// The local agent's readiness.
     Agent: [Node];
     /// Permission to send ICMP echo requests, per address family.
     Icmp: [Node];
-    /// Reachability of one storage gateway. On a controller: gateways that lose part of the fleet's probes.
+    /// On a node: reachability of one storage gateway. On a controller: gateways that fail to answer some of the
+    /// fleet's probes.
     Gateway: [Node, Controller];
     /// Storage connectivity, derived from the gateways by the quorum rule.
     Storage: [Node];
@@ -67,7 +68,8 @@ checks! {
     Libvirt: [Node];
     /// Reachability of one publisher's destination.
     Publisher: [Node];
-    /// Path redundancy: how many interfaces carry readings. On a controller: delivery paths that deliver nothing.
+    /// On a node: how many network interfaces carry readings, as a measure of redundancy. On a controller: delivery
+    /// paths on which no readings arrive.
     Ways: [Node, Controller];
     /// Each member of the RabbitMQ cluster.
     Broker: [Node, Controller];

@@ -10,7 +10,8 @@ use crate::support::text::age;
 
 impl About<'_> {
     /// Returns the finding for a clock that is `behind_seconds` behind `reference` (ahead if negative), as measured by
-    /// `method`. Fails beyond `tolerance`, where readings do not update the current state.
+    /// `method`. The check fails if the offset exceeds `tolerance`, because readings with such an offset do not update
+    /// the current state.
     pub fn clock(
         self,
         behind_seconds: f64,

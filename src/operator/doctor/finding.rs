@@ -8,8 +8,8 @@ use super::Check;
 use crate::status::i18n;
 use crate::support::text::sanitize;
 
-/// Maximum number of hosts that a finding names; the rest are only counted. An operator starts with the first ones, and
-/// a fault on more hosts than this has a common cause.
+/// Maximum number of hosts that a finding names. Any others are only counted. This is enough for an operator to start
+/// with, and a fault that affects more hosts has a common cause.
 pub const HOSTS_NAMED_MAX: usize = 100;
 
 /// The result of a check.
@@ -18,9 +18,9 @@ pub const HOSTS_NAMED_MAX: usize = 100;
 pub enum CheckResult {
     /// The check passed.
     Pass,
-    /// The subject works but may fail when it matters, or it could not be checked.
+    /// The checked item works but is at risk of failing, or it could not be checked.
     Warn,
-    /// The subject does not work.
+    /// The checked item does not work.
     Fail,
 }
 
@@ -79,12 +79,12 @@ impl About<'_> {
         self.found(CheckResult::Pass, found.as_ref(), None)
     }
 
-    /// Returns a warning: the subject works but may fail when it matters.
+    /// Returns a warning, which means that the checked item works but is at risk of failing.
     pub fn warn(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         self.found(CheckResult::Warn, found.as_ref(), Some(advice.as_ref()))
     }
 
-    /// Returns a failure: the subject does not work.
+    /// Returns a failure, which means that the checked item does not work.
     pub fn fail(self, found: impl AsRef<str>, advice: impl AsRef<str>) -> Finding {
         self.found(CheckResult::Fail, found.as_ref(), Some(advice.as_ref()))
     }

@@ -13,21 +13,22 @@ use crate::support::text::{age, counted};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
 const NAMED: usize = 5;
-/// Maximum number of findings for publishers, and for gateways. A fleet usually has two or three, but each host could
-/// configure different names.
+/// Maximum number of findings about publishers, and likewise about gateways. A fleet usually has two or three of each,
+/// but every host could configure different names.
 const LINES_MAX: usize = 16;
 
-/// Minimum number of hosts with simultaneous partial loss to one gateway for the gateway to be suspected.
+/// A gateway is reported only if at least this many hosts see partial packet loss to it at the same time.
 const LOSING_HOSTS_MIN: usize = 10;
-/// Those hosts must also be at least one in this many of the hosts that probe the gateway.
+/// A gateway is reported only if at least one in this many of the hosts that probe it sees partial packet loss.
 const LOSING_ONE_IN: usize = 10;
-/// Maximum spread, in seconds, of host clocks that count as agreeing with each other.
+/// Host clocks count as agreeing with each other if they differ by at most this many seconds.
 const AGREE_SECONDS: f64 = 5.0;
 
-/// The inputs of the fleet checks besides the fleet view.
+/// The inputs that the fleet checks need in addition to the fleet view.
 #[derive(Debug, Clone, Default)]
 pub struct FleetContext {
-    /// Seconds by which each currently sending host's clock is behind the database's, according to the sample history.
+    /// For each host that is currently sending, the seconds by which its clock is behind the database's clock,
+    /// according to the sample history.
     pub clocks: BTreeMap<String, f64>,
     /// Maximum accepted clock skew of a reading, or `None` for no limit.
     pub tolerance: Option<Duration>,
@@ -103,8 +104,8 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
     })
 }
 
-/// Converts an incident of `compute-ha status` into a finding with advice. Quiet publishers are reported fleet-wide by
-/// [`publishers`].
+/// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
+/// no readings, because [`publishers`] reports them for the whole fleet.
 fn problem(incident: &ProblemGroup, view: &FleetView) -> Option<Finding> {
     let check = match incident.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
@@ -125,8 +126,8 @@ fn problem(incident: &ProblemGroup, view: &FleetView) -> Option<Finding> {
     Some(finding.of_hosts(&incident.hosts))
 }
 
-/// Groups by publisher or gateway name. Returns the number of hosts that use each, and the hosts for which it has a
-/// problem.
+/// Groups the entries by publisher or gateway name. For each name, returns the number of hosts that use it and the list
+/// of hosts that have a problem with it.
 fn group_by_name<'v>(
     parts: impl Iterator<Item = (&'v HostView, &'v str, bool)>,
 ) -> Vec<(&'v str, (usize, Vec<String>))> {
@@ -167,8 +168,9 @@ fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
     publishers.map(finding).collect()
 }
 
-/// Finds gateways to which many hosts see partial loss at once. A dead gateway answers no host and a bad cable affects
-/// only one, so this indicates ICMP rate limiting or a bad link next to the gateway.
+/// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
+/// bad link near the gateway. A dead gateway would answer no host at all, and a host's bad cable would affect only that
+/// host.
 fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
     let gateways = reporting.iter().flat_map(|host| {
         let gateways = host.gateways.iter().filter(|gateway| !gateway.stale);
@@ -203,7 +205,8 @@ type HostSkew = (String, f64);
 fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
     let shown = reporting.iter();
     let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
-    // A host whose clock is off by minutes keeps sending, but appears silent or unknown, so take its skew from history.
+    // A host whose clock is off by minutes keeps sending readings, but it appears silent or unknown. Take the skew of
+    // such a host from the sample history.
     let known: BTreeSet<&String> = reporting.iter().map(|host| &host.host).collect();
     let of_history = context.clocks.clone().into_iter();
     let mut skewed: Vec<HostSkew> = shown
@@ -244,7 +247,8 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
     groups.map(finding).collect()
 }
 
-/// Blames the database's or the local clock if several hosts agree with each other and none agrees with the database.
+/// Reports the database's clock or the local clock as wrong if the clocks of several hosts agree with each other and
+/// none agrees with the database.
 fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Finding> {
     let behind = skewed.iter().map(|(_, behind)| *behind);
     let (lowest, highest) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
@@ -306,8 +310,8 @@ mod tests {
     };
     use crate::status;
 
-    /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since it was last seen
-    /// on each of two paths, and the seconds by which its clock is behind.
+    /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since the host was
+    /// last seen on path A and on path B, and the seconds by which its clock is behind.
     fn fleet_of(hosts: &[(&str, u32, u32, i32)]) -> Fleet {
         let mut fleet = Fleet {
             now: UtcTime::from_unix_micros(0),
@@ -394,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_and_silent_hosts_fail_and_healthy_ones_are_counted() {
+    fn host_check_fails_for_lost_or_silent_hosts_and_counts_healthy_hosts() {
         let context = FleetContext::default();
         for (hosts, verdict, words) in [
             (&[][..], CheckResult::Warn, "no host has reported yet"),

@@ -6,8 +6,8 @@ use serde::Serialize;
 
 use super::{CheckResult, Finding, Subject};
 
-/// The report, as printed by `--format json`. The field names are a stable interface. It includes every finding; their
-/// number depends on the gateways, publishers and brokers, but not on the fleet's size.
+/// The report, as printed by `--format json`. The field names are a stable interface. The report includes every
+/// finding. The number of findings depends on the gateways, publishers and brokers, but not on the fleet's size.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Report {
     /// The checked machine's name, from `[DEFAULT] host`.
@@ -40,7 +40,7 @@ impl Report {
         }
     }
 
-    /// The names of the checks with this verdict, each once.
+    /// Returns the names of the checks that have a finding with this verdict, without duplicates.
     pub fn names(&self, verdict: CheckResult) -> Vec<String> {
         let names = self.with(verdict).map(|finding| finding.check.to_string());
         let mut names = Vec::from_iter(names);

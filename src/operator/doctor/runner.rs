@@ -17,8 +17,8 @@ const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A group of checks that runs on one thread: its first check, which names it, and the function that runs them all.
-/// Each check may yield any number of findings.
+/// A group of checks that runs on one thread. The tuple holds the group's first check, which serves as the group's
+/// name, and the function that runs all its checks. Each check may yield any number of findings.
 pub(super) type Group<C> = (Check, fn(&C) -> Vec<Finding>);
 
 /// Runs all checks and prints the report. The timeout counts from `started`. Returns an error if a check failed.

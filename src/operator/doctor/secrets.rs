@@ -13,7 +13,7 @@ use crate::config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
 /// The permission bit that makes a file world-readable.
 const READ_BY_OTHERS: u32 = 0o004;
 
-/// A finding for each file that holds a secret, and one if the signing secret is publicly known.
+/// Returns a finding for each file that holds a secret, plus one more if the signing secret is publicly known.
 pub(super) fn check_files(options: &[SetOption]) -> Vec<Finding> {
     let mut files: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for option in options.iter().filter(|option| is_secret(option)) {

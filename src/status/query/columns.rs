@@ -1,6 +1,7 @@
 //! The output columns of each history query.
 //!
-//! JSON and CSV use the field names of Ceilometer's API; tables use its client's shorter set.
+//! JSON and CSV use the field names of Ceilometer's API. Tables show the smaller set of columns that the Ceilometer
+//! client shows.
 //!
 //! Pure: no I/O and no clock.
 

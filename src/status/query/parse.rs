@@ -7,8 +7,8 @@ use std::str::FromStr;
 use super::{Comparison, Condition, Field, Filter, Literal};
 use crate::model::{Direction, UtcTime, parse_absolute_time, parse_time};
 
-/// Maximum number of conditions per query, all of which go into one SQL statement. Only a script would exceed it, and
-/// gets an error.
+/// Maximum number of conditions per query. All conditions go into one SQL statement. A query with more conditions is
+/// rejected; only a script is likely to generate that many.
 pub const CONDITIONS_MAX: usize = 32;
 
 /// Maximum length of an invalid condition quoted in an error message.
@@ -399,7 +399,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_input_parses_or_gives_an_error_position_within_it(text in "(\\PC|[;=<>!:.'a-z_])*") {
+        fn any_input_either_parses_or_gives_an_error_position_inside_the_input(text in "(\\PC|[;=<>!:.'a-z_])*") {
             match text.parse::<Filter>() {
                 Ok(filter) => prop_assert!(filter.conditions.len() <= CONDITIONS_MAX),
                 Err(error) => {

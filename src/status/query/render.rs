@@ -120,7 +120,7 @@ impl Answer {
     fn json_row(&self, row: &Row) -> String {
         let fields = self.columns.iter().zip(row);
         let fields = fields.map(|(column, value)| match value {
-            // Metadata is stored as JSON text. Invalid JSON, written by another program, stays a string.
+            // Metadata is stored as JSON text. If another program stored invalid JSON, output it as a string.
             Value::String(text) if column.name.ends_with("metadata") => {
                 let metadata = serde_json::from_str(text).unwrap_or_else(|_| value.clone());
                 format!("\"{}\": {metadata}", column.name)

@@ -1,4 +1,5 @@
-//! How `status`, `events`, the API and the dashboard show failed services and paths, and the instances on them.
+//! Tests how `status`, `events`, the API and the dashboard show failed service and path probes, and the instances that
+//! depend on the failed storage.
 
 use std::fs;
 use std::process::Command;
@@ -54,7 +55,8 @@ fn set_guest(fleet: &mut Fleet, (name, disk): (&str, &str), state: f64, reason: 
 
 async fn start(scratch: Scratch) -> Fleet {
     let mut fleet = Fleet::new(scratch, "").await;
-    // The poll reading precedes the instance states, so an instance counts as gone once it is no longer reported.
+    // Send `instance.round` before the instance states, so that an instance counts as gone once it is no longer
+    // reported.
     fleet.node("n1").set("instance.round", "n1", 0.0, json!({}));
     for name in [NFS, CEPH, PATH] {
         set_probe(&mut fleet, "n1", name, 0.0);
@@ -151,7 +153,7 @@ async fn status_names_the_instances_on_the_lost_storage() {
 }
 
 #[tokio::test]
-async fn an_nfs_server_within_the_quorum_still_affects_its_own_instances() {
+async fn failed_nfs_server_affects_its_instances_even_if_the_quorum_is_met() {
     let mut fleet = start(Scratch::sqlite()).await;
     set_probe(&mut fleet, "n1", NFS, 1.0);
     fleet.run(2).await;
@@ -230,7 +232,7 @@ on_each_engine! {
         set_probe(&mut fleet, "n1", PATH, 1.0);
         fleet.run(1).await;
         set_probe(&mut fleet, "n1", PATH, 0.0);
-        // This Ceph probe failure stays within the quorum, so its instance is not affected.
+        // This Ceph probe failure does not break the storage quorum, so the instance on Ceph is not affected.
         set_probe(&mut fleet, "n1", CEPH, 1.0);
         hang_nfs(&mut fleet).await;
         let loss = |fleet: &Fleet| {

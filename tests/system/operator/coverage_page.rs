@@ -1,4 +1,4 @@
-//! The coverage page and its route, with a published report of 50,000 instances.
+//! Tests the coverage page and its API route with a published report of 50,000 instances.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use serde_json::json;
 use super::served::Served;
 use crate::support::store::Scratch;
 
-/// A finding and its effect if `applies`, or else none.
+/// If `applies`, returns a finding and its effect. Otherwise returns no finding and `Protected`.
 fn finding(applies: bool, reason: Reason) -> (Vec<Finding>, Protection) {
     let finding = Finding {
         reason,
@@ -72,7 +72,7 @@ async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Op
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn large_report_gives_a_short_page_with_filters_for_every_gap() {
+async fn coverage_page_stays_short_for_a_large_report_and_can_be_filtered() {
     let scratch = Scratch::sqlite();
     scratch.open().await;
     let mut hosts = Vec::from_iter((0..1000).map(host));
@@ -122,7 +122,7 @@ async fn large_report_gives_a_short_page_with_filters_for_every_gap() {
         "400:/v1/coverage?protection=some",
     ]);
 
-    // The lease may have expired meanwhile.
+    // Extend the lease before publishing again, because it may have expired during the test.
     scratch
         .run("UPDATE ha_lease SET expires_at = expires_at + 600000000")
         .await;

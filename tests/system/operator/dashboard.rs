@@ -15,7 +15,7 @@ use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
 
 pub(super) const PORT: u16 = 8780;
 
-/// Starts the dashboard on the database that a collector's configuration names.
+/// Starts the dashboard on the database specified in a collector's configuration file.
 pub(super) fn serve(mut command: Command, config: &Path, address: &str, log: &Path) -> Process {
     command
         .args(["serve", "--config-file"])
@@ -70,7 +70,7 @@ fn a_browser_shows_a_storage_loss_without_a_reload() {
     assert!(ended.status.success() && line.trim() == "ready", "{errors}");
 }
 
-/// History is downsampled as by default, so the outage is usually shorter than the time between two samples.
+/// History uses the default downsampling, so the outage is usually shorter than the time between two samples.
 #[test]
 fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
     let lab = Lab::new();
@@ -108,7 +108,7 @@ fn a_browser_charts_a_gateway_outage_behind_a_proxy_sub_path() {
 }
 
 #[test]
-fn instances_are_sorted_by_name_and_all_pages_have_relative_links_in_both_languages() {
+fn instances_are_sorted_by_name_and_pages_are_translated_and_use_relative_links() {
     let site = Site::new();
     let _collector = site.collector();
     for (seq, name) in (1..).zip(["web-10", "", "web-2", "db"]) {
@@ -159,7 +159,7 @@ fn instances_are_sorted_by_name_and_all_pages_have_relative_links_in_both_langua
 }
 
 #[test]
-fn certificate_enforces_tls_and_the_event_stream_reports_a_loss() {
+fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
     let site = Site::new();
     let _collector = site.collector();
     site.send(&signed(&reading("node-1", 1)));
@@ -362,8 +362,8 @@ fn api_matches_status_and_names_are_html_escaped() {
     assert_eq!(reversed.status.code(), Some(1));
 }
 
-/// Prometheus discovers the agent through the API and scrapes it, the collector and the decider. Every panel of
-/// docs/grafana.json then has data.
+/// Prometheus discovers the agent through the API, and scrapes the agent, the collector and the decider. Every panel of
+/// docs/grafana.json must then have data.
 #[test]
 fn prometheus_discovers_agents_and_fills_every_grafana_panel() {
     let site = Site::new();
@@ -420,7 +420,8 @@ scrape_configs:
     for panel in board["panels"].as_array().unwrap() {
         let query = panel["targets"][0]["expr"].as_str().unwrap();
         wait_until(query, || {
-            // Use a range query, as a panel does. Within the range, a host may have been lost and then silent.
+            // Use a range query, as a Grafana panel does. A host's state may change from lost to silent during the
+            // test, and a range covers both states.
             let now = ceilometer_ha::support::clock::wall().as_secs();
             let range = [("start", now - 60), ("end", now), ("step", 1)];
             let range = range.map(|(name, value)| format!("{name}={value}"));

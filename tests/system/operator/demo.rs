@@ -1,4 +1,4 @@
-//! `ceilometer-ha-standalone --demo`, as a newcomer uses it.
+//! Tests `ceilometer-ha-standalone --demo` the way a new user would run it.
 
 use std::net::TcpListener;
 use std::path::PathBuf;
@@ -56,7 +56,7 @@ impl Demo {
         });
     }
 
-    /// Runs the command line that the demo printed, with other arguments.
+    /// Runs the `compute-ha` command line that the demo printed, with its subcommand replaced by `arguments`.
     pub(super) fn compute_ha(&self, arguments: &str) -> Json {
         let log = self.process.log();
         let line = log.lines().find_map(|line| line.strip_prefix("CLI "));
@@ -78,7 +78,7 @@ impl Demo {
         });
     }
 
-    /// Returns the hosts of the incidents that reached a fence.
+    /// Returns the hosts that were fenced, according to the list of incidents.
     pub(super) fn fenced_hosts(&self) -> Json {
         let list = get(&format!("{}/v1/incidents", self.url), &[]).1;
         let list: Json = serde_json::from_str(&list).unwrap();

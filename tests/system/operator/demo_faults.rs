@@ -1,4 +1,4 @@
-//! The real decider daemon, inside the demo, with a failing database or BMC.
+//! Tests the real decider daemon inside the demo while its database or a BMC fails.
 
 use std::fs;
 use std::io::Write;
@@ -14,10 +14,10 @@ use crate::support::{run, wait_within};
 
 const LIMIT: Duration = Duration::from_secs(200);
 
-/// The host whose storage link the demo cuts by itself.
+/// The host whose storage link the demo cuts automatically.
 const HOST: &str = "compute-4";
 
-/// A demo whose first failure has just begun.
+/// Starts a demo and waits until its first simulated failure begins.
 fn failing_demo() -> Demo {
     let demo = Demo::start(&[]);
     await_log(&demo, "simulating a storage link", 1);
@@ -74,7 +74,8 @@ fn is_off(demo: &Demo) -> bool {
 #[test]
 fn decider_regains_its_own_lease_without_waiting_after_a_failed_commit() {
     let demo = failing_demo();
-    // The power-off reply is the next thing to commit. Delay it until the test holds the database lock.
+    // The decider's next commit will record the power-off reply. Delay that reply until the test holds the database
+    // lock.
     let gate = demo.path("locked");
     let wait = format!("until [ -e '{}' ]; do sleep 0.1; done", gate.display());
     disturb_bmc(&demo, &format!("if [ $action = off ]; then {wait}; fi"));
@@ -120,7 +121,7 @@ fn a_restored_backup_does_not_power_off_a_host_in_service() {
 }
 
 #[test]
-fn a_slow_bmc_confirms_the_fence() {
+fn fence_is_confirmed_even_if_the_bmc_responds_slowly() {
     let demo = failing_demo();
     disturb_bmc(&demo, "if [ $action = status ]; then sleep 15; fi");
     await_log(&demo, "evacuating db-4", 1);

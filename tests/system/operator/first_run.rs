@@ -1,4 +1,4 @@
-//! The first run after `cargo install`: an ordinary user, outside the checkout, with no configuration.
+//! Tests the first run after `cargo install`: as an ordinary user, outside the checkout and with no configuration.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
@@ -20,8 +20,8 @@ const NOBODY: u32 = 65534;
 struct User {
     site: Site,
     home: PathBuf,
-    /// Whether the commands run as the user `nobody`. This needs real root; root in a user namespace usually cannot
-    /// switch users.
+    /// Whether the commands run as the user `nobody`. This requires real root privileges, because root in a user
+    /// namespace usually cannot switch users.
     is_nobody: bool,
 }
 
@@ -56,8 +56,8 @@ impl User {
         command
     }
 
-    /// Returns the standalone command without arguments, or with `--defaults` if this machine has a real configuration
-    /// that the test must not use.
+    /// Returns the standalone command without arguments. If this machine has a real configuration, adds `--defaults` so
+    /// that the test does not use it.
     fn standalone(&self) -> Command {
         let mut command = self.command(STANDALONE);
         if Path::new(SYSTEM_CONFIG).parent().unwrap().exists() {
@@ -72,7 +72,8 @@ impl User {
         command
     }
 
-    /// Runs the daemon until `compute-ha status` shows its host, from a database in the user's state directory.
+    /// Runs the daemon until `compute-ha status` shows its host, and asserts that the database is in the user's state
+    /// directory.
     fn assert_reports(&self, daemon: &mut Command, status_option: &str) {
         daemon.envs(self.site.environment());
         let mut daemon = Process::start(daemon, &self.site.path("log"));

@@ -18,7 +18,7 @@ use crate::support::site::{Daemon, Site, reading, signed};
 use crate::support::store::{EPOCH, Scratch, on_each_engine, reading_of};
 use crate::support::{program, wait_until};
 
-/// Starts a dashboard with an account that can only read, where the engine has accounts.
+/// Starts a dashboard. On a database engine that has user accounts, the dashboard gets a read-only account.
 fn serve_read_only(scratch: &mut Scratch) -> Served {
     if scratch.is_sqlite() {
         return Served::start(&scratch.url);
@@ -32,7 +32,7 @@ fn serve_read_only(scratch: &mut Scratch) -> Served {
     )))
 }
 
-/// Waits until an incident offers a command, and runs it until the decider accepts it.
+/// Waits until an incident lists a command with this purpose, and retries that command until the decider accepts it.
 #[track_caller]
 fn run_offered_command(scratch: &Scratch, served: &Served, id: u64, purpose: &str) {
     served.wait_for(&format!("/v1/incidents/{id}"), "/incident/id", id);
@@ -147,7 +147,7 @@ on_each_engine! {
 }
 
 #[test]
-fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_document() {
+fn decider_publishes_grace_countdown_and_all_routes_match_the_openapi_spec() {
     let site = Site::new();
     let http = site.http_address(Daemon::Decider);
     let _collector = site.collector_with(&format!(
@@ -175,7 +175,7 @@ fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_docume
     });
     let end = counting["incidents"][0]["grace_ends_at"].as_str().unwrap();
     let left = UtcTime::parse(end).unwrap().seconds_since(clock::utc());
-    // A single witness doubles the grace period.
+    // The grace period is doubled, because only one witness host confirms that the storage is reachable.
     assert!((540.0..=601.0).contains(&left), "{left}");
     wait_until("the page to count down", || {
         report_storage_loss(&site, &mut seq);
@@ -221,7 +221,8 @@ fn the_daemon_publishes_its_countdown_and_every_route_matches_the_openapi_docume
     );
 }
 
-/// Sends one poll of `node-2`, which has an instance and has lost the gateway that the site's agent reaches.
+/// Sends one poll from `node-2`. That host has one instance and cannot reach a gateway that the test site's agent can
+/// reach.
 fn report_storage_loss(site: &Site, seq: &mut u64) {
     for (meter, resource, volume) in [
         (meters::HEARTBEAT, "node-2", 1),

@@ -1,4 +1,4 @@
-//! The dashboard on a fleet that it reads in several chunks, and whose instances it reads on demand.
+//! Tests the dashboard with a fleet so large that it is read in several chunks. Instances are read on demand.
 
 use std::process::Command;
 
@@ -17,13 +17,13 @@ fn set_guest(fleet: &mut Fleet, host: &str, uuid: &str) {
     (fleet.agent(host)).set("instance.state", uuid, 1.0, metadata);
 }
 
-/// The first and the last host run the same instance, and `n05` is probed under another name.
+/// Starts a fleet in which the first and the last host run the same instance, and `n05` is probed under another name.
 async fn start(scratch: Scratch) -> Fleet {
     let mut fleet = Fleet::new(scratch, "").await;
     for number in 0..HOSTS {
         let host = format!("n{number:02}");
         fleet.node(&host);
-        // UUIDs are not in the order of the hosts.
+        // Assign the UUIDs so that they sort in a different order than the hosts.
         set_guest(&mut fleet, &host, &format!("u{:02}", number * 11 % HOSTS));
     }
     set_guest(&mut fleet, "n69", "u00");

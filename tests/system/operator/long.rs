@@ -1,4 +1,4 @@
-//! The programs as `cargo install` leaves them, run outside the checkout against MySQL 8.4 and RabbitMQ 4.
+//! Tests the programs as installed by `cargo install`, running outside the checkout against MySQL 8.4 and RabbitMQ 4.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +13,7 @@ use crate::support::{LIMIT, mariadb, rabbitmq, relay, run, wait_for_value, wait_
 const INSTALLED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/installed/bin");
 
 #[test]
-fn installed_programs_report_a_gateway_cut_through_rabbitmq_4_and_mysql_8_4() {
+fn installed_programs_report_storage_loss_through_rabbitmq_4_and_mysql_8_4() {
     let lab = Lab::new();
     run(Command::new("cp")
         .args(["-r", INSTALLED])

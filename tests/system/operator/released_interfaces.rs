@@ -137,7 +137,7 @@ fn collect_paths(path: String, value: &Json, paths: &mut Vec<String>) {
     paths.push(path);
 }
 
-/// The metric families of each daemon, which the lists identify by its default port.
+/// Returns the metric families of each daemon. `surface.txt` identifies a daemon by its default port.
 fn metrics(site: &Site) -> Vec<String> {
     let mut lines = Vec::new();
     for (daemon, port) in [(Daemon::Agent, 9180), (Daemon::Collector, 9181)] {

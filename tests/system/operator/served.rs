@@ -1,4 +1,4 @@
-//! A dashboard over a given database, for the tests of the decider's pages and routes.
+//! Runs a dashboard on a given database, for the tests of the decider's pages and routes.
 
 use std::path::Path;
 use std::process::Command;
@@ -72,14 +72,15 @@ impl Served {
         page
     }
 
-    /// Requests `STATUS:PATH`, and validates the responses against the OpenAPI document.
+    /// Sends the requests, each given as `EXPECTED_STATUS:PATH`, and validates the responses against the OpenAPI
+    /// document.
     #[track_caller]
     pub(super) fn validate(&self, requests: &[&str]) {
         run(script("openapi.py").arg(&self.url).args(requests));
     }
 }
 
-/// Runs a script of `tests/browser`.
+/// Returns a command that runs a script in `tests/browser`.
 pub(super) fn script(name: &str) -> Command {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut python = Command::new(root.join("target/test-venv/bin/python"));

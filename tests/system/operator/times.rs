@@ -1,4 +1,4 @@
-//! Every option and API parameter that takes a time understands the same forms.
+//! Tests that every option and API parameter that takes a time accepts the same formats.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Tests the diagnostic tools: `send-sample` and `listen` over UDP and RabbitMQ, including interoperability with
-//! Ceilometer, the agent's `--once`, and `simulate-fleet`.
+//! Tests the diagnostic tools `send-sample`, `listen`, `simulate-fleet` and the agent's `--once`. `send-sample` and
+//! `listen` are tested over UDP and RabbitMQ, including interoperability with Ceilometer.
 
 use std::fs;
 use std::net::UdpSocket;
@@ -16,7 +16,8 @@ use ceilometer_ha::transport::wire::{self, Verifier, Via};
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 
-/// A temporary directory with a configuration that has the secret of the Ceilometer test scripts.
+/// A temporary directory with a configuration file. The configuration uses the same secret as the Ceilometer test
+/// scripts.
 struct Sandbox {
     directory: tempfile::TempDir,
 }
@@ -97,7 +98,7 @@ fn output_text(output: &Output) -> String {
 
 #[test]
 fn listen_shows_each_reading_of_a_compact_frame() {
-    // Two frames of nine readings, and the empty instance poll between them.
+    // Expect 19 readings: two frames of nine readings, and one reading for the empty instance poll between them.
     let sandbox = Sandbox::new("");
     let (listener, local) = sandbox.listen(&["--udp", "127.0.0.1:0", "--count", "19"]);
     let url = local.replace("udp ", "udp://");

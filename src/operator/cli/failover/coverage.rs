@@ -28,7 +28,7 @@ use crate::support::text::{columns, counted, pad_right, printable, sanitize};
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How many messages per reason, and names per message, are shown without `--all` or `--host`.
+/// Maximum number of messages shown per reason, and of names shown per message. `--all` and `--host` remove the limit.
 const SHOWN_MAX: usize = 5;
 
 /// The arguments of `compute-ha coverage`.
@@ -56,7 +56,7 @@ struct Report {
     age_seconds: f64,
     /// Why the report may be out of date.
     warning: Option<String>,
-    /// Covers the whole cloud, even with `--host`.
+    /// The summary of the whole cloud, even if `--host` selects a single host.
     summary: Summary,
     unchecked: &'static [&'static str],
     /// Sorted with the least protected host first.

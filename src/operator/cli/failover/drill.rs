@@ -1,4 +1,5 @@
-//! `compute-ha drill`: has the leader fail a healthy host over and back, and shows the progress.
+//! `compute-ha drill`: asks the leading decider to test failover and recovery on a healthy host, and shows the
+//! progress.
 
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -112,7 +113,7 @@ async fn conduct(
     if !args.yes {
         confirm(&report).await?;
     }
-    // The leader checks everything again, for the instances that were shown.
+    // The leader repeats all checks, this time for exactly the instances that were shown to the operator.
     order.instances = report.instances.iter().map(|one| one.id.clone()).collect();
     order.is_dry_run = false;
     let report = send(journal, &sender, &order).await?;
@@ -128,7 +129,7 @@ async fn conduct(
     }
 }
 
-/// Repeats the order until its checks have finished.
+/// Sends the drill order repeatedly until the leader has finished the checks.
 async fn send(
     journal: &Journal,
     (by, reason): &(String, &str),

@@ -38,10 +38,10 @@ struct Explanation {
 /// Where an assessment comes from.
 enum Source {
     Leader,
-    /// The journal, because the leader is unavailable. Holds the reason.
+    /// The journal, used because the leader is unavailable. The string explains why it is unavailable.
     Fallback(String),
-    /// The journal at a past time, with the ID of the host's incident at that time. The incident record holds only its
-    /// current state, so it is not shown.
+    /// The journal at a past time. Holds the ID of the incident that the host had at that time. The incident itself is
+    /// not shown, because its record holds only the current state.
     Past(Option<u64>),
 }
 
@@ -106,8 +106,8 @@ async fn past(journal: &Journal, host: String, at: &str) -> Result<(HostReport, 
     Ok((report, Source::Past(incident)))
 }
 
-/// Rounds a whole second up to its last microsecond. Timelines show whole seconds, so a time copied from one must
-/// include the entries of that second.
+/// Moves a time without a fractional part to the last microsecond of that second. Timelines show whole seconds, so a
+/// query for a time copied from a timeline must include all entries of that second.
 fn end_of_second(time: UtcTime) -> UtcTime {
     match time.unix_micros() {
         micros if micros % 1_000_000 == 0 => UtcTime::from_unix_micros(micros + 999_999),

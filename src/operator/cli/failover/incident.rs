@@ -11,8 +11,8 @@ use crate::failover::core::{Fence, FencedBy, Incident, Instance, InstanceState, 
 use crate::model::UtcTime;
 use crate::support::text::printable;
 
-/// Converts an incident to the commands' JSON output. Unlike the stored record, it has stable field names and readable
-/// times.
+/// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
+/// and readable times.
 pub(super) fn to_json(incident: &Incident) -> Value {
     let approval = incident.approval.as_ref().map(|it| {
         json!({"by": it.by, "reason": it.reason, "at": Value::from(it.at), "until": Value::from(it.until)})

@@ -11,7 +11,7 @@ use crate::support::log::Chain;
 /// Interval for polling the leader's response.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long a withdrawal is retried while the database is unavailable.
+/// How long to retry withdrawing an unanswered command while the database is unavailable.
 const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Why the leader did not respond.
@@ -31,7 +31,7 @@ pub(super) enum NoAnswer {
     OutcomeUnknown(JournalError),
 }
 
-/// Sends an order. Without an answer, it is withdrawn so that it cannot take effect later.
+/// Sends an order to the leader. If no answer arrives, the order is withdrawn so that it cannot take effect later.
 pub(super) async fn send(
     journal: &Journal,
     by: &str,
@@ -48,7 +48,7 @@ pub(super) async fn send(
             () = tokio::time::sleep(COMMAND_TIMEOUT) => NoAnswer::Timeout,
             () = end.wait() => NoAnswer::Interrupted,
         },
-        // A connection can fail after the server has committed.
+        // The order may be queued despite the error, because a connection can fail after the server has committed.
         Err(error) if error.is_transient() => NoAnswer::Database(error),
         Err(error) => return Ok(Err(NoAnswer::Database(error))),
     };
@@ -58,7 +58,8 @@ pub(super) async fn send(
     })
 }
 
-/// Polls until a response arrives. Database errors are ignored, since the withdrawal reports a persistent one.
+/// Polls until a response arrives. Database errors are ignored here. If an error persists, `withdraw` reports it after
+/// the timeout.
 async fn poll(journal: &Journal, ticket: Ticket) -> Response {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -54,7 +54,7 @@ async fn resolve(journal: &Journal, name: &str) -> Result<String, Failure> {
     resolve_among(hosts.iter().map(String::as_str), name, "unknown host")
 }
 
-/// Resolves `name` among `hosts`. If nothing matches, the error message starts with `unknown`.
+/// Resolves `name` among `hosts`. If nothing matches, the `unknown` argument is the prefix of the error message.
 fn resolve_among<'h>(
     hosts: impl Iterator<Item = &'h str> + Clone,
     name: &str,
@@ -74,7 +74,7 @@ fn resolve_among<'h>(
     }
 }
 
-/// Checks the syntax of a time. It is evaluated later, by the database's clock.
+/// Checks the syntax of a time argument. The value is evaluated later, relative to the database's clock.
 fn time(text: &str) -> Result<String, String> {
     match parse_time(text, clock::utc(), Direction::Past) {
         Ok(_) => Ok(text.to_owned()),

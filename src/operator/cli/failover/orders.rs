@@ -15,7 +15,8 @@ use crate::operator::cli::log;
 use crate::operator::cli::maintenance::{operator, reason};
 use crate::support::text::{printable, sanitize};
 
-/// Maximum validity of an approval, in hours, so that a forgotten one cannot permit a fence days later.
+/// Maximum validity of an approval, in hours. The limit prevents a forgotten approval from permitting a fence days
+/// later.
 const APPROVAL_HOURS_MAX: u32 = 24;
 
 /// The options of a command whose reason is optional.
@@ -233,7 +234,8 @@ async fn awaiting_approval(journal: &Journal) -> Result<Vec<u64>, Failure> {
 fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), DaemonError> {
     move |settings, outcome| {
         if outcome.order.is_some() {
-            // The journal has the record. An unwritable log must not make a command that took effect look failed.
+            // Ignore logging errors, because the journal already records the command. A command that took effect must
+            // not appear to fail because the log is unwritable.
             let _ = log(settings, || {
                 for line in outcome.message.lines() {
                     tracing::warn!(user = operator(settings), "{}", sanitize(line));

@@ -40,7 +40,7 @@ impl Page {
         self.item(label, 12, text);
     }
 
-    /// Adds a label, and text that starts in column `indent` on every line.
+    /// Adds a label followed by wrapped text. Every line of the text starts in column `indent`.
     pub(super) fn item(&mut self, label: &str, indent: usize, text: &str) {
         let mut margin = pad_right(&sanitize(label), indent);
         let indent = columns(&margin);

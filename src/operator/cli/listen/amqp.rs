@@ -11,8 +11,8 @@ use crate::support::clock;
 use crate::transport::broker::{Broker, BrokerError, Link, Queue};
 use crate::transport::wire::{Via, envelope};
 
-/// Maximum number of messages that the broker queues for a slow listener. Beyond it the oldest is dropped, which is
-/// acceptable for a diagnostic tool.
+/// Maximum number of messages that the broker queues for a slow listener. When the queue is full, the broker drops the
+/// oldest message, which is acceptable for a diagnostic tool.
 const QUEUE_LENGTH_MAX: i32 = 10_000;
 
 /// Prints messages from the topic until the listener is done.

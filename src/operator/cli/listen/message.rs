@@ -27,7 +27,7 @@ pub(super) struct InspectedMessage {
     /// The message content. It is unauthenticated unless the verdict is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     says: Option<Claims>,
-    /// How the message was authenticated and whether it is live. Set only if the verdict is `ok`.
+    /// How the message was authenticated, and whether it counts as a live reading. Set only if the verdict is `ok`.
     #[serde(skip_serializing_if = "Option::is_none")]
     evidence: Option<Evidence>,
 }
@@ -70,7 +70,7 @@ impl InspectedMessage {
         Self::new(says, outcome.map(|received| received.evidence), from, now)
     }
 
-    /// Verifies a compact frame as the collector would. Its readings are listed even if it is not authentic.
+    /// Verifies a compact frame as the collector would. The frame's readings are listed even if authentication fails.
     pub(super) fn of_frame(
         datagram: &[u8],
         (verifier, via): (&Verifier, Via<'_>),

@@ -100,8 +100,8 @@ pub fn run(args: &ConfigArgs, listen: &ListenArgs) -> Result<(), DaemonError> {
     listener.conclude()
 }
 
-/// Builds a verifier that accepts what a collector with these settings would. It loads the collector's host keys,
-/// without which a host key MAC cannot be verified.
+/// Builds a verifier that accepts the same messages as a collector with these settings. The collector's host keys are
+/// loaded, because they are needed to verify a MAC made with a host key.
 fn verifier(settings: &Settings) -> Result<Verifier, DaemonError> {
     let mut policy = VerifierRules::default();
     if let Some(path) = &settings.collector.trust.host_keys_file {

@@ -13,7 +13,7 @@ const PAGE: usize = 10_000;
 /// Each host's samples: the time in Unix microseconds, and the value.
 pub(super) type Samples = HashMap<String, Vec<(i64, Option<f64>)>>;
 
-/// Reads the samples of the manifest's hosts from the time of its run.
+/// Reads the samples that the manifest's hosts produced during the simulation run.
 pub(super) async fn read(database: &Database, manifest: &Manifest) -> Result<Samples, StoreError> {
     let (first, last) = database.sample_range().await?;
     let (mut after, mut all) = (first - 1, Samples::new());
@@ -60,7 +60,8 @@ pub(super) fn difference(
     if samples.is_empty() && !may_begin_late {
         return Some("history has no sample".to_owned());
     }
-    // Any reading within an interval can become its sample, so two samples can be two intervals apart.
+    // The collector may store any one reading of each history interval, so consecutive samples can be up to two
+    // intervals apart.
     let interval = i64::try_from(interval.as_micros()).unwrap_or(i64::MAX);
     let gap_max = sent.gap_max.saturating_add(interval.saturating_mul(2));
     let start = (!may_begin_late).then_some(sent.first_at);
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_fleets_history_may_begin_late() {
+    fn history_may_start_late_in_a_large_fleet() {
         assert_eq!(check(&[(60, 0), (90, 0)], 1000), None);
         assert_eq!(check(&[], 1000), None);
         assert!(check(&[(0, 1), (90, 0)], 1000).is_some());

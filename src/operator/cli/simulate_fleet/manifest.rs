@@ -1,4 +1,5 @@
-//! Records the final state of the simulated hosts and compares a host's states with it.
+//! Records the final state of the simulated hosts in a manifest, and compares each host's state in the database with
+//! that manifest.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,8 +12,8 @@ use crate::model::{Place, StateRow, UnknownReason, UtcTime, meters};
 
 /// Tolerance between the time at which a storage loss was sent and the time recorded for it.
 const LOSS_TIME_TOLERANCE_SECONDS: f64 = 1.0;
-/// Maximum age of a host's last reading for the duplicate agent check. The current state drops the conflict after a
-/// minute.
+/// The check for duplicate agents is skipped if a host's last reading is older than this many seconds. The database
+/// stops reporting an identity conflict after a minute.
 const DOUBLE_SECONDS: f64 = 50.0;
 
 /// The expected database state, by host name.
@@ -21,7 +22,7 @@ pub(super) type Manifest = BTreeMap<String, HostState>;
 /// A host's last reported state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct HostState {
-    /// The epoch and sequence number of its last storage reading.
+    /// The epoch and sequence number of the host's last storage reading.
     pub(super) epoch: u64,
     pub(super) seq: u64,
     /// The value of `storage_connectivity`: 1 or 0.
@@ -32,7 +33,7 @@ pub(super) struct HostState {
     pub(super) instances: Option<u32>,
     /// Whether two agents use this host name, or `None` if that cannot be determined.
     pub(super) is_double: Option<bool>,
-    /// The timestamps of its storage readings. `None` in manifests of earlier releases.
+    /// The timestamps of the host's storage readings. `None` in manifests written by earlier releases.
     #[serde(default)]
     pub(super) sent: Option<SentTimes>,
 }
@@ -116,11 +117,12 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
     }
     let late = UtcTime::from_unix_micros(stored.since)
         .seconds_since(UtcTime::from_unix_micros(reported.since));
-    // A loss dated too early would make a client with a grace period act too soon.
+    // If a storage loss were recorded as earlier than it happened, a client would end its grace period too soon.
     if reported.storage == 0 && -late > LOSS_TIME_TOLERANCE_SECONDS {
         return Some(format!("storage loss recorded {:.1} s too early", -late));
     }
-    // Only a loss is checked: after a reporting gap, a healthy state may be dated later than it began.
+    // Check the timestamp only for a storage loss. After a gap in reporting, the recorded start of a healthy state may
+    // be later than the real start.
     (reported.storage == 0 && late > LOSS_TIME_TOLERANCE_SECONDS)
         .then(|| format!("storage loss recorded {late:.1} s late"))
 }

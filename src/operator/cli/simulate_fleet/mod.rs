@@ -27,7 +27,7 @@ use crate::transport::wire::Signing;
 const HOSTS_MAX: u32 = 100_000;
 /// Instance polling interval, as in the shipped pipeline. A longer `--interval` takes precedence.
 const INSTANCES_EVERY: Duration = Duration::from_secs(30);
-/// Minimum sleep. Hosts whose poll is due within it are sent without sleeping.
+/// Minimum sleep duration. If a host's poll is due sooner than this, the poll is sent immediately.
 const SLEEP_MIN: Duration = Duration::from_millis(2);
 /// Interval between progress updates on a terminal.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -35,8 +35,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const LOSS_EVERY: u32 = 3;
 /// Clock offset of a skewed host, in microseconds. It is within the default `clock_tolerance`.
 const SKEW_MICROS: i64 = 120_000_000;
-/// Time after which the collector must have detected a second agent. Until then, it may treat the first agent's
-/// readings as late arrivals.
+/// Time within which the collector must detect a second agent with the same host name. Until then, the collector may
+/// treat the first agent's readings as late arrivals.
 const DUPLICATE_DETECTION_TIME: Duration = Duration::from_millis(2500);
 
 /// The arguments of `compute-ha simulate-fleet`: the fleet's size and the faults to inject.
@@ -130,11 +130,12 @@ struct SimulatedHost {
     second_agent: Option<Emitter>,
     signing: Signing,
     reported: HostState,
-    /// Template of the host's health frame, used only while it has no fault.
+    /// Template for the frame that carries the host's health readings. Used only while the host has no fault.
     template: Option<FrameTemplate>,
 }
 
-/// Base of the hosts' source addresses. Each host has its own, because the collector queues fairly per address.
+/// Base of the hosts' source IP addresses. Each host has its own address, because the collector's fair queue
+/// distinguishes senders by address.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 64, 0, 0);
 /// Number of hosts per cluster.
 const CLUSTER_HOSTS: u32 = 40;
@@ -177,8 +178,8 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     })
 }
 
-/// Creates the hosts in sending order. As in a real fleet, this is not name order; otherwise a batch's rows would share
-/// a few database pages and the database would appear faster than it is.
+/// Creates the hosts in sending order. As in a real fleet, this order differs from the order of their names. In name
+/// order, the rows of a batch would share a few database pages, and the database would appear faster than it is.
 fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
     let epoch = clock::utc().unix_millis();
     let faults = fleet.faults().into_iter();
@@ -323,8 +324,8 @@ impl SimulatedHost {
         self.emit(interval, self.instances(fleet, self.now()))
     }
 
-    /// Emits one interval's polls, one batch per pollster as an agent does. Returns the expected database state if they
-    /// arrive.
+    /// Emits the polls of one interval, with one batch per pollster, as an agent does. Returns the state that the
+    /// database should hold if all these readings arrive.
     fn health(
         &mut self,
         fleet: &FleetArgs,

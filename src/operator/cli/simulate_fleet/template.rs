@@ -1,6 +1,6 @@
-//! Derives a healthy host's next frame from an earlier one, by encoding only the measurements again.
+//! Derives a healthy host's next frame from an earlier frame. Only the measurements are encoded again.
 //!
-//! Building every reading would cost the simulation half as much CPU as the collector under test.
+//! If the simulation built every reading from scratch, it would use half as much CPU as the collector under test.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,7 +10,7 @@ use crate::model::{UtcTime, Volume, meters};
 use crate::transport::publisher::queue::Batch;
 use crate::transport::wire::{self, Datagram, Frame, Signing};
 
-/// What a reading reports in each poll.
+/// The source of a reading's value in each poll.
 enum Reported {
     Constant(Volume),
     RoundTripTime,
@@ -19,7 +19,7 @@ enum Reported {
 
 pub(super) struct FrameTemplate {
     frame: Box<[u8]>,
-    /// Each reading, with its offset from the first in microseconds.
+    /// Each reading's value source, and its time offset from the first reading in microseconds.
     readings: Box<[(Reported, i64)]>,
 }
 
@@ -79,7 +79,7 @@ mod tests {
     use crate::model::{Metadata, Sample, Secret};
 
     #[test]
-    fn derived_frames_equal_those_of_the_agents_encoder() {
+    fn derived_frames_match_frames_encoded_by_the_agent() {
         let signing = Signing::new("openstack", Secret::new("secret"));
         let [agent, simulated] = [(); 2].map(|()| Emitter::new("node-1", 7, Metadata::new()));
         let encoded = |emitter: &Emitter, micros: i64| {

@@ -53,16 +53,17 @@ struct ProtectionCounts {
 /// One compute host.
 #[derive(Debug, Serialize, ToSchema)]
 struct HostCoverage<'a> {
-    /// The agent's name, or Nova's if it has no agent.
+    /// The host name that the agent reports, or the name in Nova if the host has no agent.
     host: &'a str,
     cluster: &'a str,
-    /// In `observe` mode, the row shows what `auto` would do.
+    /// The decider's mode for this host. In `observe` mode, the other fields show what `auto` mode would do.
     mode: &'a str,
-    /// For an instance without findings of its own: `protected`, `unverified`, `needs_approval` or `unprotected`.
+    /// The protection level of those instances on this host that have no findings of their own: `protected`,
+    /// `unverified`, `needs_approval` or `unprotected`.
     protection: &'a str,
     /// The host's findings, which apply to all its instances.
     findings: Vec<CoverageFinding<'a>>,
-    /// Its matching instances, the least protected first.
+    /// The host's instances that match the filters, with the least protected first.
     instances: Vec<InstanceCoverage<'a>>,
 }
 
@@ -72,17 +73,18 @@ struct InstanceCoverage<'a> {
     /// Instance UUID.
     id: &'a str,
     name: &'a str,
-    /// The worst effect of its own findings and its host's.
+    /// The protection level: the worst effect among the findings of the instance and of its host.
     protection: &'a str,
     findings: Vec<CoverageFinding<'a>>,
 }
 
-/// One gap or warning.
+/// A gap in failover protection, or a warning.
 #[derive(Debug, Serialize, ToSchema)]
 struct CoverageFinding<'a> {
     /// A stable code, such as `local_disk`.
     reason: &'a str,
-    /// The best protection level possible with this finding; `protected` marks a warning.
+    /// The best protection level that is possible with this finding. `protected` means that the finding is only a
+    /// warning.
     effect: &'a str,
     message: &'a str,
     /// How to fix it.

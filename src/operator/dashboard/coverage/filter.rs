@@ -19,7 +19,8 @@ pub(in crate::operator::dashboard) struct CoverageFilter {
     pub(super) reason: String,
 }
 
-/// A host that matches or has matching instances, together with those instances.
+/// A selected host and its matching instances. A host is selected if it matches the filter itself or has a matching
+/// instance.
 pub(super) type Match<'r> = (&'r HostRow, Vec<&'r InstanceRow>);
 
 impl CoverageFilter {

@@ -20,7 +20,7 @@ use crate::operator::dashboard::layout::{self, live_duration, natural_key, table
 use crate::status::i18n::tr;
 use crate::support::text::{printable, sanitize};
 
-/// Maximum number of rows in the host table and in the instance table. Filters give access to the rest.
+/// Maximum number of rows in the host table and in the instance table. The remaining rows can be found with filters.
 const LISTED_MAX: usize = 200;
 
 pub(super) fn page(
@@ -60,7 +60,7 @@ fn heading(cx: Context, summary: &Summary) -> String {
     share(cx, key, summary.instances)
 }
 
-/// A message with the number of protected instances and the total.
+/// Formats a message with the number of protected instances and the total number of instances.
 fn share(cx: Context, key: &str, counts: Counts) -> String {
     let total: usize = Protection::ALL.map(|it| counts.get(it)).iter().sum();
     tr!(cx.language, key, count = counts.protected, total = total)
@@ -229,7 +229,8 @@ fn instances(cx: Context, filter: &CoverageFilter, matches: &[Match<'_>]) -> Mar
     html! { @if !instances.is_empty() { (table(cx, &caption, &columns, &rows)) } }
 }
 
-/// A link to this page for one host. A host without an agent has no page of its own.
+/// Renders a link to the coverage page filtered by one host. It does not link to the host page, because a host without
+/// an agent has no such page.
 fn host_filter(host: &str) -> Markup {
     html! { a href=(format!("?name={}", url_encode(host))) translate="no" { (printable(host)) } }
 }

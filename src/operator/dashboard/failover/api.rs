@@ -1,6 +1,7 @@
 //! Implements the deciders' and incidents' routes under `/v1`.
 //!
-//! The stored records can change between releases, so the JSON has its own types. Times are by the database's clock.
+//! The stored records can change between releases, so the API defines separate types for its JSON. All times come from
+//! the database's clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -48,7 +49,7 @@ struct DeciderView<'a> {
     version: &'a str,
     seen_at: Time,
     is_leader: bool,
-    /// Null if its version is too new for this server.
+    /// Null if the decider's version is too new for this server to read its status.
     status: Option<DeciderStatusView<'a>>,
 }
 
@@ -58,18 +59,19 @@ struct DeciderStatusView<'a> {
     /// `observe`, `approve` or `auto`, for the clusters that `cluster_modes` does not list.
     mode: &'a str,
     cluster_modes: BTreeMap<String, String>,
-    /// Whether its stop file exists.
+    /// Whether the decider's stop file exists.
     is_stopped: bool,
     /// Inputs for which the decider has no data source.
     missing: Vec<String>,
-    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    /// The number of hosts that have lost their storage but are not fenced, because no witness host can reach that
+    /// storage either.
     hosts_in_shared_outage: usize,
     /// Conditions that would currently block a failover, with a description for each code. Only the leader reports
     /// them.
     blockers: BTreeMap<&'a str, &'a str>,
 }
 
-/// Open incidents and then closed ones, each newest first.
+/// A list of incidents. Open incidents come before closed ones, and each group is sorted newest first.
 #[derive(Debug, Serialize, ToSchema)]
 struct IncidentList<'a> {
     now: Time,
@@ -85,13 +87,14 @@ struct IncidentSummary<'a> {
     host: &'a str,
     /// Empty if the host has no cluster.
     cluster: &'a str,
-    /// `cancelled`, `recovered` or `abandoned` once closed; before that, `needs_operator` or the phase.
+    /// For a closed incident: `cancelled`, `recovered` or `abandoned`. For an open incident: `needs_operator` or the
+    /// phase.
     state: &'a str,
     /// `failed`, `fencing`, `fenced`, `evacuating`, `evacuated`, `recovering` or `releasing`.
     phase: &'a str,
     /// `failed_storage`, `failed_powered_off`, `failed_dead`, `hung` or `drill`.
     verdict: &'a str,
-    /// The first evidence of the failure.
+    /// The time of the first evidence of the failure.
     failed_at: Time,
     opened_at: Time,
     /// When the grace period is expected to end; null unless a leader is counting it down.
@@ -100,7 +103,7 @@ struct IncidentSummary<'a> {
     would_fence_at: Option<Time>,
     /// When the host was confirmed off.
     fenced_at: Option<Time>,
-    /// When the host was healthy again without a fence.
+    /// When the host became healthy again without having been fenced.
     returned_at: Option<Time>,
     closed_at: Option<Time>,
     /// How the incident ended; null while it is open.
@@ -126,7 +129,7 @@ struct ApprovalView<'a> {
 /// An issue that only an operator can resolve.
 #[derive(Debug, Serialize, ToSchema)]
 struct NeedView<'a> {
-    /// The name of its runbook, such as `approval` or `fence_failed`.
+    /// The issue's code, which is also the name of its runbook, such as `approval` or `fence_failed`.
     code: &'a str,
     message: &'a str,
 }
@@ -139,17 +142,19 @@ struct IncidentDetails<'a> {
     assessment: Option<AssessmentView<'a>>,
     /// Sorted by name.
     instances: &'a [AffectedInstance],
-    /// The number of instances left out of the list. A mass outage omits them until the evacuation is planned.
+    /// The number of instances omitted from the list. During a mass outage, instances are omitted until the evacuation
+    /// is planned.
     instances_omitted: usize,
     /// The journal's entries, oldest first.
     timeline: Vec<TimelineEntry<'a>>,
 }
 
-/// Why the host is or was fenced, or is not.
+/// The decider's reasons for fencing or not fencing the host.
 #[derive(Debug, Serialize, ToSchema)]
 struct AssessmentView<'a> {
     at: Time,
-    /// True for the leader's current view; false for the journal's record of the latest decision about the fence.
+    /// True if this is the leader's current assessment. False if it is the assessment that the journal recorded for the
+    /// latest fencing decision.
     is_live: bool,
     /// The mode of the host's cluster.
     mode: &'a str,
@@ -162,7 +167,7 @@ struct AssessmentView<'a> {
     missing: Vec<String>,
 }
 
-/// The wait before a failed host is fenced.
+/// The grace period: the delay before a failed host is fenced.
 #[derive(Debug, Serialize, ToSchema)]
 struct GraceView<'a> {
     seconds: u64,
@@ -180,7 +185,7 @@ struct GateView<'a> {
     is_open: bool,
     /// The measured values and thresholds behind the gate's state.
     detail: &'a str,
-    /// For a closed gate: `waiting`, `approval`, `operator` or `configuration`.
+    /// What would open the gate if it is closed: `waiting`, `approval`, `operator` or `configuration`.
     opened_by: Option<&'a str>,
     /// How to open the gate; empty if it is open.
     remedy: &'a str,

@@ -1,4 +1,4 @@
-//! Lists the command for each decision that an incident leaves to an operator.
+//! Lists the shell commands with which an operator can act on an incident.
 //!
 //! Pure: no I/O and no clock.
 
@@ -23,7 +23,7 @@ pub(super) struct OperatorCommand {
     pub(super) key: &'static str,
 }
 
-/// The commands that apply to an incident now. They are alternatives, not steps.
+/// Returns the commands that currently apply to an incident. They are alternatives, not a sequence of steps.
 pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
     use InstanceState::{Failed, NoCapacity, Refused, Unanswered};
     if incident.closed.is_some() {
@@ -48,7 +48,8 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
         let command = format!("compute-ha approve {id}");
         add("approve", "command-approve", command);
     }
-    // The other causes of this need, such as a missing device, make the decider refuse the command.
+    // Offer `confirm-identity` only for an unverified identity. The decider refuses the command if the identity problem
+    // has another cause, such as a missing device.
     if (incident.needs.iter()).any(|need| need.cause == Some(Cause::IdentityUnverified)) {
         let command = format!("compute-ha confirm-identity {host}");
         add("confirm_identity", "command-confirm-identity", command);
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn each_need_gets_the_commands_that_resolve_it() {
+    fn each_operator_need_lists_the_commands_that_resolve_it() {
         let confirm_off = "compute-ha confirm-off 7 --reason 'powered off by hand'";
         let unverified = [("identity", Some(Cause::IdentityUnverified))];
         assert_eq!(

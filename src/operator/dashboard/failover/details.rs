@@ -17,7 +17,8 @@ use crate::status::identity::ambiguous_words;
 /// Maximum number of closed incidents in a list. The newest are kept.
 const CLOSED_MAX: u16 = 200;
 
-/// How long an incident request waits for the fleet snapshot, its fallback source of instances.
+/// How long an incident request waits for the fleet snapshot. The snapshot supplies the host's instances if the decider
+/// has not listed them.
 const FLEET_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The states of an instance before its evacuation is planned.
@@ -30,13 +31,13 @@ pub(super) const REPORTED: &str = "reported";
 #[into_params(parameter_in = Query)]
 #[serde(default)]
 pub(in crate::operator::dashboard) struct IncidentQuery {
-    /// Also list the incidents closed since this time in UTC, or within this age, such as `30d`. Default: `7d`.
+    /// Also list the incidents closed since this time. Give a time in UTC or an age such as `30d`. Default: `7d`.
     pub(super) since: String,
     /// Only list incidents of this host.
     pub(super) host: String,
 }
 
-/// The open incidents, and then the closed ones.
+/// A list of incidents, with open incidents before closed ones.
 #[derive(Debug, Default)]
 pub(super) struct Listing {
     pub(super) incidents: Vec<Incident>,
@@ -49,8 +50,8 @@ pub(super) struct Listing {
 pub(super) struct Details {
     pub(super) failover: Arc<Failover>,
     pub(super) incident: Incident,
-    /// The current assessment while a fence is pending, or else the journalled assessment behind the latest fence
-    /// decision.
+    /// While a fence is pending, the leader's current assessment. Otherwise, the assessment that the journal recorded
+    /// for the latest fencing decision.
     pub(super) assessment: Option<(UtcTime, Assessment)>,
     pub(super) instances: Vec<AffectedInstance>,
     pub(super) instances_omitted: usize,
@@ -158,7 +159,7 @@ impl Details {
     }
 }
 
-/// The time of the latest entry that records a decision for or against the fence.
+/// Returns the time of the latest timeline entry that records a decision to fence or not to fence the host.
 fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
     let is = |entry: &Entry, kind: EventKind| entry.kind == kind.as_str();
     let enters = |entry: &Entry, phase: Phase| {
@@ -177,8 +178,8 @@ fn decided_at(timeline: &[Entry]) -> Option<UtcTime> {
     at
 }
 
-/// Returns the evacuation's instances, falling back to the preview's and then to those that the host's agent last
-/// reported.
+/// Returns the instances in the evacuation plan. If there is no plan yet, returns the instances in the leader's
+/// preview. If the preview has none either, returns the instances that the host's agent last reported.
 async fn instances(
     cache: &SnapshotCache,
     incident: &Incident,

@@ -1,6 +1,6 @@
 //! Renders an incident's page: its progress, pending decisions, instances, gates and timeline.
 //!
-//! The decider's own messages are in English and can quote tenants' names, so they are shown as plain text.
+//! The decider's messages are not translated and can contain names chosen by tenants, so they are shown as plain text.
 //!
 //! Pure: no I/O and no clock.
 
@@ -21,11 +21,11 @@ use crate::support::text::{printable, sanitize};
 /// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;
 
-/// Maximum number of entries shown from each end of a timeline, which grows as long as a fence is retried. The API
-/// returns all of them.
+/// Maximum number of entries shown from the start of a timeline, and likewise from its end. A timeline keeps growing
+/// while a fence is being retried. The API returns all entries.
 const ENTRIES_MAX: usize = 500;
 
-/// The lengths of a UUID, and of the part of it that the timeline shows.
+/// The length of a full UUID, and the length of the abbreviated form that the timeline shows.
 const UUID_LENGTH: usize = 36;
 const SHORT_UUID_LENGTH: usize = 8;
 
@@ -90,7 +90,8 @@ fn facts(cx: Context, details: &Details) -> Markup {
     }
 }
 
-/// Selects the message key for an incident's start. A drill starts without a failure.
+/// Selects the message key that describes how an incident started. A drill has its own key, because it starts without a
+/// failure.
 fn start_key(incident: &Incident, failure: &'static str, drill: &'static str) -> &'static str {
     if incident.drill.is_some() {
         drill

@@ -1,4 +1,4 @@
-//! Shows the decider's work: its status and its incidents.
+//! Shows the decider's status and incidents.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -19,7 +19,8 @@ use crate::support::text::{age, printable, sanitize};
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
 
-/// The decider's status and the open incidents, of one host or of all, each with its symptoms among `problems`.
+/// Renders the decider's status and the open incidents, either for `host` or for all hosts. Each incident lists the
+/// entries of `problems` that are its symptoms.
 pub(in crate::operator::dashboard) fn overview(
     cx: Context,
     failover: &FailoverResult,
@@ -76,7 +77,7 @@ pub(in crate::operator::dashboard) fn incident_of<'a>(
     open_incidents(failover).iter().find(|it| it.host == host)
 }
 
-/// Renders badges for a host's state and, as a link, for its open incident.
+/// Renders a badge for the host's state. If the host has an open incident, adds a badge that links to the incident.
 pub(in crate::operator::dashboard) fn host_badges(
     cx: Context,
     failover: &FailoverResult,
@@ -201,7 +202,7 @@ pub(super) fn badge(cx: Context, incident: &Incident) -> Markup {
     html! { span .badge.(class) { (label(cx, "phase", incident.state())) } }
 }
 
-/// The time from the failure to a later moment, to the second for the first hour.
+/// Formats the time from the host's failure to `at`. Durations under an hour are shown to the second.
 pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
     let seconds = at.seconds_since(incident.failed_at).max(0.0).round();
     match seconds {
@@ -211,7 +212,7 @@ pub(super) fn elapsed(incident: &Incident, at: UtcTime) -> String {
     }
 }
 
-/// Returns the end of the grace period, or `None` if it is not running.
+/// Returns the end of the grace period, or `None` if no grace period is in progress.
 pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
     let remaining = preview.assessment.grace.as_ref()?.remaining_seconds;
     let micros = i64::try_from(remaining).ok()?.checked_mul(1_000_000)?;
@@ -260,7 +261,8 @@ fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup
     }
 }
 
-/// Selects the countdown's message key. It announces a fence only if every closed gate opens by waiting.
+/// Selects the message key for the countdown. The message announces a fence only if every closed gate will open by
+/// itself over time.
 fn countdown_key(assessment: &Assessment) -> &'static str {
     let mut openers = assessment.closed_gates().map(|gate| gate.opened_by);
     match assessment.mode {

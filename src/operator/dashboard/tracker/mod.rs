@@ -1,4 +1,4 @@
-//! Keeps a summary of the fleet up to date by reading only the hosts that have changed or are due.
+//! Keeps a summary of the fleet up to date by reading only the hosts that have changed or are due for a refresh.
 //!
 //! | step | when | finds |
 //! |---|---|---|
@@ -17,21 +17,26 @@ use crate::model::CollectorRow;
 use crate::status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
 use crate::support::clock;
 
-/// Hosts per read transaction, which then takes about 50 ms and does not hold up SQLite's checkpoints.
+/// Number of hosts read per transaction. A transaction of this size takes about 50 ms, so it does not delay SQLite's
+/// checkpoints.
 pub(super) const CHUNK_HOSTS: usize = 64;
 
-/// The pause between reads of the roster (the list of agents) grows with the fleet, which keeps their cost at about 2%
-/// of a core.
+/// Pause between reads of the roster (the list of agents), per host in the fleet. Scaling the pause with the fleet
+/// keeps the cost of these reads at about 2% of a core.
 const ROSTER_PAUSE_PER_HOST: Duration = Duration::from_millis(5);
-/// The roster pause for up to 200 hosts: the shortest interval at which agents usually report.
+/// Minimum pause between roster reads, used for up to 200 hosts. It equals the shortest interval at which agents
+/// usually report.
 const ROSTER_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// The roster pause for 2,000 hosts or more. It bounds the staleness of the last-seen times on a page.
+/// Maximum pause between roster reads, used for 2,000 hosts or more. It limits how stale the last-seen times on a page
+/// can be.
 const ROSTER_PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// How long changes that are not urgent are collected before the status is rebuilt, which takes 20 µs per host.
+/// Delay, per host in the fleet, before non-urgent changes trigger a rebuild of the status. Changes are batched because
+/// a rebuild takes 20 µs per host.
 const REBUILD_PAUSE_PER_HOST: Duration = Duration::from_micros(500);
 
-/// The status of the fleet without its healthy instances, and what is needed to read those.
+/// The status of the fleet, excluding healthy instances, together with the data needed to read those instances on
+/// demand.
 #[derive(Debug)]
 pub(super) struct Overview {
     pub(super) status: FleetStatus,
@@ -60,8 +65,8 @@ struct Times {
 }
 
 impl Tracker {
-    /// Reads the hosts that have changed or are due at `now`. Returns a new overview, or `None` if the previous one is
-    /// still valid.
+    /// Reads the hosts that have changed or are due for a refresh at `now`. Returns a new overview, or `None` if the
+    /// previous overview is still valid.
     pub(super) async fn step(
         &mut self,
         database: &Database,
@@ -122,7 +127,8 @@ impl Tracker {
         let (pause, since_roster) = (now - times.stepped_at, now - times.listed_at);
         let mut wanted = self.schedule.waiting(Priority::Urgent, pause);
         let is_urgent = !wanted.is_empty();
-        // An urgent change does not wait for the roster, unless that is long overdue.
+        // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
+        // long overdue.
         let is_roster_due = since_roster >= roster_pause * if is_urgent { 2 } else { 1 };
         if is_roster_due {
             times.listed_at = now;
@@ -143,7 +149,8 @@ impl Tracker {
     fn apply(&mut self, roster: Roster) {
         let mut changed = roster.expired;
         let mut unlisted: BTreeSet<&str> = self.schedule.hosts().collect();
-        // The states of a silent collector's hosts are unknown.
+        // When a collector falls silent, the states of its hosts become unknown. Read those hosts again whenever their
+        // collector falls silent or recovers.
         let silent = silent_among(&roster.collectors);
         let toggled = &silent ^ &self.silent_collectors;
         self.silent_collectors = silent;

@@ -1,6 +1,6 @@
-//! Chooses which hosts to read next, within a budget of database rows for each reason to read.
+//! Chooses which hosts to read next. Each priority has its own budget, measured in database rows.
 //!
-//! A row takes about 20 µs of CPU time. Within each reason, the host that was read longest ago comes first.
+//! Reading a row takes about 20 µs of CPU time. Within each priority, the least recently read host comes first.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,14 +14,14 @@ pub(super) const REFRESH_PERIOD_MAX: Duration = Duration::from_secs(300);
 /// The rolling refresh reads at least this many rows per second, so a small fleet is read in full every second.
 const REFRESH_ROWS_PER_SECOND: f64 = 1000.0;
 
-/// The additional budget for hosts in an abnormal condition.
+/// Additional refresh budget, in rows per second, for hosts in an abnormal condition.
 const UNSETTLED_ROWS_PER_SECOND: f64 = 500.0;
 
-/// The budget for urgent changes per second of pause between polls: at most 70% of a core.
+/// Budget for urgent changes, in rows per second of pause between polls. It limits their cost to 70% of a core.
 const URGENT_ROWS_PER_SECOND: f64 = 120_000.0;
 
-/// The budget for each other priority: at most 30% of a core, so that a starting fleet leaves the CPU to the collector
-/// and urgent changes are delayed little.
+/// Budget for each non-urgent priority, in rows per second of pause between polls. It limits the cost to 30% of a core.
+/// This leaves CPU time for the collector while a fleet is starting, and keeps the delay of urgent changes short.
 const OTHER_ROWS_PER_SECOND: f64 = 20_000.0;
 
 /// The row count assumed for a host that was never read.
@@ -81,7 +81,7 @@ impl Schedule {
         self.hosts.keys().map(String::as_str)
     }
 
-    /// Returns the waiting hosts of this priority that fit the budget accrued during `pause`.
+    /// Returns the hosts that are waiting with this priority, limited to the row budget that accrued during `pause`.
     pub(super) fn waiting(&mut self, priority: Priority, pause: Duration) -> BTreeSet<String> {
         let (budget, rate) = match priority {
             Priority::Urgent => (&mut self.urgent, URGENT_ROWS_PER_SECOND),
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn refresh_covers_small_fleets_each_second_and_large_ones_each_period() {
+    fn refresh_reads_small_fleets_every_second_and_large_fleets_within_max_period() {
         assert_eq!(fleet(50, 20).due(iter::empty(), SECOND).len(), 50);
         let (mut schedule, mut read) = (fleet(10_000, 60), BTreeSet::new());
         for _ in 0..REFRESH_PERIOD_MAX.as_secs() / 5 {
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backlog_delays_no_urgent_host_and_starves_none() {
+    fn backlog_does_not_delay_urgent_hosts_or_starve_other_hosts() {
         let (mut schedule, mut read) = (fleet(1000, 100), BTreeSet::new());
         let all = Vec::from_iter(schedule.hosts().map(str::to_owned));
         schedule.request(["00999".to_owned()], Priority::Urgent);

@@ -1,6 +1,7 @@
 //! Compares the tracker's status with a full read, on SQLite with a virtual clock.
 //!
-//! The rolling refresh would read these small fleets every second and hide missed changes, so it never becomes due.
+//! The rolling refresh would read these small fleets every second, which would hide changes that the tracker missed.
+//! The tests therefore never let the refresh become due.
 
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
@@ -97,7 +98,7 @@ impl Fixture {
         self.database.store(&[reading]).await.unwrap();
     }
 
-    /// Polls once, and returns the problems after checking the whole status.
+    /// Polls once, asserts that the tracker's status equals a full read, and returns the problems.
     async fn step(&mut self) -> Vec<(ProblemKind, String)> {
         let now = clock::now();
         if let Some(times) = &mut self.tracker.times {
@@ -139,7 +140,7 @@ async fn only_changed_hosts_are_read_and_the_status_equals_a_full_read() {
         [(ProblemKind::StorageLost, "b".into())]
     );
 
-    // Reading this row would fail.
+    // Corrupt a row of the unchanged host `a`, so that the next step fails if it reads that host.
     let damage = "UPDATE ha_state SET metadata = '?' WHERE observer = 'a'";
     fixture.run(damage).await;
     fixture.report("b", "storage_connectivity", "b", 1.0).await;

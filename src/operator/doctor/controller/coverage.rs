@@ -1,5 +1,5 @@
-//! Reports the permission problems and gaps in the leader's latest coverage report. Only the leader has credentials to
-//! test them.
+//! Reports the permission problems and protection gaps from the leading decider's latest coverage report. The report is
+//! used because only the leader has the credentials to run these checks.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,7 +11,7 @@ use crate::failover::core::coverage::{HostRow, Latest, Protection, Reason, Summa
 use crate::model::UtcTime;
 use crate::operator::doctor::Finding;
 
-/// Gaps that an operator has chosen, or that other findings report.
+/// Protection gaps that cause no warning here, because an operator chose them or another finding already reports them.
 const EXPECTED: [Reason; 4] = [
     Reason::OptedOut,
     Reason::ApproveMode,
@@ -37,7 +37,7 @@ pub(super) fn findings(
         (None, Some(summary)) => {
             let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
             let mut findings = vec![rights(summary, &age, may_act), gaps(summary, hosts, &age)];
-            // Cloud-wide blockers are permission problems, which have their own finding.
+            // Skip the cloud-wide blockers. They are permission problems, which `rights` reports in a separate finding.
             let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
             findings.extend(
                 of_hosts.map(|it| FailoverCheck::Blockers.about().fail(it.message, it.remedy)),

@@ -12,10 +12,11 @@ use crate::support::clock;
 use crate::support::log::Chain;
 use crate::support::text::{age, counted};
 
-/// Warning threshold for the five short status queries. A slower database delays every batch.
+/// Warning threshold for the total duration of the five short status queries. A slower database delays every batch that
+/// the collector writes.
 const SLOW: Duration = Duration::from_millis(250);
-/// Fractions of free sample IDs below which the check warns and fails. The warning threshold matches the alert in
-/// docs/alerts.yml.
+/// The check warns if the fraction of free sample IDs falls below the first value, and fails below the second. The
+/// warning threshold matches the alert in docs/alerts.yml.
 const FREE_IDS_WARN: f64 = 0.2;
 const FREE_IDS_FAIL: f64 = 0.01;
 

@@ -48,7 +48,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         .block_on(read(controller, settings.may_act()))
     {
         Ok(stored) => stored,
-        // The database and schema checks report the cause.
+        // Report nothing here, because the database and schema checks report the cause.
         Err(JournalError::NotMigrated | JournalError::Store(_)) if !is_configured => {
             return Vec::new();
         }
@@ -118,8 +118,8 @@ async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalE
     stored
 }
 
-/// Asks the leader to test the cloud and its permissions now. Returns whether it did; the request fails on a read-only
-/// database.
+/// Asks the leader to check the cloud and its own permissions now. Returns whether the leader produced a new report.
+/// The request fails on a read-only database.
 async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
     let has_leader = journal.deciders().await?.iter().any(|it| it.is_leader);
     if !has_leader {
@@ -141,7 +141,8 @@ async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
     Ok(false)
 }
 
-/// Reports the leader's cloud-wide blockers, which a stale coverage report does not show.
+/// Reports the cloud-wide conditions that block a failover according to the leader. A stale coverage report would not
+/// show them.
 fn blockers(deciders: &[RunningDecider]) -> impl Iterator<Item = Finding> {
     let leader = deciders.iter().filter(|it| it.is_leader);
     let blockers = leader.flat_map(|it| &it.status).flat_map(|it| &it.blockers);
@@ -181,7 +182,7 @@ fn lease(deciders: &[RunningDecider], may_act: bool) -> Finding {
     }
 }
 
-/// Reports stop files. Each decider has its own and publishes whether it exists.
+/// Reports stop files. Each decider has its own stop file and publishes whether that file exists.
 fn stop_file(deciders: &[RunningDecider], local: &Path, may_act: bool) -> Option<Finding> {
     let stopped = deciders.iter().filter(|decider| {
         decider
@@ -247,7 +248,7 @@ fn incidents(open: &[Incident], is_running: bool) -> Finding {
     let advice = "run `compute-ha incidents`, which shows what to do";
     let finding = match is_running {
         true => about.fail(found, advice),
-        // The incidents may be left over from a decider that was removed.
+        // Only warn, because the incidents may be left over from a decider that has been removed.
         false => about.warn(found, advice),
     };
     finding.of_hosts(&hosts)

@@ -1,4 +1,4 @@
-//! Lists the checks of failover.
+//! Lists the diagnostic checks that concern failover.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,7 +7,7 @@ use crate::model::closed_list;
 use crate::operator::doctor::{About, Check};
 
 closed_list! {
-    /// A check of the decider or of what it depends on, with the subject of its findings.
+    /// A check of the decider or its dependencies. Each variant's string is the `subject` of its findings.
     pub(super) FailoverCheck {
         Decider = "decider";
         Blockers = "failover";
@@ -23,7 +23,8 @@ closed_list! {
 }
 
 impl FailoverCheck {
-    /// Starts a finding. Released reports list these under the check `host`, and scripts select them by subject.
+    /// Starts a finding. For compatibility with released versions, the finding belongs to the check `host`. Scripts
+    /// identify it by its subject.
     pub(super) fn about(self) -> About<'static> {
         Check::Host.about(self.as_str())
     }

@@ -13,7 +13,7 @@ use crate::support::text::counted;
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
-/// Checks run hourly, so a result of this age means that two were missed.
+/// Age at which a check result is considered stale. Checks run hourly, so this age means that two checks were missed.
 const STALE_SECONDS: f64 = 3.0 * 3600.0;
 
 pub(super) fn findings(
@@ -21,7 +21,7 @@ pub(super) fn findings(
     has_devices: bool,
     now: UtcTime,
 ) -> Vec<Finding> {
-    // Records outlive their hosts and entries, so old results are left out.
+    // Ignore old results, because a record remains after its host or its entry in the fence devices file is removed.
     let is_current = |at: UtcTime| now.seconds_since(at) < STALE_SECONDS;
     let current = records
         .iter()
@@ -50,8 +50,8 @@ pub(super) fn findings(
     findings
 }
 
-/// Reports a host's device problems: as a failure if the host cannot be fenced or a device controls another machine,
-/// otherwise as a warning.
+/// Reports the problems of a host's fence devices. A problem is a failure if the host cannot be fenced or if a device
+/// controls another machine. Any other problem is a warning.
 fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
     let has_fallback = record
         .verified
@@ -76,7 +76,7 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
 fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
     let about = Check::Identity.about("fence devices");
     let unverified = checked.iter().filter(|(_, record)| {
-        // The list ends with the host's system UUID; only level IDs contain `#`.
+        // `checked` lists the fence level IDs, followed by the host's system UUID. Only the level IDs contain `#`.
         let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
         levels.any(|level| !record.verified.contains_key(level))
     });

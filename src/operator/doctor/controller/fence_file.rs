@@ -1,4 +1,4 @@
-//! Checks the fence devices file against the installed agents and the known hosts. It contacts no device.
+//! Checks the fence devices file against the installed fence agents and the known hosts, without contacting any device.
 
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
@@ -70,7 +70,8 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     }
 }
 
-/// Finds files in the packaged decider's directory that root can read but the decider cannot.
+/// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
+/// decider's group, as in a package installation.
 fn access(directory: &Path, stop_file: &Path) -> Option<Finding> {
     let user = User::from_name(DECIDER).ok()??;
     let (uid, gid) = (user.uid.as_raw(), user.gid.as_raw());
@@ -117,7 +118,7 @@ async fn fleet(controller: &Controller) -> Option<FleetStatus> {
     status.ok()
 }
 
-/// Finds compute nodes without an entry, and entries without a host.
+/// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
 fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
     let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
     let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();

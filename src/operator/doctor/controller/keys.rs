@@ -38,7 +38,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         "contains {count} and is readable only by its owner"
     )));
     if let Some((newest, older @ [_, ..])) = masters.split_last() {
-        // The database check reports an unreadable database.
+        // If the database cannot be read, skip this part. The database check reports the error.
         if let Some(users) = controller.runtime.block_on(users(controller)) {
             let older = older.iter();
             let older =

@@ -1,6 +1,6 @@
 //! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
 //!
-//! It is read-only and safe to run beside a collector.
+//! The command is read-only and safe to run while a collector is running.
 
 mod broker;
 mod collector;

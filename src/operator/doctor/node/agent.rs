@@ -18,7 +18,7 @@ use crate::agent::self_fencing;
 use crate::model::FailReason;
 use crate::operator::doctor::{Check, Finding, ready};
 
-/// Receive buffer space that the kernel charges for one small packet.
+/// Number of receive buffer bytes that the kernel accounts for one small packet.
 const REPLY_BYTES: usize = 768;
 
 /// Runs the agent checks.
@@ -39,7 +39,8 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     findings
 }
 
-/// Returns one finding per problem in the agent's `/readyz`, or else one on whether the agent is running.
+/// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
+/// that reports whether the agent is running.
 fn readiness(node: &Node) -> Vec<Finding> {
     let about = Check::Agent.itself();
     let listens = node.settings().agent.http_listen;
@@ -125,7 +126,8 @@ fn kind_for(user: &AgentUser) -> Option<SocketKind> {
     user.has(NET_RAW).then_some(SocketKind::Raw)
 }
 
-/// Checks that the receive buffer can hold all replies of one poll, even if none is read meanwhile.
+/// Checks that the receive buffer can hold all replies of one poll, even if the agent reads none of them during the
+/// poll.
 fn buffer(node: &Node, addresses: usize) -> Option<Finding> {
     let replies = addresses * usize::from(node.settings().compute.ping_count);
     let about = Check::Buffer.itself();

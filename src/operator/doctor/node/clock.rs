@@ -1,6 +1,7 @@
 //! Checks NTP synchronization and the clock offset between this node and a collector.
 //!
-//! Ordering does not depend on clocks, but readings that are minutes off do not update the current state.
+//! The order of readings does not depend on clocks. However, a reading whose timestamp is off by minutes does not
+//! update the current state.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};

@@ -14,8 +14,8 @@ use crate::config::Quorum;
 use crate::model::{FailReason, GatewayStatus};
 use crate::operator::doctor::{About, Check, Finding};
 
-/// Maximum number of polls attempted while this process's timers fire too late for a verdict. That can happen on a busy
-/// machine, where an agent would just poll again a second later.
+/// Maximum number of poll attempts. A poll is repeated if this process's timers fired too late to give a reliable
+/// verdict. That can happen on a busy machine, where an agent would just poll again a second later.
 const ROUNDS_MAX: usize = 3;
 
 /// Runs the gateway, route and storage checks.

@@ -1,6 +1,6 @@
 //! Checks that the agent's user can connect to libvirt and list instances, if the pipeline needs libvirt.
 //!
-//! The instances' disks also show which storage probes are missing.
+//! The check also inspects the instances' disks to find shared storage that has no probe.
 
 use super::{Node, probes, suggestions};
 use crate::agent::pollsters::libvirt::access::AccessProblem;
@@ -18,7 +18,8 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         return Vec::new();
     }
     let about = Check::Libvirt.about(node.settings().libvirt.uri());
-    // Root bypasses polkit and file modes, so its success says nothing about the agent.
+    // Connect as the agent's user. Root bypasses polkit and file modes, so a connection as root would not prove that
+    // the agent can connect.
     let user = node.user.as_ref().ok();
     let as_agent =
         user.and_then(|user| user.run_as(|| connect(node, about, &user.to_string())).ok());
@@ -45,7 +46,7 @@ fn connect(node: &Node, about: About<'_>, user: &str) -> Vec<Finding> {
     }]
 }
 
-/// Reads the instances' disks, and reports the shared storage among them that has no probe.
+/// Reads the instances' disks, and reports any shared storage that they use and that has no probe.
 fn suggest_probes(
     node: &Node,
     link: &mut LibvirtLink,

@@ -1,6 +1,6 @@
 //! Implements `ceilometer-polling-ha --check`, the diagnostics for a compute node.
 //!
-//! The checks reuse the agent's code and write nothing, so they can run beside a live agent.
+//! The checks reuse the agent's code and write nothing, so they are safe to run while the agent is running.
 
 mod agent;
 mod clock;
@@ -79,13 +79,14 @@ impl Node {
         &self.configuration.settings
     }
 
-    /// Returns the agent's user or, if it is unknown, the finding for a check that depends on it.
+    /// Returns the agent's user. If the user is unknown, returns a "could not be checked" finding for `about`.
     fn user(&self, about: About<'_>) -> Result<&AgentUser, Finding> {
         let user = self.user.as_ref();
         user.map_err(|why| about.unseen(why, "run the check as root"))
     }
 
-    /// Returns the pipeline source with the shortest interval that runs one of these pollsters.
+    /// Returns the pipeline source that runs one of these pollsters. If several do, returns the source with the
+    /// shortest interval.
     fn source_of(&self, pollsters: &[&str]) -> Option<&Source> {
         wanted(&self.configuration)
             .filter(|(_, pollster)| pollsters.contains(&pollster.name()))

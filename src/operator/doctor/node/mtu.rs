@@ -112,8 +112,8 @@ fn finding(target: &Target, largest: Option<u32>) -> Finding {
     }
 }
 
-/// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, since permission to
-/// ping is already confirmed.
+/// Returns the targets that answer pings of `packet_bytes`. A send failure counts as no answer, because the earlier
+/// small pings have already shown that this process may ping.
 fn passing(targets: &[Target], packet_bytes: u32) -> BTreeSet<IpAddr> {
     let answers = answers(Some(packet_bytes), pings::PLAN, probe_targets(targets), &[]);
     let results = targets.iter().zip(answers);

@@ -8,8 +8,8 @@ use crate::agent::pollsters::ping::prober::{self, ProbeResults};
 use crate::agent::pollsters::ping::round::{Plan, ProbeTally, ProbeTarget};
 use crate::model::FailReason;
 
-/// Five pings, so that a host with 50% loss is rarely taken for unreachable. Probing ends at the first reply, which is
-/// usually immediate.
+/// Sends up to five pings, so that a host with 50% loss is rarely mistaken for an unreachable host. Probing ends at the
+/// first reply, which is usually immediate.
 pub(super) const PLAN: Plan = Plan {
     count: 5,
     spacing: Duration::from_millis(20),

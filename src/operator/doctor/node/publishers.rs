@@ -24,9 +24,11 @@ use crate::transport::wire::msgpack;
 /// How long to wait for an ICMP error if the destination does not answer pings. The kernel sends three neighbour
 /// requests, one second apart.
 const ICMP_ERROR_TIMEOUT: Duration = Duration::from_millis(3500);
-/// How long to wait for an ICMP error once the destination has answered a ping sent after the datagram.
+/// How long to wait for an ICMP error if the destination answers pings. The ping is sent after the test datagram, so
+/// any error should arrive soon.
 const ICMP_ERROR_TIMEOUT_AFTER_PING: Duration = Duration::from_millis(200);
-/// Maximum depth when resolving an interface to its lower devices, as for a VLAN on a bridge on a VLAN on a bond.
+/// Maximum recursion depth when resolving an interface to its underlying devices. Interfaces can be deeply stacked,
+/// such as a VLAN on a bridge on a VLAN on a bond.
 const DEVICE_DEPTH_MAX: usize = 8;
 /// Runs the publisher, broker and path redundancy checks.
 pub(super) fn check(node: &Node) -> Vec<Finding> {
@@ -160,7 +162,8 @@ fn send_test_datagram(to: SocketAddr, path: LocalPath) -> io::Result<Result<bool
     Ok(answers)
 }
 
-/// Waits for an ICMP error. A collector never replies, so a timeout is a success, as is any reply.
+/// Waits for an ICMP error. A collector never replies, so a timeout counts as success. Any reply also counts as
+/// success.
 fn await_icmp_error(socket: &UdpSocket, until: Instant) -> io::Result<()> {
     let left = until.saturating_duration_since(clock::now());
     socket.set_read_timeout(Some(left.max(Duration::from_millis(1))))?;

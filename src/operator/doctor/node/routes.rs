@@ -20,9 +20,9 @@ pub(super) struct PublisherRoute {
     pub(super) interfaces: BTreeSet<String>,
 }
 
-/// Checks whether one link failure would stop all publishers. `storage` holds the interfaces to the storage gateways,
-/// and `physical_devices` the devices below each interface, such as a VLAN. Returns `None` if no publisher has a route,
-/// which the publisher check reports.
+/// Checks whether one link failure would stop all publishers. `storage` holds the interfaces that lead to the storage
+/// gateways. `physical_devices` maps each interface, such as a VLAN, to its underlying devices. Returns `None` if no
+/// publisher has a route, because the publisher check reports that case.
 pub(super) fn check_redundancy(
     routes: &[PublisherRoute],
     storage: &BTreeSet<String>,
@@ -75,7 +75,7 @@ pub(super) fn check_redundancy(
     Some(about.warn(found, advice))
 }
 
-/// Returns the physical device, if all these interfaces depend on a single one.
+/// If all these interfaces depend on a single physical device, returns that device.
 fn shared_device<'c>(
     interfaces: &[&str],
     physical_devices: &'c BTreeMap<String, BTreeSet<String>>,

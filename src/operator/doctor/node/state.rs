@@ -136,7 +136,7 @@ fn network(about: About<'_>, directory: &Path) -> Option<Finding> {
     ))
 }
 
-/// Checks the disk spool of each queueing RabbitMQ publisher.
+/// Checks the disk spool of each RabbitMQ publisher that has the `queue` delivery policy.
 fn spools(node: &Node) -> Vec<Finding> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
     let publishers = node.publishers().into_iter().filter(|_| capacity > 0);

@@ -1,4 +1,4 @@
-//! Suggests a probe for each shared storage that instances use and that no service or path probe covers.
+//! Suggests probes for shared storage that instances use but that no service or path probe covers.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
 use crate::operator::doctor::{Check, Finding};
 
-/// Disks that were not traced to any storage, so that nothing can be suggested.
+/// Placeholders for disks whose backing storage could not be identified. No probe can be suggested for them.
 const UNTRACED: [&str; 3] = ["unknown:file", "unknown:block", "unknown:truncated"];
 
-/// Returns a warning for each shared storage without a probe. `disks` maps each entry of the instances' `disks` to the
-/// `HOST[:PORT]` of its servers according to libvirt. `on_paths` holds the entries for the storage behind
-/// `storage_paths`.
+/// Returns a warning for each shared storage backend that has no probe. `disks` maps each storage identifier from the
+/// instances' `disks` to the `HOST[:PORT]` of its servers, as reported by libvirt. `on_paths` lists the storage
+/// identifiers that `storage_paths` already covers.
 pub(super) fn suggest(
     disks: &BTreeMap<String, BTreeSet<String>>,
     configured: &[String],
@@ -40,7 +40,7 @@ fn advice(disk: &str, servers: &BTreeSet<String>, configured: &[String]) -> Opti
         _ => return None,
     };
     let is_address = |host: &str| address(host).is_some();
-    // A name and an address may be the same NFS server.
+    // A host name and an IP address may refer to the same NFS server.
     let may_be_same = |host: &str| {
         host.eq_ignore_ascii_case(fallback) || is_address(host) != is_address(fallback)
     };

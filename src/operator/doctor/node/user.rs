@@ -86,7 +86,8 @@ impl AgentUser {
         if Uid::effective().as_raw() == self.uid {
             return Ok(task());
         }
-        // These calls affect only the new thread and those it starts; the other checks keep their privileges.
+        // These calls affect only the new thread and any threads that it starts. The other checks keep their
+        // privileges.
         let switched = || {
             let (uid, gid) = (thread::Uid::from_raw(self.uid), Gid::from_raw(self.gid));
             let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
