@@ -9,13 +9,15 @@ use serde_json::{Value, json};
 use crate::config::CredentialSettings;
 use crate::model::{Secret, UtcTime};
 
-/// The share of a token's lifetime after which it is renewed. The rest covers the work that Nova does with it.
+/// The fraction of a token's lifetime after which the token is renewed. The remaining time lets Nova finish the
+/// operations that use the token.
 const RENEW_AFTER: f64 = 0.75;
 
-/// The lifetime assumed for a token without readable times. A 401 renews it in any case.
+/// The lifetime assumed for a token whose timestamps cannot be parsed. If the token expires sooner, a 401 response
+/// triggers a renewal.
 const ASSUMED_LIFETIME_SECONDS: f64 = 600.0;
 
-/// How to log in.
+/// The credentials for a Keystone login.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Credentials {
     Password {
@@ -27,7 +29,7 @@ pub(crate) enum Credentials {
         id: String,
         secret: Secret,
     },
-    /// An application credential by its name, which is unique per user.
+    /// An application credential identified by its name, which is unique per user.
     NamedApplication {
         name: String,
         user: Reference,
@@ -35,14 +37,14 @@ pub(crate) enum Credentials {
     },
 }
 
-/// A user or project.
+/// Identifies a user or project by ID or by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reference {
     Id(String),
     Name { name: String, domain: Named },
 }
 
-/// A domain.
+/// Identifies a domain by ID or by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Named {
     Id(String),

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Maximum number of endpoints listed in an error.
 const LISTED_MAX: usize = 12;
 
-/// Which endpoint to use.
+/// The criteria that select a service endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     /// The service type, such as `compute`.
@@ -20,7 +20,7 @@ pub(crate) struct Endpoint {
     pub(crate) region: Option<String>,
     /// A configured URL that overrides the catalog.
     pub(crate) url: Option<String>,
-    /// The option that sets `url`, for errors.
+    /// The name of the option that sets `url`, for use in error messages.
     pub(crate) url_option: &'static str,
 }
 
@@ -70,7 +70,7 @@ fn text<'a>(value: &'a Value, key: &str) -> &'a str {
     value.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Older releases of Keystone have only `region`.
+/// Returns an endpoint's region. Older Keystone releases provide `region` but not `region_id`.
 fn region(endpoint: &Value) -> &str {
     match text(endpoint, "region_id") {
         "" => text(endpoint, "region"),

@@ -18,7 +18,7 @@ use crate::support::clock;
 
 const MICROVERSION_HEADER: &str = "openstack-api-version";
 
-/// How to reach a service.
+/// The settings for connecting and authenticating to a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) auth_url: String,
@@ -30,7 +30,7 @@ pub(crate) struct Settings {
 /// One request.
 pub(crate) struct Call<'a> {
     pub(crate) method: Method,
-    /// The segments after the API's version.
+    /// The URL path segments that come after the API version.
     pub(crate) path: &'a [&'a str],
     pub(crate) query: &'a [(&'a str, &'a str)],
     pub(crate) body: Option<&'a Value>,
@@ -117,7 +117,7 @@ impl Client {
         }
     }
 
-    /// A client with the same credentials, interface and region for another service. The version may be empty.
+    /// Creates a client for another service, with the same credentials, interface and region. `version` may be empty.
     #[cfg(feature = "decider")]
     pub(crate) fn for_service(&self, service: &'static str, version: &'static str) -> Self {
         let mut settings = self.settings.clone();
@@ -136,9 +136,10 @@ impl Client {
         clock::now() + self.timeout
     }
 
-    /// Returns the body of a 2xx response.
+    /// Sends a request, and returns the body of a 2xx response.
     ///
-    /// The request is sent again only if a token from an earlier call gets a 401, which precedes any processing.
+    /// The request is retried in only one case: when a token cached from an earlier call is rejected with 401. That is
+    /// safe, because a service returns 401 before it processes the request.
     pub(crate) async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
         Ok(to_json(&self.call_raw(call, deadline).await?))
     }
@@ -174,7 +175,8 @@ impl Client {
         Ok(self.session(deadline).await?.service_types.clone())
     }
 
-    /// Requests Keystone's version document. Services cache tokens, so their responses do not show that it is up.
+    /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
+    /// because services cache tokens.
     pub(crate) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
         let keystone = &self.session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
@@ -199,13 +201,14 @@ impl Client {
             .send_raw(method, url, headers, call.body, deadline)
             .await;
         let is_stale = match &result {
-            // The endpoint may have moved, or its CA changed.
+            // Discard the session, because the endpoint may have moved or its CA may have changed.
             Err(Error::Connect { .. } | Error::NoResponse { .. }) => true,
             Err(error) => error.status() == Some(StatusCode::UNAUTHORIZED),
             Ok(_) => false,
         };
         if is_stale {
-            // A login that holds the lock beyond the deadline replaces the session anyway.
+            // It is safe to give up at the deadline. The lock is then held by a login, which replaces the session
+            // anyway.
             let locking = tokio::time::timeout_at(deadline.into(), self.session.lock());
             if let Ok(mut current) = locking.await {
                 current.take_if(|current| Arc::ptr_eq(current, session));
@@ -214,7 +217,8 @@ impl Client {
         result.map(|response| response.body)
     }
 
-    /// A login gets half of the remaining time, so that no request is sent just before its deadline.
+    /// Returns the current session, and logs in if necessary. The login may use only half of the remaining time, so
+    /// that the actual request is never sent just before its deadline.
     async fn session(&self, deadline: Instant) -> Result<Arc<Session>, Error> {
         let getting = async {
             let mut current = self.session.lock().await;
@@ -238,8 +242,8 @@ impl Client {
             tls,
         } = &self.settings;
         let started_at = clock::now();
-        // The connect timeout is shorter than the time left after a login, so that a request to an unreachable server
-        // is known not to have been sent.
+        // The connect timeout is shorter than the time that remains after a login. An unreachable server therefore
+        // causes a connect error, which shows that the request was not sent.
         let connect_timeout = self.timeout / 3;
         let root = with_version(parse_url(auth_url, "auth_url")?, "v3");
         let keystone = Api::open(root, tls, connect_timeout).await?;

@@ -1,4 +1,4 @@
-//! Defines why a request failed, in terms of what the server may have done.
+//! Defines request errors, classified by whether the server may have processed the request.
 
 use std::io;
 
@@ -24,7 +24,7 @@ pub(crate) enum Error {
     Url(&'static str),
     #[error(transparent)]
     Catalog(#[from] CatalogError),
-    /// The request itself was not sent.
+    /// The login failed, so the actual request was not sent.
     #[error("Keystone login failed")]
     Login(#[source] Cause),
     #[error("cannot connect to {url}")]
@@ -51,7 +51,8 @@ impl Error {
     }
 }
 
-/// Nova wraps its message in an object named after the error, and Barbican calls it `description`. Other bodies are quoted as JSON.
+/// Extracts the error message from a response body. Nova nests its message in an object named after the error, and
+/// Barbican uses the field `description`. Other bodies are quoted as JSON.
 fn quote(body: &Value) -> String {
     let mut values = body.as_object().into_iter().flat_map(|it| it.values());
     let message = values.find_map(|value| value.get("message")?.as_str());
@@ -63,7 +64,7 @@ fn quote(body: &Value) -> String {
     format!(": {}", one_line(&text))
 }
 
-/// The start of a service's message, which may have several lines.
+/// Joins the lines of a service's message into one line, and truncates it.
 pub(crate) fn one_line(text: &str) -> String {
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     sanitize(&format!("{words:.QUOTED_CHARS_MAX$}"))

@@ -1,9 +1,9 @@
 //! Sends each HTTP request exactly once, on a connection of its own.
 //!
-//! - No pooling: a request on a connection that a load balancer has just closed looks like one that was lost after
-//!   it took effect.
-//! - No redirects: they would carry the token or password to another server.
-//! - No proxies: `http_proxy` and its relatives usually lead to the internet, not to the control plane.
+//! - No connection pooling. A failure on a connection that a load balancer has just closed cannot be distinguished from
+//!   a request that took effect but lost its response.
+//! - No redirects. They would send the token or password to another server.
+//! - No proxies. `http_proxy` and related variables usually point to the internet, not to the control plane.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,8 @@ use super::error::{Cause, Error};
 use super::tls::{self, TlsFiles};
 use crate::support::clock;
 
-/// The largest response body. A page of instances with the most user data and metadata that Nova allows fits.
+/// Maximum size of a response body. It is enough for a page of instances that all have the maximum user data and
+/// metadata that Nova allows.
 const BODY_BYTES_MAX: usize = 16 << 20;
 
 /// A 2xx response.
@@ -43,7 +44,8 @@ pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
     url.ok_or(Error::Url(name))
 }
 
-/// Makes `version` the URL's last segment, in place of any version such as `v2.0` and whatever follows it.
+/// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
+/// removed first.
 pub(super) fn with_version(mut url: Url, version: &str) -> Url {
     let is_version = |segment: &&str| {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
@@ -69,7 +71,7 @@ pub(crate) fn client_builder(tls: ClientConfig) -> reqwest::ClientBuilder {
 }
 
 impl Api {
-    /// Reads the TLS files if the URL needs them.
+    /// Creates an HTTP client for the API at `root`. The TLS files are read only for an HTTPS URL.
     pub(super) async fn open(
         root: Url,
         files: &TlsFiles,
@@ -128,7 +130,7 @@ impl Api {
         let mut request = request
             .timeout(deadline.saturating_duration_since(clock::now()))
             .headers(headers)
-            // Gnocchi's errors are HTML otherwise.
+            // Without this header, Gnocchi returns its errors as HTML.
             .header(ACCEPT, "application/json");
         if let Some(body) = body {
             request = request.header(CONTENT_TYPE, "application/json");
@@ -182,7 +184,7 @@ fn cause(error: &reqwest::Error) -> Cause {
     }
 }
 
-/// The text of the innermost error. The outer ones only name the library's layers.
+/// Returns the message of the innermost error. The outer errors only name the HTTP library's layers.
 pub(crate) fn innermost(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -195,7 +197,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_version_replaces_any_other() {
+    fn with_version_replaces_an_existing_version_in_the_url() {
         for (given, expected) in [
             ("http://a:5000", "http://a:5000/v3"),
             ("http://v3/", "http://v3/v3"),

@@ -1,4 +1,4 @@
-//! The OpenStack client: Keystone authentication for any service, and the decider's calls to Nova.
+//! The OpenStack client: Keystone authentication and HTTP requests for any service.
 
 mod auth;
 mod catalog;

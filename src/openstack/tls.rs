@@ -14,7 +14,7 @@ use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use super::error::{Cause, Error};
 use super::trust::Trust;
 
-/// Maximum number of bytes read from a PEM file. A system's whole CA bundle has a quarter of this.
+/// Maximum number of bytes read from a PEM file. A complete system CA bundle is about a quarter of this size.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const SYSTEM_CAS: &str = "the system's CA certificates";
@@ -28,7 +28,8 @@ pub(crate) struct TlsFiles {
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
 }
 
-/// Reads the files, which blocks. Without any, as for plain HTTP, the result trusts no server.
+/// Builds the TLS configuration, reading the files with blocking I/O. If `files` is None, as for plain HTTP, the
+/// configuration trusts no server.
 pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
@@ -48,7 +49,7 @@ pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
         .map_err(|error| unusable(certificate, error))
 }
 
-/// Trusts the certificates in this file, or else the system's.
+/// Builds a verifier that trusts the certificates in `ca`, or the system's CA certificates if `ca` is None.
 pub(crate) fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
     let trusted = match ca {
         Some(path) => certificates(path)?,
@@ -71,7 +72,7 @@ fn read(path: &Path) -> Result<Vec<u8>, Error> {
     File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
         .map_err(|error| unusable(path, error))?;
-    // A byte order mark would hide the first PEM block.
+    // Strip a byte order mark, which would make the parser skip the first PEM block.
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
     Ok(text.to_vec())
 }

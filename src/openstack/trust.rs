@@ -1,4 +1,4 @@
-//! Verifies servers' certificates, including a self-signed one that is its own CA.
+//! Verifies server certificates, including self-signed certificates that are configured as their own CA.
 
 use std::sync::Arc;
 
@@ -14,11 +14,13 @@ use rustls_connector::rustls::{
 use rustls_connector::rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls_connector::webpki;
 
-/// The DER encoding of the object identifier of a common name.
+/// The DER-encoded object identifier (OID) of the X.509 common name attribute.
 const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 
-/// Standard WebPKI verification, plus what OpenSSL allows for a server certificate that is itself trusted: it may have
-/// the CA flag, and have its name only in its subject. Its dates and its name are still checked.
+/// Standard WebPKI verification, with two exceptions that OpenSSL also makes.
+///
+/// A server certificate that is itself in the trust store may have the CA flag, and may have its host name only in the
+/// subject's common name. Its validity period and its name are still checked.
 #[derive(Debug)]
 pub(crate) struct Trust {
     webpki_verifier: Arc<WebPkiServerVerifier>,
@@ -58,7 +60,8 @@ impl ServerCertVerifier for Trust {
             now,
         );
         let is_trusted = self.trusted.iter().any(|it| it == certificate);
-        // webpki checks the dates before the CA flag, and the name after it.
+        // webpki checks the validity period first, then the CA flag, and then the name. After a CA flag error, only the
+        // name remains to be checked.
         let result = match result {
             Err(error) if is_ca_flag_error(&error) && is_trusted => {
                 verify_server_name(&ParsedCertificate::try_from(certificate)?, name)

@@ -47,7 +47,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let raw_sockets = RawSockets::give_up();
     let runtime = signals::runtime()?;
     let is_terminal = io::stdout().is_terminal();
-    // On a terminal, SIGHUP means that the terminal was closed, so leave it to terminate the process.
+    // On a terminal, SIGHUP means that the terminal was closed. Install no handler then, so that the signal terminates
+    // the process.
     let hangups = match is_terminal {
         true => None,
         false => Some(Hangups::listen(&runtime)?),
@@ -101,7 +102,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
             never = show(&settings, hints(args, &settings, dashboard, decider_address), is_terminal) => match never {},
         }
         service.stopping();
-        // Stop the decider concurrently, so that the timeouts do not add up on a slow disk.
+        // Stop the decider concurrently with the other components, so that their shutdown timeouts do not add up on a
+        // slow disk.
         let decider_ended = tokio::spawn(decider.stop());
         // Stop the agent before the collector, so that its final readings are stored.
         let agent_ended = tokio::task::spawn_blocking(move || agent.stop()).await;

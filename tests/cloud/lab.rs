@@ -1,4 +1,4 @@
-//! Drives `tests/real-cloud/lab`, and `compute-ha` on its first controller.
+//! Controls the lab cloud through `tests/real-cloud/lab`, and runs `compute-ha` on the cloud's first controller.
 
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,8 @@ const LAB: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/real-cloud/lab");
 /// Timeout for each wait.
 const LIMIT: Duration = Duration::from_secs(420);
 
-/// Long, because each poll starts processes on a machine that is already busy running the cloud.
+/// The interval between polls. It is long because each poll starts processes on a machine that is already busy running
+/// the cloud.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(crate) struct Lab {
@@ -24,7 +25,7 @@ pub(crate) struct Lab {
     directory: TempDir,
 }
 
-/// Polls until `check` succeeds. Its error describes the current state.
+/// Polls until `check` succeeds. An error from `check` describes the current state, and is shown on timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the pause between two polls")]
 pub(crate) fn wait_for<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
@@ -185,7 +186,8 @@ impl Lab {
         ));
     }
 
-    /// Waits until a current coverage report shows this protection status and these instance-level reasons.
+    /// Waits until an up-to-date coverage report shows the instance with this protection status and exactly these
+    /// reasons.
     #[track_caller]
     pub(crate) fn wait_for_coverage(&self, id: &str, protection: &str, reasons: &[&str]) {
         wait_for(&format!("{id} to be {protection} with {reasons:?}"), || {
@@ -228,7 +230,8 @@ impl Lab {
         });
     }
 
-    /// Waits until the first incident has this state, or needs an operator action with this code. Returns the incident.
+    /// Waits until the first incident is in this state, or requires an operator action with `state` as its code.
+    /// Returns the incident.
     #[track_caller]
     pub(crate) fn wait_for_state(&self, state: &str) -> Json {
         wait_for(state, || {

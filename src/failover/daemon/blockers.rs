@@ -1,5 +1,5 @@
-//! Tracks the conditions that would block a failover and journals persistent ones, so that operators are notified
-//! before a host fails.
+//! Tracks the conditions that would block a failover. Conditions that persist are journalled, so that operators are
+//! notified before a host fails.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,12 +8,12 @@ use crate::failover::core::coverage::{Blocker, Reason};
 use crate::failover::core::{Cause, Event, EventKind};
 use crate::model::UtcTime;
 
-/// How long a blocker must persist before it is journalled. Longer than an API restart takes.
+/// How long a blocker must persist before it is journalled. An API restart takes less time, so it is not reported.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
 
 const CLOUD_UNLISTED: &str = "cloud_unlisted";
 
-/// The blockers of one term as the leader.
+/// The failover blockers that were detected during one leadership term.
 #[derive(Default)]
 pub(super) struct Blockers {
     pub(super) current: Vec<Blocker>,
@@ -22,7 +22,7 @@ pub(super) struct Blockers {
 }
 
 impl Blockers {
-    /// Returns the journal entries that are due.
+    /// Replaces the current blockers, and returns the `Blocked` and `Unblocked` events that must now be journalled.
     pub(super) fn update(
         &mut self,
         current: Vec<Blocker>,

@@ -13,7 +13,7 @@ const GAP_MAX: Duration = Duration::from_secs(5);
 /// Maximum tolerated step of the database's clock, in seconds. A larger step is a clock jump.
 const JUMP_SECONDS_MAX: f64 = 1.0;
 
-/// One read of the evidence: its start and end by the database's clock, and the uptime before and after it.
+/// The start and end of one evidence read, measured both by the database's clock and by this host's uptime.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Read {
     pub(super) database: (UtcTime, UtcTime),
@@ -39,13 +39,13 @@ impl fmt::Display for Interruption {
 
 #[derive(Debug, Default)]
 pub(super) struct Continuity {
-    /// The latest read, and the start of its uninterrupted series.
+    /// The latest read, and the time since which the reads have been uninterrupted.
     latest: Option<(Read, UtcTime)>,
 }
 
 impl Continuity {
-    /// Records a successful read. Returns the start of the continuous period, and the interruption if this read
-    /// restarted the period.
+    /// Records a successful read. Returns the start of the current period of uninterrupted reads. If this read started
+    /// a new period, also returns the interruption that caused it.
     pub(super) fn record(&mut self, read: Read) -> (UtcTime, Option<Interruption>) {
         let now = read.database.1;
         let interruption = self.latest.and_then(|(last, _)| interruption(last, read));
@@ -58,8 +58,10 @@ impl Continuity {
     }
 }
 
-/// Detects a gap or clock jump between two reads. A query may have run at any moment of its read, so only a difference
-/// outside those bounds is a jump.
+/// Detects a gap or clock jump between two reads.
+///
+/// The database may have read its clock at any moment during a read, so the uptimes only give a range for the elapsed
+/// time. Only a database time outside that range indicates a jump.
 fn interruption(last: Read, read: Read) -> Option<Interruption> {
     let between = |from: Duration, to: Duration| to.saturating_sub(from);
     let jump = |(from, to): (UtcTime, UtcTime), min: Duration, max: Duration| {
@@ -87,7 +89,8 @@ mod tests {
         UtcTime::from_unix_micros(second * 1_000_000)
     }
 
-    /// The result of a read that follows one at 1000 s by the database's clock and at an uptime of 10 s.
+    /// Records a first read at database time 1000 s and uptime 10 s, and then the given read. Returns the second
+    /// result.
     fn second_read(database: (i64, i64), uptime: (u64, u64)) -> (UtcTime, Option<Interruption>) {
         let read = |database: (i64, i64), uptime: (u64, u64)| Read {
             database: (at(database.0), at(database.1)),

@@ -1,7 +1,7 @@
-//! Computes and publishes the coverage report while this decider leads.
+//! Computes and publishes the coverage report while this decider is the leader.
 //!
-//! Each report is made on a thread of its own, with its own connections, from a copy of the leader's state. A step
-//! pays only for that copy.
+//! Each report is computed on a dedicated thread, with its own connections, from a copy of the leader's state. Making
+//! that copy is the only work added to a decision step.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -33,7 +33,8 @@ const PAUSE_SHARE: u32 = 20;
 const PAUSE_MIN: Duration = Duration::from_secs(60);
 const PERIOD: Duration = Duration::from_secs(300);
 
-/// Maximum number of rows and instances per transaction. A transaction locks the lease row and so could delay a step.
+/// Maximum number of rows and instances per transaction. A transaction locks the lease row, so a large transaction
+/// could delay a decision step.
 const BATCH_ITEMS_MAX: usize = 2500;
 
 /// The pause after each transaction, which lets a decision step commit.
@@ -60,7 +61,7 @@ metrics! {
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
-/// A digest of each published row, by host. None for a row of an earlier leader.
+/// The digest of each host's published row. The digest is None if an earlier leader published the row.
 pub type Digests = BTreeMap<String, Option<u64>>;
 
 /// Schedules the coverage reports of one leadership term. Dropping it cancels the running report.
@@ -69,10 +70,10 @@ pub(super) struct Schedule {
     /// When the next report is due; None before the term's first step.
     due: Option<Instant>,
     is_requested: bool,
-    /// The thread, and a channel that cancels it when dropped.
+    /// The report thread, and a sender that cancels the report when the sender is dropped.
     running: Option<(JoinHandle<Finished>, oneshot::Sender<()>)>,
     digests: Option<Digests>,
-    /// The blockers that the latest successful report found. `error` is why the latest attempt failed.
+    /// The blockers that the latest successful report found. If the latest attempt failed, `error` holds the reason.
     pub(super) blockers: Vec<Blocker>,
     pub(super) error: Option<String>,
     /// The number of open incidents after the previous step, and whether Nova could be used.
@@ -89,7 +90,7 @@ struct Finished {
     took: Duration,
 }
 
-/// The values of the metrics, by their labels, and the blockers.
+/// The metric values, keyed by their labels, and the blockers that one report found.
 #[derive(Default)]
 struct Figures {
     hosts: BTreeMap<(Mode, Protection), usize>,
@@ -104,9 +105,9 @@ pub struct Job {
     pub policy: Policy,
     /// The settings that identify failure domains, roles and storage networks.
     pub topology: Topology,
-    /// The leader's state after a step.
+    /// The leader's state after a decision step.
     pub state: State,
-    /// The facts of that step.
+    /// The facts that were the input of the same decision step.
     pub facts: Facts,
     /// The Nova client; None without credentials.
     pub nova: Option<Arc<Nova>>,
@@ -119,7 +120,8 @@ pub struct Job {
 }
 
 impl Schedule {
-    /// Collects a finished report, and starts one that is due. Call it after each committed step.
+    /// Collects the result of a finished report, and starts the next report if it is due. Call this after each
+    /// committed step.
     pub(super) fn poll(
         &mut self,
         connection: &Secret,
@@ -137,7 +139,8 @@ impl Schedule {
                 self.blockers = figures.blockers;
             }
         }
-        // The report is out of date when an incident ends, or when Nova returns after the report has failed.
+        // Schedule a new report at once if an incident has ended, or if the last report failed and Nova is available
+        // again.
         let now = (state.stored().incidents.len(), state.nova_error().is_none());
         let (incidents, was_usable) = std::mem::replace(&mut self.before, now);
         if now.0 < incidents || now.1 && !was_usable && self.error.is_some() {
@@ -145,7 +148,8 @@ impl Schedule {
         }
         let mut orders = facts.commands.iter().map(|command| &command.order);
         self.is_requested |= orders.any(|order| *order == Order::RefreshCoverage);
-        // The first device checks run during the startup period.
+        // Delay the first report until the startup period has ended, because the first device checks run during that
+        // period.
         let due = *self.due.get_or_insert(clock::now() + setup.policy.startup);
         let is_due = clock::now() >= due && !state.stored().incidents.values().any(needs_nova);
         if self.running.is_some() || !(self.is_requested || is_due) {
@@ -182,7 +186,8 @@ impl Drop for Schedule {
 }
 
 impl Job {
-    /// Makes one report, and publishes the rows that differ from `digests` and then the summary or the error.
+    /// Computes and publishes one report. It first publishes the host rows that have changed according to `digests`,
+    /// and then the summary or the error.
     pub async fn run(self, digests: &mut Option<Digests>) -> Result<Coverage, Error> {
         let attempted_at = self.facts.decider.read_at;
         let result = match tokio::time::timeout(DURATION_MAX, self.input()).await {
@@ -191,7 +196,7 @@ impl Job {
         };
         let (summary, error) = match &result {
             Ok(coverage) => {
-                // After an error, the published rows are unknown.
+                // If publishing fails, `digests` stays None, because it is then unknown which rows were written.
                 *digests = Some(self.publish(&coverage.hosts, digests.take()).await?);
                 (Some(coverage.summary.clone()), None)
             }
@@ -216,8 +221,8 @@ impl Job {
         result
     }
 
-    /// Reads the report's input. Guests are read after Nova, so that a new instance is not mistaken for one that no
-    /// agent reports.
+    /// Reads the report's input. Nova is queried before the agents' guest lists. Otherwise, a newly created instance
+    /// could appear to be reported by no agent.
     async fn input(&self) -> Result<Input, Error> {
         let nova = self.nova.as_ref();
         let nova = nova.ok_or("no OpenStack credentials are configured")?;
@@ -296,7 +301,8 @@ impl Figures {
     }
 }
 
-/// Whether a failover is in progress, which a listing of the whole cloud should not slow down.
+/// Whether the incident's failover is in progress. Scheduled reports wait meanwhile, because listing the whole cloud
+/// could slow the failover down.
 fn needs_nova(incident: &Incident) -> bool {
     let phases = [Phase::Fencing, Phase::Fenced, Phase::Evacuating];
     phases.contains(&incident.phase) && incident.needs.is_empty()
@@ -361,7 +367,7 @@ fn update_metrics(figures: Option<&Figures>, has_nova: bool) {
     });
 }
 
-/// Removes the metrics, which a standby does not have.
+/// Clears the coverage metrics, because a standby does not export them.
 fn clear() {
     metrics::change(|| {
         for gauge in [&HOSTS, &INSTANCES, &GAPS, &FAILING] {

@@ -1,6 +1,7 @@
-//! Runs the decider's loop: lease, commands, evidence, step, commit, actions.
+//! Runs the decider's main loop. Each pass maintains the lease, reads commands and evidence, runs a decision step,
+//! commits the result and starts the actions.
 //!
-//! A standby reads the evidence too, so that a takeover does not restart the startup period.
+//! A standby also reads the evidence, so that it does not have to repeat the startup period when it becomes the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,10 +26,10 @@ use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
 
-/// The time from the start of one pass to the next, unless a reply arrives sooner.
+/// The interval between the starts of two loop passes. A reply to an action starts the next pass sooner.
 const PASS_PERIOD: Duration = Duration::from_millis(500);
 
-/// The shortest pause between passes, in which replies accumulate.
+/// The minimum pause between passes. It lets several replies accumulate for one pass.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 
 pub(super) struct Driver {
@@ -96,7 +97,7 @@ impl Driver {
         })
     }
 
-    /// Runs until `stop`. A pass is never interrupted, so every journalled action is also attempted.
+    /// Runs until `stop` is signalled. A pass is never interrupted, so every journalled action is also attempted.
     pub(super) async fn run(mut self, mut stop: oneshot::Receiver<()>) {
         let mut is_failing = false;
         loop {
@@ -123,7 +124,7 @@ impl Driver {
         }
     }
 
-    /// Logs and publishes a pass's result. Returns whether it failed.
+    /// Logs the result of a pass and updates the health status. Returns whether the pass failed.
     fn report(&mut self, result: Result<(), JournalError>, was_failing: bool) -> bool {
         let Err(error) = result else {
             if was_failing {
@@ -163,13 +164,14 @@ impl Driver {
         Ok(())
     }
 
-    /// Applies a reload, if there was one.
+    /// Applies the new configuration if it has been reloaded, and returns the current configuration.
     fn configure(&mut self) -> Arc<Setup> {
         let setup = self.setups.get();
         if !Arc::ptr_eq(&setup, &self.executor.setup) {
             self.evidence.configure(&setup.topology);
             self.rebuild_executor(Arc::clone(&setup));
-            // The lease records the timeouts, so it must be renewed before an effect uses longer ones.
+            // The lease records the action timeouts. Renew it now, so that no effect runs with a longer timeout than
+            // the lease records.
             self.leadership.renew_soon();
             telemetry::show_modes(&setup.policy);
         }
@@ -196,7 +198,7 @@ impl Driver {
         telemetry::STOPPED.set(&[], reason.is_some());
     }
 
-    /// Maintains the lease, and collects the leader's replies and commands.
+    /// Acquires or renews the lease. On the leader, also collects action replies and pending operator commands.
     async fn prepare(&mut self, setup: &Setup) -> Result<(), JournalError> {
         self.facts.commands.clear();
         let leadership = &mut self.leadership;
@@ -210,7 +212,8 @@ impl Driver {
         Ok(())
     }
 
-    /// Updates the evidence. Returns the time at which a step may use it, or None if the step must wait for the next pass.
+    /// Reads the latest evidence. Returns the current time for the decision step, or None if the step must wait for the
+    /// next pass.
     async fn read(&mut self) -> Result<Option<UtcTime>, StoreError> {
         let could_read = std::mem::take(&mut self.can_read);
         let (wanted, began, before) = (self.wanted(), clock::now(), clock::uptime());
@@ -231,7 +234,8 @@ impl Driver {
             tracing::warn!("restarting the startup period: {interruption}");
             telemetry::INTERRUPTIONS.inc(&[]);
         }
-        // After a jump, the times of the lease and of the hosts that were not read belong to the old clock.
+        // After a clock jump, the timestamps of the lease and of the hosts that were not reread predate the jump, so
+        // both must be refreshed.
         let has_jumped = matches!(interruption, Some(Interruption::ClockJump(_)));
         if has_jumped {
             self.evidence.reset();
@@ -255,7 +259,8 @@ impl Driver {
         wanted
     }
 
-    /// As the leader, runs one step, commits its report and only then starts its actions.
+    /// If this decider is the leader, runs one decision step and commits its report. The actions start only after the
+    /// commit.
     async fn decide(&mut self, setup: &Setup, now: Option<UtcTime>) -> Result<(), JournalError> {
         let leadership = &mut self.leadership;
         let Some((term, now)) = leadership.term.as_mut().zip(now) else {

@@ -14,12 +14,13 @@ use crate::failover::nova::Nova;
 use crate::model::{HostNames, Resolved, UtcTime};
 use crate::support::log::Chain;
 
-/// The clients for one configuration and one set of hosts.
+/// The Nova, fencing and database clients for one configuration and one set of hosts.
 pub(super) struct Executor {
     pub(super) setup: Arc<Setup>,
     pub(super) fencer: Option<Fencer>,
     agents: Vec<String>,
-    /// Separate from the evidence reader's connection, which a survey must not delay.
+    /// The connection for surveys. It is separate from the evidence reader's connection, so that a survey cannot delay
+    /// the reading of evidence.
     database: Arc<Database>,
 }
 
@@ -109,7 +110,7 @@ impl Executor {
                 .query(self.database.crashes())
                 .await
                 .map(Outcome::Crashes),
-            // The driver ends the term.
+            // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
             Action::HandOver => Ok(Outcome::Done),
         }
     }
@@ -141,7 +142,7 @@ impl Executor {
         })
     }
 
-    /// When the agents of these Nova hosts last listed all their guests.
+    /// Returns, for each of these Nova hosts, the time at which its agent last reported a complete guest list.
     async fn polled_at(
         &self,
         hosts: BTreeSet<&String>,

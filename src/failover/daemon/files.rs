@@ -20,7 +20,8 @@ use crate::support::log::Chain;
 /// Maximum number of warnings about individual devices. `doctor` lists them all.
 const WARNINGS_MAX: usize = 20;
 
-/// The contents of `clouds_file` and `fence_devices_file`; None if one is not configured.
+/// The clients and settings loaded from `clouds_file` and `fence_devices_file`. A field is None if its file is not
+/// configured.
 #[derive(Clone, Default)]
 pub(crate) struct DeciderFiles {
     pub(crate) nova: Option<Arc<Nova>>,
@@ -107,7 +108,8 @@ impl DeciderFiles {
         }))
     }
 
-    /// The files of a configuration. They are empty unless its reader uses [`DeciderFiles::load`].
+    /// Returns the files that were loaded with a configuration. The result is empty unless the configuration was read
+    /// with [`DeciderFiles::load`].
     pub(super) fn of(configuration: &Configuration) -> Self {
         configuration.files().cloned().unwrap_or_default()
     }
@@ -129,7 +131,8 @@ impl ComponentFiles for DeciderFiles {
     }
 }
 
-/// Whether a default file exists. One in a directory that this user cannot search is skipped with a warning.
+/// Whether a file exists at an option's default path. If this user cannot search the directory, the file is skipped
+/// with a warning.
 fn exists(option: &OptionSpec, path: &Path, warnings: &mut Vec<Problem>) -> bool {
     let Err(error) = path.symlink_metadata() else {
         return true;

@@ -11,15 +11,16 @@ use tokio::sync::Semaphore;
 use crate::failover::core::{Failure, FailureKind};
 use crate::support::clock;
 
-/// How long a check of the stop file may take before the file counts as present.
+/// Timeout for checking the stop file. After a timeout, the file is treated as present.
 const STOP_FILE_LIMIT: Duration = Duration::from_secs(2);
 
-/// Maximum number of threads that a hung file system can block. Further checks wait and time out.
+/// Maximum number of concurrent stop file checks, which limits the threads that a hung file system can block.
+/// Additional checks wait and time out.
 const CHECKS_MAX: usize = 4;
 
 static CHECKS: Semaphore = Semaphore::const_new(CHECKS_MAX);
 
-/// The uptime at which one term's lease ends. Clones share it.
+/// Permission to start effects until the lease expires. It holds the expiry time as an uptime, which all clones share.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Permit(Arc<Mutex<Duration>>);
 

@@ -1,4 +1,4 @@
-//! Provides the decider's answers to `/healthz`, `/readyz` and `/metrics`.
+//! Provides the decider's responses to `/healthz`, `/readyz` and `/metrics`.
 
 use std::time::{Duration, Instant};
 
@@ -9,15 +9,16 @@ use crate::app::process_metrics;
 use crate::support::clock;
 use crate::support::metrics::{self, Metrics};
 
-/// How long a pass may take before the loop counts as stuck. With an unavailable database, a pass fails much sooner.
+/// The loop is reported as stuck if no pass has finished for this long. An unavailable database does not reach this
+/// limit, because a pass then fails much sooner.
 const PASS_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a pass may take before the decider is not ready: by then its lease has expired.
+/// The decider is reported as not ready if no pass has finished for this long, because its lease has expired by then.
 const READY_LIMIT: Duration = Duration::from_secs(10);
 
 pub(super) struct DeciderHealth {
     metrics: &'static [Metrics],
-    /// When the latest pass ended, and why the decider could not act.
+    /// The end time of the latest pass, and the problem that prevented the decider from acting, if any.
     latest: Mutex<(Instant, Option<String>)>,
 }
 

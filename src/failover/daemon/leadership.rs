@@ -1,11 +1,11 @@
-//! Acquires, renews and releases the lease, and does the leader's housekeeping.
+//! Acquires, renews and releases the lease, and prunes the journal on the leader.
 //!
 //! ```text
 //! standby ── acquire, load ──► leader ── lease lost, commit failed, hand-over ──► standby
 //! ```
 //!
-//! A term that ends for any reason gives up its token. The next term, even of this process, thus waits for the
-//! effects that are still in flight before it returns a host to service.
+//! When a leadership term ends for any reason, its lease token is given up. The next leader, even if it is the same
+//! process, therefore waits for the old term's in-flight effects before it returns a host to service.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +22,8 @@ use crate::failover::journal::{DeciderStatus, Journal, JournalError, Tenure};
 use crate::support::clock;
 use crate::support::log::Chain;
 
-/// How often the lease is renewed and the decider announces itself: two attempts can fail before the lease expires.
+/// Interval at which the decider renews the lease and publishes its status. Two renewals can fail before the lease
+/// expires.
 const RENEW_PERIOD: Duration = Duration::from_secs(3);
 
 /// How often a standby tries to take the lease.
@@ -31,7 +32,8 @@ const ACQUIRE_PERIOD: Duration = Duration::from_secs(1);
 /// How long a decider waits after a hand-over before it competes for the lease again.
 const HAND_OVER_PAUSE: Duration = Duration::from_secs(10);
 
-/// How long a leader that steps down waits for its effects. The rest of a shutdown's 5 s is for releasing the lease.
+/// How long a leader that steps down waits for its in-flight effects. A shutdown may take 5 s, and the remaining time
+/// is needed to release the lease.
 const EFFECTS_LIMIT: Duration = Duration::from_secs(3);
 
 /// How often expired journal entries are deleted.
@@ -40,9 +42,9 @@ const PRUNE_PERIOD: Duration = Duration::from_secs(3600);
 pub(super) struct Leadership {
     pub(super) journal: Arc<Journal>,
     pub(super) term: Option<Term>,
-    /// The effects in flight, including those of ended terms.
+    /// The effects in flight, including effects that were started in earlier terms.
     pub(super) effects: JoinSet<()>,
-    /// The token of an ended term that has not been released yet.
+    /// The lease token of an ended term, until the token has been released in the database.
     unreleased: Option<u64>,
     /// The status that was last announced, and when the next announcement is due.
     announced: Option<(DeciderStatus, Instant)>,
@@ -64,8 +66,8 @@ impl Leadership {
         }
     }
 
-    /// Renews or acquires the lease and announces this decider, if due. Updates the lease and the standbys in
-    /// `decider`.
+    /// Renews or acquires the lease and publishes this decider's status, each only when it is due. Updates the lease
+    /// and the standbys in `decider`.
     pub(super) async fn maintain(
         &mut self,
         setup: &Setup,
@@ -116,7 +118,7 @@ impl Leadership {
         }
     }
 
-    /// Discards the core's state and its outstanding replies.
+    /// Ends the leadership term, which discards the core's state and all outstanding replies.
     pub(super) fn end_term(&mut self, reason: &str) {
         if let Some(term) = self.term.take() {
             tracing::info!(token = term.token, "no longer the leader: {reason}");
@@ -148,7 +150,7 @@ impl Leadership {
         Ok(())
     }
 
-    /// Deletes one batch of expired entries, if that is due.
+    /// Deletes one batch of expired journal entries if pruning is due.
     pub(super) async fn prune(&mut self, setup: &Setup) {
         let due = self
             .term

@@ -1,4 +1,5 @@
-//! Publishes the leader's previews of pending fences, from which the dashboard shows countdowns and gates.
+//! Publishes the leader's previews of pending fences. The dashboard uses them to show countdowns and the state of the
+//! safety gates.
 //!
 //! The journal records only changes, so it cannot show the remaining time of a grace period. All previews share one
 //! document, which is deleted when there are no previews.
@@ -19,33 +20,35 @@ const NAME: &str = "all";
 /// The shortest time between two writes.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// The time between two writes while no grace period runs and only the gates' numbers change. An incident can await
-/// approval for days.
+/// The interval between writes when no grace period is counting down and only the numbers in the gates change. It is
+/// longer because an incident can await approval for days.
 const PERIOD_MAX: Duration = Duration::from_secs(5);
 
-/// Maximum number of instances in the document, shared equally by the previews. Further instances are only counted.
+/// Maximum number of instances listed in the document. Each preview gets an equal share. Instances beyond that share
+/// are counted but not listed.
 const INSTANCES_MAX: usize = 2000;
 
 /// A preview as it is published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LivePreview {
-    /// The preview, with excluded instances first so that they are the last to be omitted.
+    /// The preview. Excluded instances are listed first, so that truncation removes them last.
     pub(crate) preview: Preview,
     /// The number of instances omitted from the preview.
     pub(crate) omitted: usize,
 }
 
-/// Publishes the previews of one term as the leader.
+/// Publishes the previews during one leadership term.
 #[derive(Debug, Default)]
 pub struct PreviewPublisher {
     attempted_at: Option<Instant>,
-    /// The `outline` hash of the stored previews; None until a write succeeds, since a former leader may have left
-    /// previews.
+    /// The `outline` hash of the previews in the database. It is None until a write succeeds, because the database may
+    /// still hold a former leader's previews.
     published: Option<u64>,
 }
 
 impl PreviewPublisher {
-    /// Writes a step's previews if that is due. A failure is only logged: it must not interrupt a failover.
+    /// Publishes the previews of a decision step if a write is due. A failure is only logged, because it must not
+    /// interrupt a failover.
     pub async fn publish(&mut self, journal: &Journal, token: u64, previews: Vec<Preview>) {
         let (now, outline) = (clock::now(), outline(&previews));
         if !self.is_due(&previews, outline, now) {
@@ -82,7 +85,7 @@ pub(crate) async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalE
     Ok(document.map(|(_, previews)| previews).unwrap_or_default())
 }
 
-/// A hash of previews that ignores the numbers that change every second.
+/// Hashes the previews, ignoring the numbers that change every second.
 pub(crate) fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for preview in previews {

@@ -1,4 +1,4 @@
-//! Holds the settings that a reload replaces, and prints them for `--check-config`.
+//! Holds the reloadable settings, and prints them for `--check-config`.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Setup {
         }
     }
 
-    /// The sources of facts that are not configured.
+    /// Lists which of the OpenStack credentials and the fence devices are not configured.
     pub(super) fn missing(&self) -> Vec<String> {
         let sources = [
             ("OpenStack credentials", self.files.nova.is_none()),

@@ -144,7 +144,8 @@ pub(super) fn show_standby() {
     });
 }
 
-/// Counts a result. A failed read is logged here, since the journal has only the failures of effects.
+/// Counts an action's result in the metrics. A failed read action is also logged here, because the journal records only
+/// the failures of effects.
 pub(super) fn action_ended(request: &Request, result: &Result<Outcome, Failure>) {
     let (action, host) = (request.action.name(), request.host.as_str());
     let Err(failure) = result else {

@@ -1,4 +1,4 @@
-//! Holds the core's state and its outstanding requests for as long as one lease lasts.
+//! Holds the core's state and its outstanding requests for the duration of one lease.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::failover::journal::{Journal, JournalError};
 use crate::model::UtcTime;
 use crate::support::clock;
 
-/// One period as the leader. Dropping it cancels its reads, revokes its permit and discards all further replies.
+/// One leadership term. Dropping the term cancels its read actions, revokes its permit and discards any later replies.
 pub(super) struct Term {
     pub(super) token: u64,
     pub(super) permit: Permit,
@@ -31,7 +31,8 @@ pub(super) struct Term {
     pub(super) coverage: Schedule,
     pub(super) blockers: Blockers,
     reads: JoinSet<()>,
-    /// Each request sends one reply, so the core's limits bound the channel.
+    /// The channel for replies. Each request sends one reply, so the core's limits on requests also bound the channel's
+    /// length.
     sender: UnboundedSender<Reply>,
     receiver: UnboundedReceiver<Reply>,
     replies: Vec<Reply>,
@@ -74,8 +75,8 @@ impl Term {
         while self.reads.try_join_next().is_some() {}
     }
 
-    /// Runs one step and commits its report. Returns the actions, which may now run, and [`Report::powered_off`].
-    /// After an error, the term must end.
+    /// Runs one decision step and commits its report. Returns the actions, which may now be started, and
+    /// [`Report::powered_off`]. After an error, the caller must end the term.
     pub(super) async fn step(
         &mut self,
         journal: &Journal,
@@ -114,7 +115,8 @@ impl Term {
         }
     }
 
-    /// Starts an action. An effect joins `effects`, because it must not be cancelled when the term ends.
+    /// Starts an action as a task. An action with side effects is added to `effects`, because it must not be cancelled
+    /// when the term ends.
     pub(super) fn spawn(
         &mut self,
         request: Request,
@@ -136,7 +138,8 @@ impl Term {
         });
     }
 
-    /// Publishes the latest step's previews. This follows the start of its actions, so that it cannot delay them.
+    /// Publishes the previews of the latest step. Call this after starting the step's actions, so that publishing
+    /// cannot delay the actions.
     pub(super) async fn publish_previews(&mut self, journal: &Journal) {
         let previews = std::mem::take(&mut self.previews);
         self.publisher.publish(journal, self.token, previews).await;

@@ -9,14 +9,14 @@ use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared
 use crate::db::session::{DbSession, values};
 use crate::model::UtcTime;
 
-/// For how many seconds a range of IDs is searched again. On MySQL and Galera, a row can become visible after one with
-/// a higher ID. The rolling refresh catches rows that appear even later.
+/// Number of seconds for which a range of IDs keeps being queried. On MySQL and Galera, a row can become visible later
+/// than a row with a higher ID. The rolling refresh of all hosts catches rows that appear after this period.
 const REORDER_SECONDS: f64 = 5.0;
 
-/// The maximum number of changes that a pass reads. Beyond it, reading every host is no slower.
+/// Maximum number of changes that one pass reads. With more changes than this, it is just as fast to read every host.
 const CHANGES_MAX: i64 = 20_000;
 
-/// The host that each change concerns.
+/// Selects the changes after a given ID, each with the host that it affects.
 const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
      THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END \
      FROM ha_change AS changed LEFT JOIN ha_host_alias AS alias ON alias.alias = changed.resource_id \
@@ -43,7 +43,7 @@ impl Cursor {
         }
     }
 
-    /// Returns the hosts of the rows not seen before, and advances the cursor.
+    /// Returns the hosts named by the rows that have not been seen before, and advances the cursor.
     fn advance(&mut self, rows: Vec<(i64, String)>, newest: i64, now: UtcTime) -> BTreeSet<String> {
         let unseen = rows.into_iter().filter(|(id, _)| self.seen.insert(*id));
         let hosts = unseen.map(|(_, host)| host).collect();
@@ -59,7 +59,7 @@ impl Cursor {
     }
 }
 
-/// Returns the next cursor and the changed hosts. The latter is None if every host must be read.
+/// Returns the next cursor and the set of changed hosts. The set is None if every host must be read.
 pub(super) async fn read(
     session: &mut DbSession,
     cursor: Option<Cursor>,
@@ -68,7 +68,7 @@ pub(super) async fn read(
     let operation = "failed to read state changes";
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
     let newest: i64 = session.fetch_one(operation, text, vec![]).await?;
-    // IDs go back when the database is restored.
+    // The highest ID can decrease when the database is restored from a backup.
     let Some(mut cursor) = cursor.filter(|cursor| cursor.floor <= newest) else {
         return Ok((Cursor::at(newest), None));
     };
@@ -81,13 +81,13 @@ pub(super) async fn read(
     Ok((cursor, Some(hosts)))
 }
 
-/// The hosts that are overdue, dated in the future, in an identity conflict or in maintenance. These conditions
-/// begin without a row in `ha_change`.
+/// Lists the hosts whose readings are overdue or dated in the future, and the hosts that have an identity conflict or
+/// are in maintenance. These conditions can begin without adding a row to `ha_change`.
 pub(super) async fn overdue_or_excused(
     session: &mut DbSession,
     now: UtcTime,
 ) -> Result<Vec<String>, StoreError> {
-    // The first filter uses the shortest timeout, and spares the joins for nearly all hosts.
+    // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
     let text = AssertSqlSafe(format!(
         "SELECT agent.observer FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          WHERE (agent.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \

@@ -11,14 +11,14 @@ use crate::db::queries::name_lists::NAMES_MAX;
 use crate::failover::core::Guest;
 
 impl Database {
-    /// Every agent's reports of its guests.
+    /// Returns the guests that the agents of all hosts have reported.
     #[doc(hidden)]
     pub async fn all_guests(&self) -> Result<Vec<Guest>, StoreError> {
         let operation = "failed to read the instances' current state";
         with_reader!(self, |session| session.fetch_all(operation, GUESTS, vec![]))
     }
 
-    /// For each of these hosts, the observers that would report it down on its storage network if it failed.
+    /// Returns, for each of these hosts, the observers that would detect its failure by probing its storage network.
     #[doc(hidden)]
     pub async fn storage_observers(
         &self,

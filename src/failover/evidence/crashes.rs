@@ -16,7 +16,7 @@ const HOSTS: &str = "SELECT DISTINCT observer FROM ha_change \
 const GUESTS: &str = "SELECT resource, observer, since, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone' AND reason IS NULL AND value IN (5, 6) AND observer IN (*)";
 
-/// libvirt's reasons for a QEMU process that died, and for a guest kernel's panic.
+/// The state reasons that libvirt reports when a QEMU process dies and when a guest kernel panics.
 const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
 
 #[derive(Deserialize)]

@@ -21,8 +21,8 @@ const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS 
      WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND instance_round.missing = 0 \
      AND poll.observer IN (*)";
 
-/// Selects the guests that stopped after the agent's previous run was last seen, minus a tolerance. The first heartbeat
-/// of the current run records that time.
+/// Selects the guests that have stopped since the agent's previous run ended. That end is the time at which the
+/// previous run was last seen, minus a tolerance. The first heartbeat of the current run records the last-seen time.
 const INTERRUPTED: &str = "SELECT DISTINCT resource_id FROM ha_change WHERE observer = ? \
      AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume NOT IN (5, 6) \
      AND since + ? >= (SELECT min(coalesce(heartbeat.before_until, heartbeat.since)) FROM ha_change AS heartbeat \
@@ -53,19 +53,20 @@ struct Metadata {
 }
 
 impl Database {
-    /// The guests that a host's agent last reported, and other agents' reports of these instances.
+    /// Returns the guests that the agent of `host` last reported, together with any agent's reports about `instances`.
     #[doc(hidden)]
     pub async fn guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, StoreError> {
         with_reader!(self, |session| read(session, host, instances))
     }
 
-    /// What a host's agent last reported about its guests.
+    /// Returns the guest list that the agent of `host` last reported.
     #[doc(hidden)]
     pub async fn guest_list(&self, host: &str) -> Result<GuestList, StoreError> {
         with_reader!(self, |session| read_list(session, host))
     }
 
-    /// When the latest list of these hosts' guests arrived, for those whose list is complete and current.
+    /// Returns the time at which each host's latest guest list arrived. Hosts whose list is incomplete or out of date
+    /// are omitted.
     #[doc(hidden)]
     pub async fn complete_polls(
         &self,
@@ -76,7 +77,7 @@ impl Database {
 }
 
 async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
-    // Read the poll first, so that the guests are at least as recent as the poll.
+    // Read the poll's status first, so that the guest rows are at least as recent as that poll.
     let polls = read_polls(session, &[host.to_owned()]).await?;
     let guests = read(session, host, &[]).await?;
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);

@@ -21,10 +21,10 @@ const POWEROFF: f64 = 3.0;
 /// The host tag that names a host's Nova cell.
 const CELL_TAG: &str = "cell";
 
-/// Tag values that deny a role.
+/// Tag values that mean that the host does not have the role.
 const DENIALS: [&str; 4] = ["false", "no", "off", "0"];
 
-/// The settings that give host tags and addresses their meaning.
+/// The settings that define which host tags name failure domains and roles, and which subnets are storage networks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topology {
     domain_tags: Vec<String>,
@@ -115,7 +115,8 @@ impl HostRows {
         }
     }
 
-    /// The start of the host's unexcused silence, as confirmed by a collector. Release 0.2 stores no such confirmation.
+    /// Returns when the host became silent, as confirmed by a collector. Time in maintenance or in an announced reboot
+    /// does not count. Collectors of release 0.2 store no such confirmation.
     fn silent_since(&self) -> Option<UtcTime> {
         let agent = &self.agent;
         agent.silent_until.filter(|until| *until >= self.read_at)?;
@@ -149,7 +150,8 @@ impl HostRows {
         of(&meters::HEARTBEAT).or_else(|| of(&meters::HOST))
     }
 
-    /// An earlier run's `compute.host` counts only within the same boot, since the machine may have been replaced.
+    /// Returns the metadata of the `compute.host` reading. A reading from an earlier agent run is used only if the boot
+    /// ID is the same, because the machine may have been replaced between boots.
     fn machine(&self) -> Option<&Metadata> {
         let info = self.own(&meters::HOST)?;
         let boot_id = info.metadata.boot_id.as_ref();
@@ -177,7 +179,8 @@ impl HostRows {
         lost.map_or_else(Vec::new, |lost| lost.metadata.lost_storage.clone())
     }
 
-    /// The status readings of the host's gateways, without the stale rows of gateways that are no longer configured.
+    /// Returns the status readings of the host's gateways. Stale rows, left by gateways that are no longer configured,
+    /// are skipped.
     fn gateways(&self) -> impl Iterator<Item = &Reading> {
         self.own.iter().filter(|reading| {
             reading.meter == meters::GATEWAY_STATUS.name
@@ -201,7 +204,8 @@ impl HostRows {
                 _ => ProbeResult::Unknown,
             },
         }));
-        // An observer that probes several spellings of the name counts once, and a reply wins.
+        // An observer may probe the host under several spellings of its name. Keep one result per observer, and prefer
+        // a successful probe.
         let rank = |probe: &Probe| match probe.result {
             ProbeResult::Answers => 0,
             ProbeResult::Down { .. } => 1,
@@ -212,7 +216,7 @@ impl HostRows {
         probes
     }
 
-    /// Whether the host kept reporting while it failed all external probes.
+    /// Whether the host appears to ignore pings, because its agent kept reporting while all external probes failed.
     fn ignores_pings(&self) -> bool {
         let outlived = |at| self.agent.received_at.seconds_since(at) > IGNORING_MICROS as f64 / 1e6;
         let valid = || self.probes.iter().filter(|probe| answers(probe).is_some());
@@ -225,7 +229,7 @@ impl HostRows {
         self.finds_on_storage(observer, false, topology)
     }
 
-    /// Whether an observer's probe of an address on the storage network has this result.
+    /// Whether the observer has probed one of the host's storage network addresses with the result `is_answered`.
     fn finds_on_storage(&self, observer: &str, is_answered: bool, topology: &Topology) -> bool {
         let fits = |it: &&Reading| it.observer == observer && answers(it) == Some(is_answered);
         let probes = self.networks.iter().filter(fits);

@@ -9,8 +9,9 @@
 //! | `coverage` | reads what only the coverage report needs |
 //! | `crashes` | finds crashed guests |
 //!
-//! `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it groups the probes
-//! of the whole fleet whatever the filter; `host` applies its rules for excuses and probes to single hosts.
+//! The view `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it aggregates
+//! the probes of the whole fleet even when a query selects one host. Instead, the `host` module applies that view's
+//! rules for excused silence and for probes to individual hosts.
 
 mod changes;
 mod coverage;
@@ -34,7 +35,8 @@ use crate::model::{HostNames, UtcTime};
 /// tags or an expired reading.
 const REFRESH_SECONDS: f64 = 50.0;
 
-/// Keeps a map of hosts up to date by reading only those that matter or may have changed.
+/// Keeps a map of hosts up to date incrementally. A pass reads only the hosts that are unhealthy, requested by the
+/// caller or possibly changed.
 #[derive(Debug)]
 pub struct Evidence {
     topology: Topology,
@@ -43,7 +45,7 @@ pub struct Evidence {
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,
-    /// Pairs of agents whose names may denote one host.
+    /// Pairs of agents whose names are so similar that they may refer to the same host.
     similar_names: Vec<(String, String)>,
 }
 
@@ -84,7 +86,7 @@ impl Evidence {
         self.cursor = None;
     }
 
-    /// Updates `hosts`, reading at least those in `wanted`. After an error or a cancellation, the next pass reads
+    /// Updates `hosts`. The hosts in `wanted` are always reread. After an error or a cancellation, the next pass reads
     /// every host.
     pub async fn read(
         &mut self,
@@ -116,7 +118,8 @@ impl Evidence {
             self.refreshed_at = began_at;
         }
         let names = Vec::from_iter(wanted);
-        // A full read may follow a pass that failed after it had changed the list.
+        // A full read always counts as a change, because the previous pass may have changed the host list and then
+        // failed.
         let is_list_changed = self.update(session, hosts, &names).await? || is_full;
         if is_list_changed {
             self.similar_names = similar_names(hosts);
@@ -132,7 +135,8 @@ impl Evidence {
         })
     }
 
-    /// Returns the hosts that are due for the rolling refresh, in proportion to the elapsed time.
+    /// Returns the next hosts for the rolling refresh. Their number is proportional to the time since the previous
+    /// refresh.
     async fn due(
         &mut self,
         session: &mut DbSession,
@@ -157,7 +161,8 @@ impl Evidence {
         Ok(due)
     }
 
-    /// Reads these hosts, and removes those that have no agent. Returns whether any was added or removed.
+    /// Reads the named hosts into `hosts`, and removes the hosts that have no agent. Returns whether any host was added
+    /// or removed.
     async fn update(
         &self,
         session: &mut DbSession,
@@ -180,7 +185,8 @@ impl Evidence {
         Ok(is_list_changed)
     }
 
-    /// Two agents with similar names may be one machine, unless their system UUIDs differ.
+    /// Marks agents with similar names as being in an identity conflict, because they may run on the same machine.
+    /// Agents whose system UUIDs differ are not marked.
     fn mark_conflicts(&self, hosts: &mut BTreeMap<String, Host>) {
         for (name, other) in &self.similar_names {
             let uuid = |name: &str| hosts.get(name)?.system_uuid.as_ref();
@@ -193,7 +199,7 @@ impl Evidence {
     }
 }
 
-/// Whether a host can be left unread until something changes.
+/// Whether the host is healthy, so that it does not have to be reread until something changes.
 fn is_unremarkable(host: &Host) -> bool {
     let has_storage = !host.is_compute || matches!(host.storage, Storage::Reachable { .. });
     host.heartbeat == Heartbeat::Alive
@@ -202,7 +208,8 @@ fn is_unremarkable(host: &Host) -> bool {
         && !host.is_agent_stopped
 }
 
-/// The agents in the database, and the known hosts, which may have been removed from it.
+/// Returns the names of all agents in the database and of all hosts in `hosts`. The latter may have been deleted from
+/// the database.
 async fn every_name(
     session: &mut DbSession,
     hosts: &BTreeMap<String, Host>,

@@ -10,7 +10,7 @@ use crate::db::queries::name_lists::fetch_for_names;
 use crate::db::session::{DbSession, FromRow, SqlRow};
 use crate::model::{UtcTime, meters};
 
-/// Names with `@` belong to `compute-ha send-sample`.
+/// Selects the agents' records. Names that contain `@` are skipped, because they come from `compute-ha send-sample`.
 const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liveness.silent_since, \
      liveness.silent_until, liveness.ping_failed_at, maintenance.expires_at FROM ha_observer AS agent \
      LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer \
@@ -23,8 +23,8 @@ const ALIASES: &str = "SELECT alias, observer FROM ha_host_alias WHERE observer 
 const COLUMNS: &str =
     "observer, host, meter, value, since, rounds, age, reason, epoch, fit_for_fencing, cluster";
 
-/// The rest of the statement for each kind of reading. Probes are selected from the index of meters before the view
-/// evaluates them.
+/// The part of the SELECT statement that comes after [`COLUMNS`], with one constant per kind of reading. The probe
+/// queries filter through the meter index before the view evaluates the rows.
 const OWN: &str = "metadata FROM ha_present WHERE observer IN (*) AND meter IN \
      ('compute.heartbeat', 'compute.host', 'compute.shutdown', 'instance.round', 'storage_connectivity', \
      'storage_gateway.status')";
@@ -41,8 +41,8 @@ pub(super) struct HostRows {
     pub(super) own: Vec<Reading>,
     /// The `host.connectivity` readings that other hosts report about this host.
     pub(super) probes: Vec<Reading>,
-    /// The `host_network.connectivity` readings about this host. Read only if a probe finds it down or it has lost its
-    /// storage.
+    /// The `host_network.connectivity` readings about this host. They are read only if a probe reports the host as
+    /// down, or if the host has lost its storage.
     pub(super) networks: Vec<Reading>,
 }
 
@@ -76,8 +76,8 @@ pub(super) struct Reading {
     pub(super) metadata: Metadata,
 }
 
-/// The metadata keys that are used. A host tag can have any of these names in a reading that lacks the key itself,
-/// so a value of another type is ignored.
+/// The metadata keys that the decider uses. If a reading lacks one of these keys, a host tag with the same name can
+/// appear in its place. A value of an unexpected type is therefore ignored.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Metadata {
@@ -108,7 +108,7 @@ pub(super) struct Metadata {
     pub(super) user_metadata: BTreeMap<String, String>,
 }
 
-/// Reads at most `NAMES_MAX` hosts in one snapshot. A name without an agent is left out.
+/// Reads the rows of at most `NAMES_MAX` hosts in one snapshot. Names that have no agent are omitted from the result.
 pub(super) async fn read(
     session: &mut DbSession,
     names: &[String],
@@ -192,7 +192,7 @@ async fn readings(
     fetch_for_names(session, "failed to read current readings", &text, names).await
 }
 
-/// Deserializes a value, or the default if it has another type.
+/// Deserializes a value. Returns the default if the value has an unexpected type.
 pub(super) fn or_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: serde::Deserializer<'de>,
@@ -250,7 +250,7 @@ mod tests {
     use crate::db::session::Engine;
 
     #[tokio::test]
-    async fn queries_scan_no_table_and_group_nothing() {
+    async fn queries_use_indexes_without_table_scans_or_grouping() {
         let connection = sqlx::SqliteConnection::connect("sqlite::memory:");
         let mut connection = connection.await.unwrap();
         let liveness = include_str!("../../db/sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");

@@ -9,18 +9,21 @@ use super::options::canonical_name;
 use super::process::{self, Deadline, Invocation, Output, RunError};
 use crate::failover::core::{Failure, FailureKind, Power};
 
-/// Where `ipmitool -E` reads the password.
+/// The environment variable from which `ipmitool -E` reads the password.
 pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";
 
-/// `fence_ipmilan` would pass the password to ipmitool as an argument, which every user can read. It gets none, and
-/// this prefix appends `-E` to ipmitool's arguments. `sudo_path` is the only hook that needs no script on disk.
+/// Options that make `fence_ipmilan` append `-E` to ipmitool's arguments, so that ipmitool reads the password from the
+/// environment.
+///
+/// The agent is not given the password, because it would pass it to ipmitool as an argument, which every user can read.
+/// `sudo_path` is the only hook for this that needs no script on disk.
 const IPMI_PREFIX: &str = "use_sudo=1\nsudo_path=/bin/sh -c 'exec \"$0\" \"$@\" -E'\n";
 
 /// How long an agent may take to print its metadata.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One run of a fence agent. Some agents switch only the first of several outlets and still succeed, so each outlet
-/// gets its own run.
+/// One invocation of a fence agent. Each outlet gets its own invocation, because some agents control only the first of
+/// several outlets and still report success.
 #[derive(Clone, Copy)]
 struct Call<'a> {
     device: &'a Device,
@@ -28,7 +31,7 @@ struct Call<'a> {
     action: &'a str,
 }
 
-/// Reads the state of each outlet, with its description. The reads are sequential, because many PDUs allow only one
+/// Returns the description and power state of each outlet. The reads are sequential, because many PDUs allow only one
 /// session at a time.
 pub(super) async fn status(
     device: &Device,
@@ -39,7 +42,7 @@ pub(super) async fn status(
         let output = run(call, deadline).await?;
         let lines = output.stdout.lines().map(str::trim);
         let states: Vec<_> = lines.filter(|line| line.starts_with("Status:")).collect();
-        // Exit code 2 alone proves nothing: agents also use it for bad arguments.
+        // Exit code 2 alone does not mean "off", because agents also return it for invalid arguments.
         let power = match (output.code, &states[..]) {
             (Some(0), ["Status: ON"]) => Power::On,
             (Some(2), ["Status: OFF"]) => Power::Off,
@@ -50,7 +53,8 @@ pub(super) async fn status(
     Ok(outlets)
 }
 
-/// Switches each outlet, even if an earlier one fails. The agent also succeeds if it is already in that state.
+/// Powers each outlet on or off, and continues even if an outlet fails. The agent also reports success for an outlet
+/// that is already in the requested state.
 pub(super) async fn switch(
     device: &Device,
     power: Power,
@@ -75,12 +79,12 @@ fn calls<'a>(device: &'a Device, action: &'a str) -> Vec<Call<'a>> {
     device.plugs().into_iter().map(call).collect()
 }
 
-/// The program that an IPMI device is reached with.
+/// Returns the name or path of the `ipmitool` program for an IPMI device.
 pub(super) fn ipmitool(device: &Device) -> &str {
     device.option("ipmitool_path").unwrap_or("ipmitool")
 }
 
-/// Checks that an agent is installed and declares the options of its devices.
+/// Checks that a fence agent is installed, and that its metadata declares every option that these devices use.
 pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> Vec<String> {
     let invocation = Invocation {
         program: agent,
@@ -120,8 +124,8 @@ pub(super) async fn installation_problems(agent: &str, devices: &[&Device]) -> V
         .collect()
 }
 
-/// Whether the metadata describes a fabric fence agent, which leaves the host running. Such agents ask the cluster to
-/// send them `on` whenever the host starts.
+/// Whether the metadata describes a fabric fence agent, which disconnects the host but leaves it running. Such an agent
+/// is recognized by its `on` action, which it asks the cluster to run whenever the host starts.
 fn is_fabric(metadata: &str) -> bool {
     let mut actions = metadata
         .split('<')
@@ -158,7 +162,7 @@ fn invocation(
         action,
     }: Call<'_>,
 ) -> Invocation<'_> {
-    // The action comes first, so that truncated input cannot select the default, which is reboot.
+    // The action is written first, so that truncated input cannot trigger the agent's default action, which is reboot.
     let mut input = format!("action={action}\n");
     let mut environment = Vec::new();
     for (name, value) in &device.options {
@@ -169,12 +173,14 @@ fn invocation(
                 environment.push((IPMI_PASSWORD_VARIABLE, password));
                 input += IPMI_PREFIX;
             }
-            // The agents test only whether the option is present, so `false` would disable verification.
+            // Omit a false value. The agents test only whether the option is present, so even `false` would disable
+            // certificate verification.
             ("ssl_insecure", _) if device.flag(name) == Some(false) => {}
             ("ip", ip) if device.is_redfish() && ip.contains(':') => {
                 input += &format!("ip=[{ip}]\n");
             }
-            // The agents strip white space, and then one pair of quotes.
+            // Quote the value to preserve it, because the agents strip surrounding white space and then one pair of
+            // quotes.
             (_, value) if value.starts_with('"') || value.trim() != value => {
                 input += &format!("{name}=\"{value}\"\n");
             }
@@ -215,7 +221,8 @@ fn exit(output: &Output) -> String {
     code.unwrap_or_else(|| "killed by a signal".to_owned())
 }
 
-/// The last informative line, without the timestamp that would make each failure look new.
+/// Returns the last informative line of the output. Its timestamp is removed, so that repeated failures have identical
+/// messages.
 fn last_message(output: &str) -> Option<&str> {
     let mut lines = output.lines().rev().map(str::trim);
     let line =

@@ -1,9 +1,9 @@
-//! Classifies fence agents by whether they cut the power. It covers all agents of Debian 12, and later agents that do
-//! not cut the power.
+//! Classifies fence agents by whether they cut the power. The catalog covers all agents in Debian 12, and the newer
+//! agents that do not cut the power.
 //!
 //! Pure: no I/O and no clock.
 
-/// Agents that make a devices file invalid, and why.
+/// The agents that are rejected in a devices file, each with the reason.
 const REFUSED: [(&str, &str); 3] = [
     (
         "kdump",
@@ -13,7 +13,7 @@ const REFUSED: [(&str, &str); 3] = [
     ("zvmip", "it reports a missing guest as off"),
 ];
 
-/// Agents whose "off" leaves the host running, and what they do instead.
+/// The agents whose `off` action leaves the host running, each with a description of what the action does instead.
 const WITHOUT_POWER: [(&str, &str); 7] = [
     (
         "scsi mpath",
@@ -30,7 +30,7 @@ const WITHOUT_POWER: [(&str, &str); 7] = [
     ("dummy ack_manual", "it controls no device"),
 ];
 
-/// Agents for BMCs, blade chassis, PDUs and hypervisors, and the demo's own.
+/// The agents that cut the power: agents for BMCs, blade chassis, PDUs and hypervisors, and the demo's agent.
 const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs \
     cyberpower_ssh demo docker drac drac5 eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs \
     ibm_vpc ibmblade ibmz idrac ilo ilo2 ilo3 ilo3_ssh ilo4 ilo4_ssh ilo5 ilo5_ssh ilo_moonshot ilo_mp ilo_ssh imm \
@@ -38,15 +38,15 @@ const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm blad
     raritan raritan_px3 redfish rhevm rsa rsb skalar tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap \
     vmware_vcloud wti xenapi xvm";
 
-/// What an agent's "off" means.
+/// The effect of an agent's `off` action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
     CutsPower,
-    /// The agent leaves the host running, so its level is never used. Earlier releases accepted it, so the file stays
-    /// valid.
+    /// The agent leaves the host running, so its fence level is never used. The devices file remains valid, because
+    /// earlier releases accepted such agents.
     LeavesRunning(&'static str),
     Refused(&'static str),
-    /// The agent is not in the catalog. It is used once an operator has verified its level.
+    /// The agent is not in the catalog. Its fence level is used only after an operator has verified the level.
     Unknown,
 }
 

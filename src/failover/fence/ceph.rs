@@ -1,8 +1,8 @@
 //! Reads and changes a Ceph cluster's blocklist with the `ceph` program.
 //!
-//! An entry with port 0 and nonce 0 covers every client at its IP address. OSDs learn of it lazily, but a client
-//! that starts afterwards sends the newer map epoch with each request, and an OSD waits for that map before it serves
-//! one. So no OSD accepts a write from the old client after a request from the new one.
+//! An entry with port 0 and nonce 0 blocks every client at its IP address. OSDs learn of a new entry lazily. However, a
+//! client that starts afterwards sends the newer OSD map epoch with each request, and an OSD waits for that map before
+//! it serves the request. An OSD that has served the new client therefore accepts no more writes from the old client.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -20,12 +20,12 @@ use crate::support::text::printable;
 
 pub(super) const PROGRAM: &str = "ceph";
 
-/// The lifetime of a blocklist entry: 31 years. Ceph has no entries without an expiry, and stores the time in 32
-/// unsigned bits.
+/// The lifetime of a blocklist entry, about 31 years. Ceph requires every entry to expire, and stores the expiry time
+/// as an unsigned 32-bit integer.
 const EXPIRY_SECONDS: &str = "1000000000";
 
-/// An entry that no client has, in an address range that is reserved for documentation. Removing it changes nothing,
-/// but needs the same capability as a fence.
+/// A blocklist entry that matches no client, because its address range is reserved for documentation. Removing it tests
+/// the user's permissions: the removal changes nothing, but needs the same capability as a fence.
 const ABSENT_ENTRY: &str = "192.0.2.0:0/1";
 
 /// Maximum output size of a command. An OSD map has about 1.5 KiB per OSD.
@@ -34,7 +34,7 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 /// Maximum length of a quoted `ceph` error message, in characters.
 const MESSAGE_CHARS_MAX: usize = 200;
 
-/// How long the hourly checks of a cluster's hosts share one result.
+/// How long the result of a cluster check is cached, so that the hourly checks of the cluster's hosts can share it.
 const CHECK_REUSE: Duration = Duration::from_secs(60);
 
 /// An entry of `ceph_clusters` in the devices file.
@@ -89,7 +89,7 @@ impl Cluster {
         result
     }
 
-    /// The addresses that are blocklisted entirely and for the long term.
+    /// Returns the IP addresses that have a long-term blocklist entry for all their clients.
     pub(super) async fn blocked(&self, deadline: Deadline) -> Result<BTreeSet<IpAddr>, Failure> {
         // The output of `osd blocklist ls` differs between releases, and is invalid JSON in some.
         let (_, blocklist) = self
@@ -106,7 +106,7 @@ impl Cluster {
     ) -> Result<(), Failure> {
         let add = ("add", Some(EXPIRY_SECONDS));
         self.change(add, addresses, deadline).await?;
-        // Ceph keeps the expiry of an existing entry, so a short one has to be replaced.
+        // Ceph keeps the expiry time of an existing entry, so a short-lived entry must be removed and added again.
         let short = addresses - &self.blocked(deadline).await?;
         self.unblock(&short, deadline).await?;
         self.change(add, &short, deadline).await
@@ -152,7 +152,8 @@ impl Cluster {
     }
 
     async fn run(&self, command: &[&str], deadline: Deadline) -> Result<String, Failure> {
-        // No file in /etc/ceph is read, and the key stays out of the arguments, which every user can read.
+        // The options below stop `ceph` from reading /etc/ceph. The key is passed in the environment, because every
+        // user can read the arguments.
         let secret = format!("--key={}", self.key.expose());
         let options = [
             "--conf=/dev/null",

@@ -1,4 +1,4 @@
-//! Parses the JSON that the `ceph` program prints. Each parser returns None for output of another shape.
+//! Parses the JSON that the `ceph` program prints. Each parser returns None if the output has an unexpected structure.
 //!
 //! Pure: no I/O and no clock.
 
@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use crate::model::UtcTime;
 
-/// The time at which each entry expires, by entry.
+/// Maps each blocklist entry to its expiry time.
 pub(super) type Blocklist = BTreeMap<String, String>;
 
 #[derive(Default, Deserialize)]
@@ -29,7 +29,7 @@ struct Daemon {
     cluster_addrs: AddressVector,
 }
 
-/// Reads `mon dump`.
+/// Parses the monitors' addresses from the output of `mon dump`.
 pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
     #[derive(Deserialize)]
     struct MonitorMap {
@@ -52,7 +52,7 @@ pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
     Some((osds, map.blocklist))
 }
 
-/// Reads the addresses in `mgr metadata` or `mds metadata`, which include those of standbys.
+/// Parses the daemon addresses from the output of `mgr metadata` or `mds metadata`. Standby daemons are included.
 pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
     #[derive(Deserialize)]
     struct Metadata {
@@ -71,9 +71,9 @@ pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
     )
 }
 
-/// The addresses whose entry covers all their clients and lasts for more than a year.
+/// Returns the IP addresses whose blocklist entry covers all their clients and lasts for more than a year.
 ///
-/// Only the years are compared, because the time is in the monitor's zone.
+/// Only the years are compared, because the expiry time is in the monitor's time zone.
 pub(super) fn lasting(blocklist: &Blocklist, now: UtcTime) -> BTreeSet<IpAddr> {
     let year = |time: &str| time.split_once('-')?.0.parse::<u32>().ok();
     let this_year = year(&now.to_second_text()).unwrap_or(u32::MAX);
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_and_metadata_servers_have_addresses_in_several_forms() {
+    fn mgr_and_mds_addresses_are_parsed_in_several_formats() {
         let output = r#"[{"name":"a","addr":"10.0.0.1","addrs":"10.0.0.1:0/77"},{"name":"down"},
             {"addr":"[v2:10.0.0.2:6800/7,v1:10.0.0.3:6801/7]"},{"addr":"[v2:[fd00::2]:6800/7]"},{"addr":"fd00::3"}]"#;
         let expected = [

@@ -55,7 +55,7 @@ fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
 struct Use<'a> {
     host: &'a HostEntry,
     device: &'a Device,
-    /// The options that select an outlet, blade or system at its address.
+    /// The options that select an outlet, blade or system at the device's address.
     selectors: BTreeMap<&'a str, String>,
 }
 
@@ -89,8 +89,8 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
 }
 
 impl Use<'_> {
-    /// Whether both uses may address the same device. A selector that only one side has does not distinguish them: the
-    /// other side's default may be the same.
+    /// Whether both uses may address the same device. A selector that only one use sets is ignored, because the other
+    /// use may default to the same value.
     fn conflicts_with(&self, other: &Use<'_>) -> bool {
         // A host may reach its own BMC over both Redfish and IPMI.
         if std::ptr::eq(self.host, other.host)

@@ -13,7 +13,7 @@ use super::options::{boolean, is_address, is_secret};
 use crate::failover::core::StorageLevel;
 use crate::model::Secret;
 
-/// `fence_ipmilan` under all its names, and whether each defaults to `lanplus`.
+/// All names of `fence_ipmilan`, each with a flag that is true if the agent defaults to `lanplus` under that name.
 const IPMI_AGENTS: [(&str, bool); 7] = [
     ("fence_ipmilan", false),
     ("fence_idrac", false),
@@ -48,7 +48,7 @@ pub(super) struct StorageEntry {
     pub(super) level: StorageLevel,
 }
 
-/// Devices that together cut a host's power.
+/// A fence level: the devices that must all be powered off to cut a host's power.
 #[derive(Debug)]
 pub(super) struct Level {
     pub(super) id: String,
@@ -66,7 +66,7 @@ pub(super) struct Device {
 }
 
 impl HostEntry {
-    /// The levels that may be used.
+    /// Returns the fence levels that cut the power, which are the only usable ones.
     pub(super) fn power_levels(&self) -> impl Iterator<Item = &Level> {
         self.levels.iter().filter(|level| level.defect().is_none())
     }
@@ -86,14 +86,14 @@ impl Level {
         Level { id, devices }
     }
 
-    /// Returns why the level's "off" does not cut the power, if that is so.
+    /// Returns the reason why this level cannot cut the power, or None if no such defect is known.
     pub(super) fn defect(&self) -> Option<String> {
         self.devices.iter().find_map(Device::defect)
     }
 }
 
 impl Device {
-    /// The agent without its directory.
+    /// Returns the file name of the fence agent.
     pub(super) fn agent_name(&self) -> &str {
         program_name(&self.agent)
     }
@@ -125,7 +125,7 @@ impl Device {
         })
     }
 
-    /// Returns each outlet that the device switches. None stands for a device without outlets.
+    /// Returns each outlet that the device controls. A device without outlets yields a single None.
     pub(super) fn plugs(&self) -> Vec<Option<&str>> {
         let plugs = self.option("plug");
         plugs.map_or(vec![None], |plugs| plugs.split(',').map(Some).collect())
@@ -146,7 +146,7 @@ impl Device {
         self.flag("lanplus").unwrap_or(default)
     }
 
-    /// The options that select the device, in a normal form.
+    /// Returns the options that identify the device, with normalized values.
     pub(super) fn address(&self) -> BTreeMap<&str, String> {
         let options = self.options.iter().filter(|(name, _)| is_address(name));
         let normal = options.map(|(name, value)| (name.as_str(), normal(name, value.expose())));
@@ -177,7 +177,7 @@ impl Device {
         format!("{}{lines}", self.agent_name())
     }
 
-    /// What is wrong with this combination of agent and options.
+    /// Returns the validation errors for this combination of agent and options.
     pub(super) fn problems(&self) -> Vec<String> {
         let agent = self.agent_name();
         let mut problems = Vec::new();
@@ -193,7 +193,7 @@ impl Device {
             problems.extend(unused.map(|name| format!("{name} is not allowed with {agent}")));
         }
         if self.is_ipmi() {
-            // The agent pastes these into ipmitool's command line without quoting them.
+            // The agent inserts the values of these options into ipmitool's command line without quoting them.
             let pasted = [
                 "cipher",
                 "hexadecimal_kg",
@@ -219,7 +219,8 @@ impl Device {
         let mut hidden = Vec::new();
         for secret in secrets.map(|(_, secret)| secret.expose()) {
             hidden.push(secret.trim());
-            // Shell, URL and Python quoting change the punctuation but keep the rest.
+            // Also redact the secret's alphanumeric parts. Shell, URL and Python quoting alter its punctuation, but
+            // leave those parts unchanged.
             let words = secret.split(|c: char| !c.is_ascii_alphanumeric());
             hidden.extend(words.filter(|word| word.len() >= 3));
         }
@@ -233,7 +234,7 @@ impl Device {
     }
 }
 
-/// A program without its directory.
+/// Returns the file name of a program's path.
 pub(super) fn program_name(program: &str) -> &str {
     program.rsplit('/').next().unwrap_or_default()
 }

@@ -19,7 +19,7 @@ use crate::model::{HostNames, Resolved};
 
 /// The fence devices of the known hosts. Cheap to clone.
 ///
-/// Every call ends within the timeout. Dropping its future kills the programs that it started.
+/// Every call returns within the timeout. Dropping a call's future kills the programs that the call started.
 #[derive(Debug, Clone)]
 pub struct Fencer {
     file: DevicesFile,
@@ -29,7 +29,8 @@ pub struct Fencer {
 }
 
 impl Fencer {
-    /// Matches the file's entries to `hosts`, the names that agents report. Build a new one when those change.
+    /// Matches the file's entries to `hosts`, which are the host names that the agents report. Build a new `Fencer`
+    /// when those names change.
     pub fn new<'a>(
         file: &DevicesFile,
         hosts: impl IntoIterator<Item = &'a str>,
@@ -54,7 +55,7 @@ impl Fencer {
         }
     }
 
-    /// The levels of each host that has an entry.
+    /// Returns the fence levels of each host that has an entry in the devices file.
     pub fn devices(&self) -> BTreeMap<String, Devices> {
         let devices = self.entries.keys().filter_map(|host| {
             let entry = self.entry(host).ok()?;
@@ -68,7 +69,8 @@ impl Fencer {
         devices.collect()
     }
 
-    /// The names in the file that match no host, or several. Their devices are never used.
+    /// Returns the host names in the file that match no known host or more than one. The devices of these entries are
+    /// never used.
     pub fn unmatched(&self) -> Vec<&str> {
         let mut names: BTreeMap<_, _> = self.file.host_names().enumerate().collect();
         for index in self.entries.values() {
@@ -77,7 +79,8 @@ impl Fencer {
         names.into_values().collect()
     }
 
-    /// Reads a level's state, which is off only if all its devices and outlets report off.
+    /// Reads the power state of a fence level. The state is off only if all devices and outlets of the level report
+    /// off.
     pub async fn power_status(&self, host: &str, level: &str) -> Result<Power, Failure> {
         let outlets = status(
             self.power_level(host, level)?,
@@ -88,18 +91,19 @@ impl Fencer {
         Ok(if is_off { Power::Off } else { Power::On })
     }
 
-    /// Switches off all devices of a level at once. One that fails does not stop the others.
+    /// Powers off all devices of a fence level concurrently. A failure of one device does not stop the other devices.
     pub async fn power_off(&self, host: &str, level: &str) -> Result<(), Failure> {
         self.switch(self.power_level(host, level)?, Power::Off)
             .await
     }
 
-    /// Switches on all devices of a level at once.
+    /// Powers on all devices of a fence level concurrently.
     pub async fn power_on(&self, host: &str, level: &str) -> Result<(), Failure> {
         self.switch(self.level(host, level)?, Power::On).await
     }
 
-    /// Reads the state and system UUID of all levels at once. A level that fails or hangs does not affect the others.
+    /// Reads the power state and system UUID of all fence levels concurrently. A level that fails or hangs does not
+    /// affect the other levels.
     pub async fn check(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
         let deadline = Deadline::after(self.timeout);
         let entry = self.entry(host)?;
@@ -136,7 +140,7 @@ impl Fencer {
         self.cluster(cluster)?.block(addresses, deadline).await
     }
 
-    /// Removes what [`Fencer::blocklist`] added.
+    /// Removes the blocklist entries that [`Fencer::blocklist`] added for these addresses.
     pub async fn unblocklist(
         &self,
         cluster: &str,
@@ -146,7 +150,7 @@ impl Fencer {
         self.cluster(cluster)?.unblock(addresses, deadline).await
     }
 
-    /// Whether the host sends a kdump notice within `wait`, which replaces the timeout.
+    /// Whether the host sends a kdump notice within `wait`. The fencer's own timeout does not apply to this call.
     pub async fn await_kdump(&self, host: &str, wait: Duration) -> Result<bool, Failure> {
         let senders = &self.entry(host)?.kdump;
         if senders.is_empty() {
@@ -192,8 +196,8 @@ impl Fencer {
         entry.ok_or_else(|| not_sent(format!("{host} has no fence devices")))
     }
 
-    /// Looks up a level that cuts the power. A level that does not may only be switched on, in case an earlier release
-    /// switched it off.
+    /// Looks up a fence level, and fails if the level cannot cut the power. Such a level may still be powered on,
+    /// because an earlier release may have powered it off.
     fn power_level(&self, host: &str, id: &str) -> Result<&Level, Failure> {
         let level = self.level(host, id)?;
         level.defect().map_or(Ok(level), |why| Err(not_sent(why)))
@@ -211,8 +215,8 @@ async fn status(level: &Level, deadline: Deadline) -> Result<Vec<(String, Power)
     Ok(states.concat())
 }
 
-/// Checks one level of a running host. It reports off if any outlet is off, since that outlet may belong to another
-/// machine.
+/// Checks one fence level of a running host. The result is off if any outlet is off, because that outlet may belong to
+/// another machine.
 async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelCheck {
     let check_device = async |device: &Device| {
         if let Some(why) = device.late_start(timeout) {
@@ -234,7 +238,7 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
     } else {
         Power::Off
     };
-    // For a single outlet, the level's ID already names the device.
+    // List the outlets only if there are several. For a single outlet, the level's ID already names the device.
     outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
     let power = outlets.map(|_| state).map_err(|failure| failure.message);
     let mut uuids = Vec::new();

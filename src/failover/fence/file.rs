@@ -14,7 +14,7 @@ use super::{agent, conflicts, parse, process, secret_file, yaml};
 use crate::model::Secret;
 use crate::support::text::{paste_hint, printable};
 
-/// A valid devices file, with the secrets of its password files and keyrings. Cheap to clone.
+/// A validated devices file, including the secrets read from its password files and keyrings. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct DevicesFile {
     pub(super) hosts: Arc<[HostEntry]>,
@@ -63,12 +63,13 @@ impl DevicesFile {
         })
     }
 
-    /// The host names as the file spells them.
+    /// Returns the host names exactly as written in the file.
     pub fn host_names(&self) -> impl Iterator<Item = &str> {
         self.hosts.iter().map(|host| host.name.as_str())
     }
 
-    /// The devices that cannot fence although the file is valid. `timeout` is the limit for one request.
+    /// Returns a problem for each device that passes validation but cannot fence. `timeout` is the time limit for one
+    /// fence request.
     pub fn defects(&self, timeout: Duration) -> Vec<Problem> {
         let defects = self.devices().filter_map(|(host, device)| {
             let message = device.defect().or_else(|| device.late_start(timeout))?;
@@ -118,7 +119,7 @@ impl DevicesFile {
 }
 
 fn read_secret(key: &str, path: &Path) -> Result<Secret, String> {
-    // The name of a file that cannot be read may be a misplaced password.
+    // Do not include the file name in this error, because the user may have written a password in its place.
     let contents =
         secret_file::read(path).map_err(|error| format!("cannot read {key}: {error}"))?;
     let shown = printable(&path.to_string_lossy());

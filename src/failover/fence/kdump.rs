@@ -1,7 +1,7 @@
 //! Receives the notices that `fence_kdump_send` emits from a crash kernel.
 //!
-//! `fence_kdump` binds the port exclusively and waits for one host, so the daemon listens itself. All waiting calls
-//! share one socket, which is open only while they wait.
+//! The daemon listens for notices itself, because `fence_kdump` binds the port exclusively and waits for only one host.
+//! All waiting calls share one socket, which is open only while a call is waiting.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,10 +17,11 @@ use tokio::time::timeout_at;
 
 use super::process::Deadline;
 
-/// A notice is this number and the version 1, as 32-bit integers in the sender's byte order.
+/// The magic number of a notice. A notice consists of this number and the version, 1, as 32-bit integers in the
+/// sender's byte order.
 const MAGIC: u32 = 0x1b30_2a40;
 
-/// Maximum number of notices that a waiting call may lag behind. Senders repeat their notices every 10 s.
+/// Maximum number of unread notices buffered for a waiting call. Senders repeat their notices every 10 s.
 const BACKLOG_MAX: usize = 1024;
 
 /// The open listeners. They are process-wide, because calls from before and after a reload need the same port.
@@ -100,7 +101,7 @@ impl Share {
                 datagram = listener.socket.recv_from(&mut buffer) => {
                     let (length, source) = datagram?;
                     if buffer.get(..length).is_some_and(is_notice) {
-                        // This call is a receiver, so sending cannot fail.
+                        // Sending cannot fail, because this call is itself subscribed to the channel.
                         let _ = listener.sources.send(source.ip().to_canonical());
                     }
                 }
@@ -111,7 +112,8 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        // Closing under the lock keeps the next call from binding a port that is still open.
+        // Close the socket while holding the lock, so that the next call cannot try to bind the port while it is still
+        // open.
         let mut listeners = LISTENERS.lock();
         self.listener = None;
         if listeners

@@ -1,7 +1,7 @@
-//! Switches hosts off and on through the standard fence agents, and blocklists them in Ceph.
+//! Powers hosts off and on through the standard fence agents, and blocklists them in Ceph.
 //!
-//! [`DevicesFile::load`] reads and validates the devices file. [`Fencer::new`] matches its hosts to the agents' host
-//! names, and the fencer runs the decider's requests.
+//! [`DevicesFile::load`] reads and validates the devices file. [`Fencer::new`] matches the file's hosts to the host
+//! names that the compute agents report. The resulting [`Fencer`] runs the decider's requests.
 
 mod agent;
 mod catalog;

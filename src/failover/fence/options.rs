@@ -7,7 +7,7 @@ use std::net::IpAddr;
 /// Maximum length of an option value in bytes.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// The agents' old option names, and the current ones.
+/// Maps the fence agents' deprecated option names to the current names.
 const ALIASES: [(&str, &str); 8] = [
     ("ipaddr", "ip"),
     ("login", "username"),
@@ -19,7 +19,7 @@ const ALIASES: [(&str, &str); 8] = [
     ("debug", "debug_file"),
 ];
 
-/// Options that are never accepted, and why.
+/// The options that are always rejected, each with the reason.
 const REFUSED: [(&str, &str); 7] = [
     ("action", "the decider chooses the action"),
     // The name of `action` in old agents.
@@ -31,7 +31,7 @@ const REFUSED: [(&str, &str); 7] = [
     ("debug_file", "the agent would write secrets to it"),
 ];
 
-/// An option holds a secret if its name contains one of these.
+/// An option is treated as a secret if its name contains one of these words.
 const SECRET_WORDS: [&str; 7] = [
     "pass",
     "secret",
@@ -42,7 +42,7 @@ const SECRET_WORDS: [&str; 7] = [
     "hexadecimal_kg",
 ];
 
-/// Options that affect how a device is reached, but not which one.
+/// Options that control how the agent connects to a device. They do not identify the device.
 const TUNING: [&str; 20] = [
     "auth",
     "cipher",
@@ -66,10 +66,10 @@ const TUNING: [&str; 20] = [
     "username",
 ];
 
-/// Prefixes of further options that do not select a device.
+/// Name prefixes of additional options that do not identify a device.
 const TUNING_PREFIXES: [&str; 4] = ["snmp_", "ssh", "ssl", "verbose"];
 
-/// An option's current name; None if the text cannot be an option name.
+/// Returns an option's canonical name, or None if the text is not a valid option name.
 pub(super) fn canonical_name(name: &str) -> Option<String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     if name.is_empty() || name.len() > 64 || !name.bytes().all(is_allowed) {
@@ -87,7 +87,7 @@ pub(super) fn is_secret(name: &str) -> bool {
     SECRET_WORDS.iter().any(|word| name.contains(word))
 }
 
-/// Whether the option may select a device. Unknown options do.
+/// Whether the option may be part of a device's identity. Unknown options are assumed to be part of it.
 pub(super) fn is_address(name: &str) -> bool {
     let is_tuning = TUNING.contains(&name)
         || TUNING_PREFIXES
@@ -98,7 +98,7 @@ pub(super) fn is_address(name: &str) -> bool {
     !is_tuning && !is_secret(name)
 }
 
-/// A boolean as YAML and the agents spell it.
+/// Parses a boolean in the spellings that YAML and the fence agents accept.
 pub(super) fn boolean(value: &str) -> Option<bool> {
     match value.to_ascii_lowercase().as_str() {
         "1" | "yes" | "on" | "true" => Some(true),
@@ -138,7 +138,7 @@ pub(super) fn validate(name: &str, value: &str) -> Result<(), String> {
 /// Whether the text is an IP address or a DNS name.
 pub(super) fn is_network_address(text: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
-    // Resolvers read 10.0.0.010 as octal and 10.7 as 10.0.0.7.
+    // Do not accept numeric text as a DNS name. Resolvers would read 10.0.0.010 as octal, and 10.7 as 10.0.0.7.
     let is_numeric = text
         .bytes()
         .all(|byte| byte.is_ascii_digit() || byte == b'.');

@@ -1,7 +1,7 @@
 //! Turns the YAML tree of a devices file into hosts, collecting all problems.
 //!
-//! A typing mistake can turn part of a password into a key, so messages quote only keys that look like names and have
-//! a value.
+//! A typo can cause part of a password to be parsed as a key. Error messages therefore quote a key only if it looks
+//! like an option name and has a value.
 //!
 //! Pure: no I/O and no clock.
 
@@ -53,7 +53,8 @@ pub(super) fn parse(root: &Node, read_secret: ReadSecret<'_>) -> Parsed {
         parser.templates(templates);
     }
     let kdump_listen = listen.and_then(|node| parser.socket_address(node));
-    // An empty file is more likely truncated than meant to remove all devices.
+    // Require the `hosts` key. An empty file is more likely the result of truncation than an attempt to remove all
+    // devices.
     if hosts.is_none() {
         parser
             .problems
@@ -75,9 +76,11 @@ type Options = BTreeMap<String, Secret>;
 
 struct Parser<'a> {
     read_secret: ReadSecret<'a>,
-    /// The Ceph clusters by name; None for an invalid one, whose problems are not repeated for each host.
+    /// The Ceph clusters by name. An invalid cluster is stored as None, so that its problems are not reported again for
+    /// each host.
     clusters: BTreeMap<String, Option<Arc<Cluster>>>,
-    /// The templates by name; None for an invalid one, whose problems are not repeated for each host.
+    /// The templates by name. An invalid template is stored as None, so that its problems are not reported again for
+    /// each host.
     templates: BTreeMap<String, Option<Options>>,
     /// The host that is being read.
     host: Option<String>,
@@ -106,7 +109,7 @@ impl Parser<'_> {
         &[]
     }
 
-    /// The values of a mapping with fixed keys.
+    /// Returns the value of each of `keys` in a mapping, and reports unknown and duplicate keys.
     fn fields<'n, const N: usize>(
         &mut self,
         node: &'n Node,
@@ -256,7 +259,7 @@ impl Parser<'_> {
         Some(device)
     }
 
-    /// The options of a device or template; None if one is invalid.
+    /// Parses the options of a device or template. Returns None if any option is invalid.
     fn options(&mut self, node: &Node, what: &str) -> Option<Options> {
         let known_problems = self.problems.len();
         let (mut options, mut names) = (Options::new(), BTreeSet::new());

@@ -22,15 +22,15 @@ pub enum LoadError {
     Invalid {
         /// The file.
         path: PathBuf,
-        /// All problems, in the order of their lines.
+        /// All problems, ordered by line number.
         problems: Vec<Problem>,
     },
 }
 
-/// One mistake in a devices file. It never quotes a secret.
+/// One error in a devices file. Its message never contains a secret.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// The line, from 1.
+    /// The line number, starting at 1.
     pub line: Option<usize>,
     /// The host whose entry contains the mistake.
     pub host: Option<String>,

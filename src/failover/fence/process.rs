@@ -2,9 +2,9 @@
 //!
 //! Each run has its own process group, which is killed in three cases:
 //!
-//! - the call ends or is dropped: by [`Group`];
-//! - the daemon dies: by a shell in the group, which waits for the end of a pipe from the daemon;
-//! - the daemon is frozen past the deadline: by `timeout`, the program's parent.
+//! - If the call ends or is dropped, [`Group`] kills the group.
+//! - If the daemon dies, a shell in the group sees its pipe from the daemon close and kills the group.
+//! - If the daemon is frozen past the deadline, the program's parent process, `timeout`, kills the group.
 
 use std::env;
 use std::io;
@@ -24,10 +24,11 @@ use crate::support::clock;
 /// The default maximum output per stream. A program that writes more is killed.
 const OUTPUT_BYTES_MAX: u64 = 256 << 10;
 
-/// Searched after `PATH`, which often lacks the `sbin` directories.
+/// Directories that are searched after `PATH`, because `PATH` often lacks the `sbin` directories.
 const STANDARD_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The variables that programs inherit. Others may hold the daemon's secrets, or name a proxy.
+/// The environment variables that programs inherit. Other variables are withheld, because they may contain the daemon's
+/// secrets or configure a proxy.
 const INHERITED: [&str; 5] = [
     "HOME",
     "TMPDIR",
@@ -65,7 +66,7 @@ pub(super) struct Invocation<'a> {
     pub(super) output_bytes_max: Option<u64>,
 }
 
-/// What a program returned.
+/// A program's exit code and output.
 pub(super) struct Output {
     /// The exit code; None if a signal killed the program.
     pub(super) code: Option<i32>,
@@ -122,7 +123,7 @@ fn search_path() -> String {
 }
 
 fn spawn(program: &Path, invocation: &Invocation<'_>, deadline: Deadline) -> io::Result<Child> {
-    // Rounded up, since 0 would disable the limit.
+    // Round the timeout up, because `timeout` treats 0 as no limit.
     let seconds = deadline.remaining().as_secs_f64() + 0.001;
     let inherited = INHERITED
         .iter()
@@ -189,8 +190,8 @@ async fn read(stream: Option<impl AsyncRead + Unpin>, bytes_max: u64) -> io::Res
 /// Kills a process group when dropped.
 struct Group {
     id: Pid,
-    /// The shell that kills the group if the daemon dies. As an unreaped member, it also keeps the group's ID from
-    /// being reused.
+    /// The shell that kills the group if the daemon dies. Until the shell is reaped, it remains a member of the group,
+    /// which also prevents reuse of the group's ID.
     _watcher: Child,
 }
 

@@ -22,7 +22,7 @@ pub(crate) struct Contents {
 
 /// Reads a regular UTF-8 file, without its byte order mark.
 pub(crate) fn read(path: &Path) -> io::Result<Contents> {
-    // Opening a FIFO would block.
+    // Use `O_NONBLOCK`, because opening a FIFO would otherwise block.
     let file = File::options()
         .read(true)
         .custom_flags(libc::O_NONBLOCK)
@@ -36,7 +36,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Contents> {
     }
     let mut bytes = Vec::new();
     file.take(BYTES_MAX).read_to_end(&mut bytes)?;
-    // The YAML parser treats NUL as the end of the file.
+    // Reject NUL bytes, because the YAML parser treats them as the end of the file.
     let text = String::from_utf8(bytes)
         .ok()
         .filter(|text| !text.contains('\0'));

@@ -1,4 +1,5 @@
-//! Asks a BMC directly, over IPMI or Redfish, for its machine's system UUID and for the cause of a refusal.
+//! Queries a BMC directly over IPMI or Redfish, to read the machine's system UUID and to find out why a login was
+//! refused.
 
 use std::{env, fs};
 
@@ -16,7 +17,7 @@ use crate::support::log::Chain;
 /// Maximum size of a Redfish document; a system resource has about 10 kB.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of redirects to follow, all within the BMC.
+/// Maximum number of redirects to follow. Only redirects to the same BMC are followed.
 const REDIRECTS_MAX: usize = 3;
 
 /// Why a Redfish request failed.
@@ -34,7 +35,8 @@ impl From<String> for RedfishError {
     }
 }
 
-/// Describes a login that a Redfish service refused, for which `fence_redfish` only prints a traceback.
+/// Returns a description of the error if the device's Redfish service refuses the login. `fence_redfish` prints only a
+/// traceback in that case.
 pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<String> {
     if !device.is_redfish() {
         return None;
@@ -49,7 +51,8 @@ pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<Strin
     }
 }
 
-/// The UUID in the device's byte order. None if the device has none, reports a placeholder or fails.
+/// Reads the system UUID, in the byte order that the device uses. Returns None if the device has no UUID, reports a
+/// placeholder or fails.
 pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> {
     let bits = if device.is_ipmi() {
         over_ipmi(device, deadline).await
@@ -69,8 +72,8 @@ pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> 
         .map(hyphenated)
 }
 
-/// Sends Get System GUID. `ipmitool mc guid` sends the same command, but reorders the bytes by a guess that differs
-/// between versions.
+/// Sends the IPMI command Get System GUID as a raw request. `ipmitool mc guid` sends the same command, but it guesses
+/// the byte order, and its guess differs between versions.
 async fn over_ipmi(device: &Device, deadline: Deadline) -> Result<u128, String> {
     let interface = if device.uses_lanplus() {
         "lanplus"
@@ -123,7 +126,8 @@ async fn over_redfish(device: &Device) -> Result<u128, RedfishError> {
     Ok(bits.ok_or_else(|| "the system has no UUID".to_owned())?)
 }
 
-/// The system that `fence_redfish` controls without `systems_uri`: the last one listed.
+/// Returns the path of the last system that the service lists. `fence_redfish` controls that system if `systems_uri` is
+/// not set.
 async fn default_system(client: &Client, device: &Device) -> Result<String, RedfishError> {
     let link = |value: Option<&Value>| {
         let path = value.and_then(|value| value.get("@odata.id")?.as_str());
@@ -141,7 +145,7 @@ async fn default_system(client: &Client, device: &Device) -> Result<String, Redf
     Ok(link(members.and_then(|members| members.last()))?)
 }
 
-/// A client that trusts what `fence_redfish` trusts.
+/// Builds an HTTP client that trusts the same certificates as `fence_redfish`.
 fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
     // This fails only if a crypto provider is already installed.
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
@@ -162,7 +166,7 @@ fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + 
 }
 
 async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
-    // A link that is not a path could change the URL's host, which receives the password.
+    // Accept only paths. Any other link could change the URL's host, and the password would then be sent to that host.
     if !path.starts_with('/') {
         return Err("the service returned a link that is not a path"
             .to_owned()

@@ -1,6 +1,7 @@
 //! Parses YAML into a tree with line numbers, in which every scalar is text.
 //!
-//! A typed reader would turn the password `0123` into a number, and quote values in its errors.
+//! A typed deserializer is not used, because it would turn the password `0123` into a number and would quote values in
+//! its error messages.
 //!
 //! Pure: no I/O and no clock.
 
@@ -17,10 +18,10 @@ const DEPTH_MAX: usize = 16;
 /// Maximum document size in bytes after alias expansion; 10,000 hosts need about 10 MB.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 
-/// The overhead per node that counts towards `EXPANDED_BYTES_MAX`, besides its text.
+/// The fixed size that each node counts towards `EXPANDED_BYTES_MAX`, in addition to the length of its text.
 const NODE_BYTES: usize = 32;
 
-/// A value and its line.
+/// A value and its line number.
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) line: usize,
@@ -38,7 +39,7 @@ pub(super) enum Value {
     Map(Rc<[Entry]>),
 }
 
-/// A key, its line and its value.
+/// A mapping entry: the key, its line number and its value.
 #[derive(Clone)]
 pub(super) struct Entry {
     pub(super) key: Rc<str>,
@@ -141,7 +142,8 @@ impl Reader<'_> {
     }
 }
 
-/// Pairs a mapping's nodes. Its own keys win over merged ones, and earlier merges over later ones.
+/// Groups a mapping's nodes into key-value pairs and applies merge keys. Explicit keys override merged keys, and
+/// earlier merges override later merges.
 fn entries(nodes: Vec<Node>) -> Result<Vec<Entry>, Problem> {
     let (mut own, mut merged) = (Vec::new(), Vec::new());
     let mut nodes = nodes.into_iter();

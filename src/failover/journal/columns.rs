@@ -13,7 +13,8 @@ use super::error::JournalError;
 /// The size of the columns that hold host and cluster names, in characters.
 const NAME_CHARS_MAX: usize = 255;
 
-/// A name, cut to fit its column so that it cannot fail a commit. The JSON records keep it whole.
+/// Truncates a name to fit its column, so that a long name cannot make a commit fail. The JSON records keep the full
+/// name.
 pub(super) fn name(text: &str) -> String {
     text.chars().take(NAME_CHARS_MAX).collect()
 }

@@ -38,8 +38,8 @@ const FLEET: &str = "fleet";
 const HOST: &str = "host";
 
 impl Journal {
-    /// Loads the records and the open incidents. It needs the lease, which proves that this server has every commit of
-    /// the previous leader.
+    /// Loads the records and the open incidents. The caller must hold the lease. Verifying the lease also guarantees
+    /// that this database server has every commit of the previous leader.
     pub async fn load(&self, token: u64) -> Result<Stored, JournalError> {
         transaction!(self, |session| {
             self.hold(session, token).await?;
@@ -55,7 +55,7 @@ impl Journal {
         })
     }
 
-    /// The host records as last committed. Unlike [`Journal::load`], it only reads.
+    /// Returns the most recently committed host records. Unlike [`Journal::load`], this method is read-only.
     pub async fn host_records(&self) -> Result<BTreeMap<String, HostRecord>, JournalError> {
         query!(self.reader, |session| Ok(load_records(session)
             .await?
@@ -141,8 +141,10 @@ fn incident_row(incident: &Incident) -> Result<Vec<SqlColumn>, JournalError> {
     ])
 }
 
-/// Appends the events, and each shared basis once. Only the leader inserts, so it numbers the rows itself: Galera's
-/// automatic IDs would not follow their order.
+/// Appends the events to the journal. An assessment basis that several events share is stored only once.
+///
+/// Only the leader inserts rows, so it assigns the IDs itself. On Galera, auto-increment IDs would not match the
+/// insertion order.
 async fn store_events(
     session: &mut DbSession,
     token: u64,

@@ -19,7 +19,7 @@ const DECIDERS: SqlTable = table(
     OnConflict::Update(&["holder"]),
 );
 
-/// What a decider publishes about itself.
+/// The status that a decider publishes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeciderStatus {
     /// The mode of clusters that `cluster_modes` does not list.
@@ -27,12 +27,13 @@ pub struct DeciderStatus {
     pub cluster_modes: BTreeMap<String, Mode>,
     /// Whether the decider's stop file exists.
     pub is_stopped: bool,
-    /// The facts for which the decider has no source.
+    /// The data sources that are not configured, such as OpenStack credentials or fence devices.
     pub missing: Vec<String>,
-    /// How many hosts the leader does not fence because no witness reaches their storage either.
+    /// The number of hosts that have lost their storage but are not fenced, because no witness host can reach that
+    /// storage either.
     #[serde(default)]
     pub hosts_in_shared_outage: usize,
-    /// What would stop a failover now, as far as the leader knows.
+    /// The conditions known to the leader that would currently block a failover.
     #[serde(default)]
     pub blockers: Vec<Blocker>,
 }
@@ -77,9 +78,10 @@ impl Journal {
         })
     }
 
-    /// The running deciders, including this one: the leader first, then by host.
+    /// Lists the running deciders, including this decider. The leader comes first, and the others are ordered by host.
     pub async fn deciders(&self) -> Result<Vec<RunningDecider>, JournalError> {
-        // A row from the future was written before the clock jumped back, by a decider that has stopped since.
+        // Also skip rows that are dated in the future. Such a row was written before the clock jumped back, by a
+        // decider that has since stopped.
         let text = "SELECT decider.holder, decider.host, version, seen_at, status, \
              CASE WHEN lease.expires_at > clock.now THEN 1 ELSE 0 END AS is_leader \
              FROM ha_decider AS decider CROSS JOIN ha_clock AS clock \

@@ -14,10 +14,11 @@ pub enum JournalError {
         "the database has no decider tables yet: upgrade a collector, or run ceilometer-collector-ha dbsync"
     )]
     NotMigrated,
-    /// Nothing was committed.
+    /// This decider no longer holds the lease. Nothing was committed.
     #[error("the lease has expired or passed to another decider")]
     Deposed,
-    /// Nothing was committed. The step must be repeated without this command.
+    /// An operator command expired or was withdrawn, so nothing was committed. The step must be repeated without that
+    /// command.
     #[error("command {0} expired or was withdrawn before it was answered")]
     CommandWithdrawn(u64),
     #[error("unreadable record of {subject} in table {table}")]

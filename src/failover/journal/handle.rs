@@ -29,7 +29,8 @@ macro_rules! query {
     }};
 }
 
-/// Runs a block in a write transaction, which is committed if the block succeeds and repeated after a conflict.
+/// Runs a block in a write transaction. The transaction is committed if the block succeeds, and retried after a
+/// conflict.
 macro_rules! transaction {
     ($journal:ident, |$session:ident| $body:expr) => {{
         let mut attempts = 1..$crate::failover::journal::handle::ATTEMPTS_MAX;
@@ -53,10 +54,10 @@ macro_rules! transaction {
 
 pub(super) use {query, transaction};
 
-/// The decider's tables. Each new handle is a different lease holder.
+/// A handle to the decider's database tables. Each new handle acts as a separate lease holder.
 ///
-/// It connects on first use and after a failure. Methods that only read use a read-only connection. Dropping a
-/// method's future closes its connection, which rolls back what was not yet committed.
+/// The handle connects on first use and reconnects after a failure. Read-only methods use a read-only connection.
+/// Dropping a method's future closes its connection, which rolls back any uncommitted changes.
 pub struct Journal {
     pub(super) holder: String,
     pub(super) reader: Mutex<ManagedConnection>,
@@ -76,7 +77,7 @@ impl Journal {
         })
     }
 
-    /// A handle for the same lease holder with connections of its own, for use on another runtime.
+    /// Creates a handle that acts as the same lease holder but has its own connections, for use on another runtime.
     pub fn sibling(&self, connection: &Secret) -> Result<Journal, StoreError> {
         Ok(Journal {
             holder: self.holder.clone(),
@@ -90,7 +91,7 @@ impl Journal {
         &self.holder
     }
 
-    /// The database's clock.
+    /// Returns the current time by the database's clock.
     pub async fn now(&self) -> Result<UtcTime, JournalError> {
         query!(self.reader, |session| {
             Ok(UtcTime::from_unix_micros(session.now().await?))
@@ -112,7 +113,7 @@ impl fmt::Debug for Journal {
     }
 }
 
-/// A number that no other call returns, in any process.
+/// Returns a random number that is, in practice, unique across all calls and processes.
 pub(super) fn random() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -138,7 +139,7 @@ pub(super) async fn put_back<T>(
             value?.ok_or(JournalError::NotMigrated)
         }
         Err(error) => {
-            // The caller needs the first error. If the rollback fails, the session is dropped.
+            // Return the original error even if the rollback fails. In that case the session is dropped.
             let rolled_back = session.rollback("failed to roll back").await;
             if rolled_back.is_ok() {
                 connection.put_back(session, rolled_back).await?;

@@ -13,7 +13,7 @@ use crate::model::{UtcTime, as_text};
 
 const READ_OPERATION: &str = "failed to read the journal";
 
-/// Selects incidents. Open ones are never left out because of their age or number.
+/// A filter for incidents. The limits on age and number apply only to closed incidents.
 #[derive(Debug, Clone, Copy)]
 pub struct IncidentFilter<'a> {
     pub host: Option<&'a str>,
@@ -23,17 +23,18 @@ pub struct IncidentFilter<'a> {
     pub closed_max: u32,
 }
 
-/// A journal entry without its basis.
+/// A journal entry, without the assessment that it is based on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Entry {
-    /// Entries are committed in the order of their IDs, which are never reused.
+    /// The entry's ID. Entries are committed in ID order, and IDs are never reused.
     pub id: u64,
     #[serde(serialize_with = "as_text")]
     pub at: UtcTime,
     /// Empty if the entry concerns no particular host.
     pub host: String,
     pub incident: Option<u64>,
-    /// An [`EventKind`](crate::failover::core::EventKind), possibly of a newer version.
+    /// The name of an [`EventKind`](crate::failover::core::EventKind). It may be a kind that only a newer version
+    /// knows.
     pub kind: String,
     pub message: String,
 }
@@ -49,7 +50,7 @@ impl Journal {
         self.incidents(open).await
     }
 
-    /// The open incidents and then the closed ones, each newest first.
+    /// Returns the open incidents and then the closed incidents. Each group is sorted newest first.
     pub async fn incidents(
         &self,
         filter: IncidentFilter<'_>,
@@ -87,7 +88,7 @@ impl Journal {
         rows.first().map(decode_incident).transpose()
     }
 
-    /// The ID of the incident that a host had at this time.
+    /// Returns the ID of the host's incident that was open at the given time.
     pub async fn incident_at(&self, host: &str, at: UtcTime) -> Result<Option<u64>, JournalError> {
         let text = "SELECT max(id) FROM ha_incident \
              WHERE host = ? AND opened_at <= ? AND (closed_at IS NULL OR closed_at >= ?)";
@@ -110,7 +111,7 @@ impl Journal {
         })
     }
 
-    /// Up to `limit` entries that follow the one with this ID, in order. ID 0 precedes all entries.
+    /// Returns up to `limit` entries with an ID greater than `id`, in order. Pass 0 to start at the first entry.
     pub async fn entries_after(&self, id: u64, limit: u32) -> Result<Vec<Entry>, JournalError> {
         let text = "SELECT id, recorded_at, host, incident, kind, message FROM ha_journal \
              WHERE id > ? ORDER BY id LIMIT ?";

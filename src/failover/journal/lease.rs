@@ -18,19 +18,20 @@ use crate::support::clock;
 /// How long the lease lasts after each renewal.
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);
 
-/// The lease as of one acquisition or renewal.
+/// The state of the lease after an acquisition or a renewal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tenure {
-    /// A renewal adjusts the lease's `settled_at` if the database's clock has jumped.
+    /// The lease. A renewal adjusts its `settled_at` if the database's clock has jumped.
     pub lease: Lease,
     /// The uptime after which no effect may start.
     pub valid_until: Duration,
 }
 
 impl Journal {
-    /// Takes the lease, with a new token, if it was released or has expired. A standby calls this about once a second.
+    /// Acquires the lease with a new token if the lease was released or has expired. A standby calls this about once a
+    /// second.
     ///
-    /// `longest_effect` is how long one request of this decider can run.
+    /// `longest_effect` is the maximum duration of any one request that this decider sends.
     pub async fn acquire(
         &self,
         host: &str,
@@ -70,7 +71,8 @@ impl Journal {
         Ok(Some(tenure(token.cast_unsigned(), settled_at, started)))
     }
 
-    /// Extends the lease, or fails with [`JournalError::Deposed`]. `longest_effect` can only grow.
+    /// Extends the lease, or fails with [`JournalError::Deposed`]. The stored `longest_effect` can be increased but is
+    /// never decreased.
     pub async fn renew(
         &self,
         token: u64,
@@ -87,8 +89,8 @@ impl Journal {
         })
     }
 
-    /// Frees the lease at once. The caller must start no further effect. `is_idle` states that none is in flight
-    /// either, so that the next leader need not wait.
+    /// Releases the lease immediately. The caller must not start any more effects. Pass true for `is_idle` if no effect
+    /// is still in flight, so that the next leader does not have to wait.
     pub async fn release(&self, token: u64, is_idle: bool) -> Result<(), JournalError> {
         transaction!(self, |session| {
             self.hold(session, token).await?;
@@ -110,14 +112,15 @@ impl Journal {
         Ok(rows > 0)
     }
 
-    /// Makes the open transaction conditional on the lease, and extends the lease. Returns its new row.
+    /// Verifies within the open transaction that this decider holds the lease, and extends the lease. Returns the
+    /// updated lease row.
     pub(super) async fn hold(
         &self,
         session: &mut DbSession,
         token: u64,
     ) -> Result<LeaseRow, JournalError> {
         let operation = "failed to renew the lease";
-        // The revision always changes, because Galera does not certify an update that leaves a row as it was.
+        // Always increment the revision, because Galera does not check an update for conflicts if the row is unchanged.
         let text = format!(
             "UPDATE ha_lease SET revision = revision + 1 \
              WHERE id = 1 AND token = ? AND holder = ? AND expires_at > {}",
@@ -141,7 +144,8 @@ impl Journal {
     }
 }
 
-/// `started` precedes the statement that extended the lease, so the holder stops before others see it expire.
+/// Builds a tenure. `started` is taken before the statement that extends the lease. The holder therefore stops acting
+/// before other deciders see the lease expire.
 fn tenure(token: u64, settled_at: i64, started: Duration) -> Tenure {
     let settled_at = UtcTime::from_unix_micros(settled_at);
     Tenure {

@@ -1,7 +1,8 @@
 //! Stores the decider's lease, journal, incidents and operator commands.
 //!
-//! Every transaction of the leader also changes the lease row, on condition that the leader still holds it. A takeover
-//! changes the same row, so a row lock or Galera's certification lets only one of the two commit.
+//! Every transaction of the leader also updates the lease row, and succeeds only if the leader still holds the lease. A
+//! takeover updates the same row. If the two transactions race, a row lock or Galera's certification lets only one of
+//! them commit.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -11,13 +11,14 @@ use crate::db::session::{DbSession, SqlValue, values};
 /// The maximum number of rows per table that one call deletes, which keeps its transaction short.
 const BATCH_ROWS_MAX: i64 = 256;
 
-/// How long expired commands and stopped deciders keep their rows.
+/// How long the rows of expired commands and stopped deciders are kept.
 const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 
 const OPERATION: &str = "failed to prune the journal";
 
 impl Journal {
-    /// Deletes one batch of rows older than `age`, and returns their number. Call it again until it returns 0.
+    /// Deletes one batch of rows older than `age`, and returns the number of deleted rows. Call it repeatedly until it
+    /// returns 0.
     ///
     /// An incident keeps all its entries until it has been closed for `age`.
     pub async fn prune(&self, token: u64, age: Duration) -> Result<u64, JournalError> {
@@ -30,7 +31,7 @@ impl Journal {
 }
 
 async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, StoreError> {
-    // The newest entry stays, so that its ID is not reused.
+    // Never delete the newest entry, so that its ID is not reused.
     let entries = "recorded_at < ? AND id < (SELECT max(id) FROM ha_journal) \
          AND NOT EXISTS (SELECT 1 FROM ha_incident \
          WHERE ha_incident.id = ha_journal.incident AND (closed_at IS NULL OR closed_at >= ?))";
@@ -42,7 +43,8 @@ async fn delete_history(session: &mut DbSession, before: i64) -> Result<u64, Sto
     Ok(deleted)
 }
 
-/// Rows from the future are left over from before the clock jumped back.
+/// Deletes the rows of expired commands and stopped deciders. This includes rows dated far in the future, which were
+/// written before the clock jumped back.
 async fn delete_leftovers(session: &mut DbSession, now: i64) -> Result<u64, StoreError> {
     let range = || values![now - micros(LEFTOVER_AGE), now + micros(LEFTOVER_AGE)];
     let commands = "expires_at NOT BETWEEN ? AND ?";
@@ -51,7 +53,7 @@ async fn delete_leftovers(session: &mut DbSession, now: i64) -> Result<u64, Stor
     Ok(deleted + session.run(OPERATION, text, range()).await?.changed)
 }
 
-/// Deletes by ID, because SQLite's `DELETE` has no `LIMIT`.
+/// Deletes one batch of matching rows. Their IDs are selected first, because SQLite's `DELETE` has no `LIMIT`.
 async fn delete(
     session: &mut DbSession,
     table: &str,

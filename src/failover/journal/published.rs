@@ -1,4 +1,4 @@
-//! Stores what the leader publishes besides its records, as JSON documents by kind and name.
+//! Stores additional data that the leader publishes, as JSON documents keyed by kind and name.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -18,8 +18,8 @@ const DATA: SqlTable = table(
 const READ_OPERATION: &str = "failed to read the decider's published data";
 
 impl Journal {
-    /// Deletes the `removed` documents of one kind and then stores the `changed` ones, in one transaction under the
-    /// lease. A kind has at most 32 characters, and a name 255.
+    /// Deletes the `removed` documents of one kind, and then stores the `changed` documents. Both happen in one
+    /// transaction that requires the lease. A kind can have at most 32 characters, and a name at most 255.
     pub async fn publish<T: Serialize>(
         &self,
         token: u64,

@@ -1,7 +1,7 @@
-//! Passes operator commands to the leader, and its answers back.
+//! Passes operator commands to the leader, and returns the leader's responses.
 //!
-//! A command is pending while its row has no response. The leader answers it and the operator withdraws it, both on
-//! that condition, so a withdrawn command never takes effect.
+//! A command is pending while its row has no response. The leader can answer a command, and the operator can withdraw
+//! it, only while it is pending. A withdrawn command therefore never takes effect.
 
 use std::time::Duration;
 
@@ -11,26 +11,27 @@ use super::handle::{Journal, query, random, transaction};
 use crate::db::session::{DbSession, values};
 use crate::failover::core::{Answer, Command, Order, Response};
 
-/// How long a command waits for its answer.
+/// Time after which an unanswered command expires.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The maximum number of commands in one step. Further commands wait for the next step.
+/// Maximum number of commands in one step. Any remaining commands wait for the next step.
 const PENDING_MAX: i64 = 64;
 
-/// Identifies a command. It is random, so that a late answer cannot reach a later command.
+/// The ID of a command. It is random, so that a late answer cannot be matched to a later command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Ticket(u64);
 
 impl Ticket {
     /// A ticket for one call of [`Journal::submit`].
     pub fn random() -> Ticket {
-        // 53 bits survive every JSON parser.
+        // Keep 53 bits, which every JSON parser can represent exactly.
         Ticket(random() >> 11)
     }
 }
 
 impl Journal {
-    /// Queues a command for [`COMMAND_TIMEOUT`]. Even after an error, end it with [`Journal::withdraw`].
+    /// Queues a command, which expires after [`COMMAND_TIMEOUT`]. The caller must finish the command with
+    /// [`Journal::withdraw`], even if this call fails.
     pub async fn submit(
         &self,
         Ticket(id): Ticket,
@@ -60,10 +61,11 @@ impl Journal {
         query!(self.reader, |session| response(session, ticket).await)
     }
 
-    /// Withdraws a command unless it was answered. None guarantees that it has not taken effect and never will.
+    /// Withdraws a command, or returns the response if it has already been answered. A result of None guarantees that
+    /// the command has not taken effect and never will.
     pub async fn withdraw(&self, ticket: Ticket) -> Result<Option<Response>, JournalError> {
         transaction!(self, |session| {
-            // The row is written even if this server does not have it yet, so that Galera detects any conflict.
+            // Write the row even if it has not been replicated to this server yet, so that Galera detects any conflict.
             let text = session.engine().choose(
                 "INSERT INTO ha_command (id, expires_at, command) VALUES (?, 0, '') \
                  ON CONFLICT DO UPDATE SET expires_at = 0 WHERE response IS NULL",
@@ -76,9 +78,11 @@ impl Journal {
         })
     }
 
-    /// The commands that await an answer, oldest first. One that this version cannot read is refused here.
+    /// Returns the commands that await an answer, oldest first. A command that this version cannot parse is refused
+    /// instead of returned.
     pub async fn pending_commands(&self) -> Result<Vec<Command>, JournalError> {
-        // The upper bound keeps a clock that jumps back from reviving an expired command.
+        // The upper bound on `expires_at` prevents an expired command from becoming pending again when the clock jumps
+        // back.
         let text = "SELECT id, command FROM ha_command CROSS JOIN ha_clock AS clock \
              WHERE response IS NULL AND expires_at > clock.now AND expires_at < clock.now + ? \
              ORDER BY expires_at, id LIMIT ?";
@@ -116,7 +120,7 @@ impl Journal {
     }
 }
 
-/// Stores an answer. Fails if the command took effect but is no longer pending.
+/// Stores an answer. Fails if the answer implies an effect but the command is no longer pending.
 pub(super) async fn answer(
     session: &mut DbSession,
     answer: &Answer,

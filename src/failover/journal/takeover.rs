@@ -1,7 +1,8 @@
-//! Decides when a lease may be taken over, and how long its previous holders' requests can still run.
+//! Decides when the lease may be taken over, and how long requests from its previous holders may still be running.
 //!
-//! The database's clock can jump, and differs between Galera nodes. A decider therefore uses it only to date the first
-//! revision of the lease row that it sees. It dates later ones by its own monotonic clock.
+//! The database's clock can jump, and differs between Galera nodes. A decider therefore uses that clock only to compute
+//! the age of the first revision of the lease row that it sees. It measures the age of later revisions with its own
+//! monotonic clock.
 //!
 //! Pure: no I/O and no clock.
 
@@ -30,7 +31,7 @@ pub(super) struct Clocks {
     pub(super) monotonic: Instant,
 }
 
-/// What one decider has measured about the lease.
+/// One decider's local time measurements of the lease.
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     sighting: Option<Sighting>,
@@ -47,12 +48,14 @@ struct Sighting {
 }
 
 impl Timers {
-    /// None while the lease is held. Otherwise, how long requests of its previous holders can still run.
+    /// Returns None while the lease is held. Otherwise, returns how long requests from previous holders may still be
+    /// running.
     pub(super) fn wait_if_free(&mut self, row: &LeaseRow, now: Clocks) -> Option<Duration> {
         let age = self.age(row, now);
         let after_renewal = |time: i64| duration(time.saturating_sub(row.renewed_at));
         let last_effect = row.expires_at.saturating_add(row.longest_effect);
-        // The holder may itself have been waiting for its predecessor.
+        // Include `settled_at`, because the last holder may still have been waiting for the requests of the holder
+        // before it.
         let settled = after_renewal(last_effect.max(row.settled_at));
         (age >= after_renewal(row.expires_at)).then(|| settled.saturating_sub(age))
     }
@@ -68,7 +71,8 @@ impl Timers {
         self.sighting = Some(Sighting { revision, at, age });
     }
 
-    /// When the wait after the takeover ends, by the database's clock. It moves only when that clock jumps.
+    /// Returns the end of the wait after the takeover, by the database's clock. The result changes only if that clock
+    /// jumps.
     pub(super) fn settled_at(&self, now: Clocks) -> i64 {
         let Some((then, wait)) = self.takeover else {
             return now.database;
@@ -80,7 +84,7 @@ impl Timers {
         start.saturating_add(micros(wait))
     }
 
-    /// A lower bound on the age of the row's revision.
+    /// Returns a lower bound on the time since this revision of the lease row was written.
     fn age(&mut self, row: &LeaseRow, now: Clocks) -> Duration {
         let new = |age| Sighting {
             revision: row.revision,
@@ -104,7 +108,7 @@ mod tests {
 
     const SECOND: i64 = 1_000_000;
 
-    /// A lease of 10 s that was renewed at this second, with effects of up to 60 s.
+    /// Builds the row of a 10 s lease that was renewed at second `at`, with a `longest_effect` of 60 s.
     fn renewed(at: i64) -> LeaseRow {
         LeaseRow {
             token: 1,
@@ -123,7 +127,7 @@ mod tests {
         }
     }
 
-    /// The wait in seconds after each poll, given as (row, database time, monotonic time).
+    /// Returns the wait in seconds that each poll yields. A poll is given as (row, database time, monotonic time).
     fn waits(polls: &[(LeaseRow, i64, u64)]) -> Vec<Option<u64>> {
         let (start, mut timers) = (crate::support::clock::now(), Timers::default());
         let poll = |(row, database, elapsed): &(LeaseRow, i64, u64)| {
@@ -134,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_ends_one_effect_after_the_expiry() {
+    fn takeover_wait_ends_at_lease_expiry_plus_longest_effect() {
         let row = renewed(5000);
         let polls = [(row, 5009, 0), (row, 5010, 1), (row, 5030, 21)];
         assert_eq!(waits(&polls), [None, Some(60), Some(40)]);
@@ -142,14 +146,14 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_jumps_back_delays_a_takeover_by_one_lease_at_most() {
+    fn backward_clock_jump_delays_takeover_by_at_most_one_lease_duration() {
         let row = renewed(5000);
         let polls = [(row, 100, 0), (row, 109, 9), (row, 110, 10)];
         assert_eq!(waits(&polls), [None, None, Some(60)]);
     }
 
     #[test]
-    fn a_clock_that_jumps_ahead_shortens_neither_the_lease_nor_the_wait() {
+    fn forward_clock_jump_does_not_shorten_the_lease_or_the_takeover_wait() {
         let (old, new) = (renewed(5000), renewed(5002));
         let polls = [
             (old, 5000, 0),
@@ -162,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn settled_at_follows_clock_jumps() {
+    fn settled_at_is_adjusted_when_the_database_clock_jumps() {
         let (start, mut timers) = (crate::support::clock::now(), Timers::default());
         timers.took_over(clocks(start, 5000, 0), Duration::from_secs(60));
         for (database, elapsed, expected) in [(5021, 20, 5060), (120, 20, 160), (9020, 20, 9060)] {

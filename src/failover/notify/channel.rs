@@ -1,4 +1,4 @@
-//! Builds the notification channels from the options, and makes one attempt on a channel.
+//! Builds the notification channels from the options, and makes a single delivery attempt on a channel.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,8 @@ closed_list! {
     }
 }
 
-/// The webhook, or one mail recipient. Recipients are separate so that a full mailbox delays no other.
+/// A notification channel: the webhook, or one mail recipient. Each recipient is a separate channel, so that one full
+/// mailbox cannot delay mail to the other recipients.
 #[derive(Clone)]
 pub(crate) struct Channel {
     target: Target,
@@ -35,7 +36,8 @@ enum Target {
 }
 
 impl Channel {
-    /// Validates the options and reads their files, which blocks. It contacts no server. `host` is this machine.
+    /// Validates the options and reads the files that they name, with blocking I/O. No server is contacted. `host` is
+    /// this machine's host name.
     pub(crate) fn load_all(
         settings: &NotifySettings,
         host: &str,
@@ -71,7 +73,7 @@ impl Channel {
         }
     }
 
-    /// Makes one attempt, which ends within the timeout.
+    /// Makes one delivery attempt, which ends within the timeout.
     pub(crate) async fn send(&self, notification: &Notification) -> Result<(), SendError> {
         let attempt = async {
             match &self.target {
@@ -111,7 +113,7 @@ fn load_webhook(settings: &NotifySettings) -> Result<Vec<Target>, Problem> {
     Ok(vec![Target::Webhook(Arc::new(webhook))])
 }
 
-/// Reads the only line of a file that other users cannot read.
+/// Reads a secret from a file. The file must contain exactly one line and must not be accessible to other users.
 fn read_secret(option: &OptionSpec, path: Option<&Path>) -> Result<Option<Secret>, Problem> {
     let Some(path) = path else { return Ok(None) };
     let unusable = |why: &str| invalid(option, format!("cannot use {}: {why}", path.display()));

@@ -1,4 +1,4 @@
-//! Defines why a channel cannot be set up, and why an attempt failed.
+//! Defines the errors for an invalid channel configuration and for a failed delivery attempt.
 //!
 //! Pure: no I/O and no clock.
 
@@ -8,7 +8,7 @@ use crate::config::spec::OptionSpec;
 use crate::config::{Problem, Severity};
 use crate::support::text::printable;
 
-/// A failed attempt. It contains no secret.
+/// The error of a failed delivery attempt. Its message contains no secret.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(crate) struct SendError {

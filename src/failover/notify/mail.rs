@@ -20,16 +20,18 @@ use crate::model::Secret;
 use crate::support::clock;
 use crate::support::log::Chain;
 
-/// Maximum number of recipients, each of which has its own task and connection. More are a configuration error.
+/// Maximum number of recipients. Each recipient has its own task and connection. Exceeding the limit is a configuration
+/// error.
 const RECIPIENTS_MAX: usize = 20;
 
-/// Maximum length of a mail address. With its prefix, it must fit the name of a published document.
+/// Maximum length of a mail address. The address and its `mail:` prefix name the channel's cursor document, so they
+/// must fit the journal's limit for document names.
 const ADDRESS_BYTES_MAX: usize = 250;
 
 /// How long the server has to answer `QUIT`.
 const QUIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// An SMTP server, and how to use it.
+/// An SMTP server's address and connection settings.
 pub(super) struct Relay {
     host: String,
     port: u16,
@@ -101,15 +103,16 @@ impl Relay {
             let message = format!("the SMTP server did not accept the mail: {}", Chain(&error));
             SendError::new(&message, error.is_permanent())
         })?;
-        // The mail is accepted, so a server that hangs now must not cause a duplicate.
+        // The server has accepted the mail. Close the connection in the background, so that a server that hangs now
+        // cannot cause a duplicate mail.
         tokio::spawn(tokio::time::timeout(QUIT_LIMIT, async move {
             connection.abort().await;
         }));
         Ok(())
     }
 
-    /// Connects and logs in. A failure here never counts as permanent: it would affect every later notification too,
-    /// and can be repaired.
+    /// Connects and logs in. A failure at this stage is never treated as permanent, because it is not specific to one
+    /// notification and an operator can fix it.
     async fn connect(&self) -> Result<AsyncSmtpConnection, SendError> {
         let refused = |why: String| {
             let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);

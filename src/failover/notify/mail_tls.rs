@@ -1,7 +1,8 @@
-//! Verifies an SMTP server by the same rules as an HTTPS server.
+//! Verifies an SMTP server's TLS certificate by the same rules as an HTTPS server's certificate.
 //!
-//! lettre accepts no custom verifier. So it checks only that the server holds its certificate's key, and the
-//! certificate is verified after the handshake, before any credential or mail is sent.
+//! The `lettre` crate does not accept a custom verifier. During the handshake, it therefore checks only that the server
+//! holds the certificate's private key. This module verifies the certificate after the handshake, before any credential
+//! or mail is sent.
 
 use std::error::Error;
 use std::io;
@@ -25,7 +26,7 @@ pub(super) struct MailTls {
 }
 
 impl MailTls {
-    /// Reads the CA certificates, which blocks.
+    /// Creates the verifier. Reads the CA certificates with blocking I/O.
     pub(super) fn new(settings: &Options, host: &str) -> Result<MailTls, Problem> {
         let unusable = |error: &dyn Error| invalid(&Options::smtp_ca_file, Chain(error));
         let parameters = TlsParameters::builder(host.to_owned())

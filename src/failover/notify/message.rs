@@ -13,11 +13,11 @@ use crate::support::text::sanitize;
 /// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
 const NAME_CHARS_MAX: usize = 100;
 
-/// Maximum displayed length of a journal message, which can list five instance names of 255 characters before its
-/// advice.
+/// Maximum displayed length of a journal message, in characters. It leaves room for five instance names of 255
+/// characters and the advice that comes after them.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
-/// What happened to an incident, or to the decider's ability to act.
+/// The type of an event: a change in an incident, or in the decider's ability to act.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -29,7 +29,8 @@ pub(crate) enum Kind {
     Unblocked,
 }
 
-/// One journal entry, with its incident's state at the time of sending. The webhook gets these fields.
+/// One journal entry, together with its incident's state at the time of sending. These fields are sent to the webhook
+/// as JSON.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Event {
     /// The journal entry's ID.
@@ -37,7 +38,7 @@ pub(crate) struct Event {
     #[serde(serialize_with = "as_text")]
     pub(crate) at: UtcTime,
     pub(crate) kind: Kind,
-    /// The incident ID; 0, with an empty host, for an event about the decider itself.
+    /// The incident ID. For an event about the decider itself, it is 0 and `host` is empty.
     pub(crate) incident: u64,
     pub(crate) host: String,
     pub(crate) message: String,
@@ -49,7 +50,7 @@ pub(crate) struct Event {
     pub(crate) remedy: Option<Remedy>,
 }
 
-/// The command for a decision that is still pending.
+/// The command that an operator can run to resolve a pending decision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(crate) struct Remedy {
     /// When to run the command.
@@ -119,7 +120,7 @@ impl Notification {
         format!("[compute-ha] {summary}")
     }
 
-    /// One paragraph per event, beginning with those that need an operator.
+    /// Returns one paragraph per event. Events that require operator action come first.
     pub(super) fn paragraphs(&self) -> Vec<String> {
         if self.events.is_empty() {
             return vec!["This is a test. No host has failed.".to_owned()];
@@ -184,7 +185,7 @@ fn name(text: &str) -> String {
     one_line(text, NAME_CHARS_MAX)
 }
 
-/// Replaces line breaks and other control characters, so that a name cannot forge a line.
+/// Truncates the text and replaces line breaks and other control characters, so that a name cannot inject a fake line.
 fn one_line(text: &str, chars_max: usize) -> String {
     match text.chars().nth(chars_max) {
         Some(_) => sanitize(&format!("{text:.chars_max$}…")),

@@ -31,7 +31,8 @@ pub(super) fn encode(
         .singlepart(SinglePart::plain(notification.body()))
 }
 
-/// Text that looks like an encoded word must be encoded too, or the reader would decode it. lettre does not do that.
+/// Builds the subject header. Text that looks like an RFC 2047 encoded word must itself be encoded, or the mail client
+/// would decode it. The `lettre` crate does not handle this case.
 fn subject(text: String) -> HeaderValue {
     let name = HeaderName::new_from_ascii_str("Subject");
     if !text.contains("=?") {

@@ -1,6 +1,6 @@
 //! Formats notifications, and sends them by mail or to a webhook.
 //!
-//! Each call makes one attempt. The queue and the retries are in `decide::notify`.
+//! Each call makes one delivery attempt. Queueing and retries are implemented in `daemon::outbox`.
 //!
 //! | module | job |
 //! |---|---|

@@ -28,7 +28,7 @@ pub(super) struct Webhook {
 }
 
 impl Webhook {
-    /// Reads the CA certificates, which blocks.
+    /// Creates the webhook client. Reads the CA certificates with blocking I/O.
     pub(super) fn new(url: &Secret, ca: Option<&Path>) -> Result<Webhook, Problem> {
         let is_http = |url: &Url| matches!(url.scheme(), "http" | "https");
         let url = Url::parse(url.expose()).ok().filter(is_http);
@@ -39,7 +39,8 @@ impl Webhook {
             identity: None,
         });
         let unusable = |it: &dyn std::error::Error| invalid(&Options::webhook_ca_file, Chain(it));
-        // Unlike the OpenStack client, this one obeys the proxy variables: chat services are often on the internet.
+        // Unlike the OpenStack client, the webhook client honours the proxy environment variables, because chat
+        // services are often on the internet.
         let config = tls::config(files.as_ref()).map_err(|error| unusable(&error))?;
         let client = http::client_builder(config).build();
         let client = client.map_err(|error| unusable(&error))?;
@@ -91,7 +92,8 @@ impl Webhook {
 
     fn failure(&self, error: reqwest::Error) -> SendError {
         let cause = http::innermost(&error.without_url());
-        // A certificate error names the host, which for some services is the secret.
+        // Redact the host name. A certificate error contains it, and for some services it is the secret part of the
+        // URL.
         let host = self.url.host_str().unwrap_or("HOST");
         let cause = cause.replace(host, "HOST");
         SendError::new(&format!("no response from the webhook: {cause}"), false)

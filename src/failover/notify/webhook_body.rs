@@ -1,4 +1,4 @@
-//! Builds the JSON that a webhook's service displays. The URL shows which service it is.
+//! Builds the JSON body of a webhook request. The format depends on the chat service, which is detected from the URL.
 //!
 //! Pure: no I/O and no clock.
 
@@ -7,7 +7,8 @@ use serde_json::{Map, Value, json};
 
 use super::message::Notification;
 
-/// Maximum size of the text; further events are only counted. Chat servers truncate or refuse long messages.
+/// Maximum size of the text, because chat servers truncate or reject long messages. Events that do not fit are counted
+/// but not shown.
 const TEXT_BYTES_MAX: usize = 3500;
 
 pub(super) fn body(url: &Url, notification: &Notification) -> Value {
@@ -51,7 +52,7 @@ fn card(notification: &Notification) -> Value {
     })
 }
 
-/// The subject and the first events.
+/// Returns the subject and as many event paragraphs as fit in [`TEXT_BYTES_MAX`].
 fn paragraphs(notification: &Notification, escape: fn(&str) -> String) -> Vec<String> {
     let mut shown = vec![escape(&notification.subject())];
     let paragraphs = notification.paragraphs();

@@ -1,4 +1,4 @@
-//! Performs the decider's actions on Nova, and classifies each failure by what it may have changed.
+//! Performs the decider's actions on Nova, and classifies each failure by whether the request may have taken effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -22,39 +22,42 @@ use crate::support::clock;
 use crate::support::log::Chain;
 use crate::support::text::sanitize;
 
-/// Queens, the first release that pages migrations. From 2.95 on, an evacuated instance would stay stopped.
+/// The microversion of Queens, the first release that paginates migrations. With microversion 2.95 or later, an
+/// evacuated instance would stay stopped.
 const MICROVERSION: &str = "compute 2.59";
 
-/// Victoria, the first release that shows the message of a failed step of an action.
+/// The microversion of Victoria, the first release that returns the error message of a failed instance action event.
 const EVENT_DETAILS_MICROVERSION: &str = "compute 2.84";
 
-/// Instances per page. Each can carry 64 kB of user data and as much metadata.
+/// Number of instances per page. Each instance can have 64 kB of user data and another 64 kB of metadata.
 const SERVERS_PER_PAGE: &str = "100";
 
 /// Maximum number of pages in one listing. A longer listing fails.
 const PAGES_MAX: usize = 200;
 
-/// Maximum number of concurrent requests for one inventory. Further requests wait.
+/// Maximum number of concurrent requests for one inventory. Additional requests wait.
 const CONCURRENT_REQUESTS_MAX: usize = 4;
 
 /// The longest `disabled_reason` that Nova accepts. A longer one is truncated.
 const REASON_CHARS_MAX: usize = 255;
 
-/// The compute API of one cloud. Each method ends within the timeout, including any login.
+/// A client for the compute API of one cloud. Each method returns within the timeout, including any login.
 ///
-/// Only after a listing has timed out, listings get [`CELL_WAIT`] more, in case Nova is waiting for a hung cell.
+/// There is one exception. After a service listing has timed out, the timeout for listings is extended by
+/// [`CELL_WAIT`], because Nova may be waiting for a hung cell.
 pub struct Nova {
     pub(super) client: Client,
-    /// Whether the latest listing of services used up the timeout.
+    /// Whether the latest service listing took at least as long as the normal timeout.
     is_slow: AtomicBool,
     pub(super) marks: Arc<MarkCache>,
     warnings: Vec<String>,
 }
 
 impl Nova {
-    /// Reads a cloud from `clouds.yaml` and the files beside it, or from an `openrc` file, without network access.
+    /// Loads a cloud's settings from `clouds.yaml` and the related files in its directory, or from an `openrc` file. It
+    /// does not access the network.
     ///
-    /// Without a name, the file must define exactly one cloud.
+    /// If `cloud` is None, the file must define exactly one cloud.
     pub fn from_clouds_yaml(
         path: &Path,
         cloud: Option<&str>,
@@ -116,11 +119,12 @@ impl Nova {
         Ok(services)
     }
 
-    /// Reads the host's instances and migrations, the further `instances` wherever they are, and the newest
-    /// evacuation of each `traced` instance.
+    /// Reads the host's instances and migrations. Also reads the given `instances`, whichever host they are on, and the
+    /// latest evacuation of each `traced` instance.
     ///
-    /// An instance that seems to have no task despite an open migration is read again, so that its record is not older
-    /// than the migration's. All other instance records predate the migrations. Actions are read last.
+    /// Instances are read first, then migrations, and instance actions last. An instance that has an open migration but
+    /// no task state is read again after the migrations, so that its record is at least as recent as the migration's
+    /// record.
     pub async fn inventory(
         &self,
         host: &str,
@@ -158,7 +162,8 @@ impl Nova {
 
     /// Stops scheduling to a service.
     ///
-    /// If the host is dead but still counts as up, Nova applies the change and then blocks until the client's timeout.
+    /// If the host is dead but Nova still considers it up, Nova applies the change and then blocks until the client
+    /// times out.
     pub async fn disable(&self, service: &str, reason: &str) -> Result<(), Failure> {
         let reason = format!("{:.REASON_CHARS_MAX$}", sanitize(reason));
         let change = json!({"status": "disabled", "disabled_reason": reason});
@@ -224,7 +229,7 @@ impl Nova {
             .await
     }
 
-    /// The migrations of all hosts that match a filter.
+    /// Lists the migrations that match a filter, across all hosts.
     pub(super) async fn migrations(&self, filter: (&str, &str)) -> Result<Vec<Migration>, Failure> {
         let (path, deadline) = (["os-migrations"], self.listing_deadline());
         self.list(&path, &[filter], "migrations", records::migration, deadline)
@@ -260,7 +265,8 @@ impl Nova {
         let path = ["servers", &server.id, "os-instance-actions"];
         let actions = self.list(&path, &[], "instanceActions", records::action, deadline);
         let actions = match actions.await {
-            // A missing right to read actions must not fail the whole inventory. The coverage report names that right.
+            // If the user lacks permission to read instance actions, continue without them instead of failing the whole
+            // inventory. The coverage report shows the missing permission.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
             actions => actions?,
         };
@@ -274,7 +280,8 @@ impl Nova {
         if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {
             let path = ["servers", &server.id, "os-instance-actions", &request];
             let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
-            // With an older Nova or a narrower policy, only the error message is missing.
+            // Ignore a failure, which can come from an older Nova or a stricter policy. Only the evacuation's error
+            // message is then missing.
             let details = self.client.call(&call, deadline).await.unwrap_or_default();
             let error = records::action_error(&details, &request, server.fault.as_deref());
             server.evacuation_error = Some(error);
@@ -282,7 +289,7 @@ impl Nova {
         Ok(())
     }
 
-    /// Converts the items under `key` on every page.
+    /// Fetches every page of a listing, and converts the items under `key`.
     pub(super) async fn list<T>(
         &self,
         path: &[&str],
@@ -341,7 +348,8 @@ impl From<Error> for Failure {
             | Error::Login(_)
             | Error::Connect { .. } => FailureKind::NotSent,
             Error::Status { status, .. } if status.is_client_error() => FailureKind::Refused,
-            // A load balancer without a backend, or Nova without Keystone.
+            // 503 means that the request was not processed: the load balancer has no backend, or Nova cannot reach
+            // Keystone.
             Error::Status {
                 status: StatusCode::SERVICE_UNAVAILABLE,
                 ..

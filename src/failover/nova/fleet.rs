@@ -1,4 +1,5 @@
-//! Lists the whole cloud for the coverage report, with no request per host or ordinary instance.
+//! Lists the whole cloud for the coverage report. It uses bulk listings, and makes per-instance requests only for
+//! instances with an open migration.
 
 use std::collections::BTreeSet;
 
@@ -14,17 +15,19 @@ use crate::failover::core::{Failure, Migration};
 use crate::openstack::client::Call;
 use crate::openstack::error::Error;
 
-/// Instances per page: Nova's default maximum, and what is tried after such a page was too large or too slow.
+/// The page sizes for listing instances. The first is Nova's default maximum. The second is the fallback after a page
+/// was too large or too slow.
 const PAGE_SIZES: [&str; 2] = ["1000", "100"];
 
 /// Maximum number of pages of instances. A longer listing fails.
 const PAGES_MAX: usize = 2000;
 
-/// Maximum number of instances with an open migration whose migration history is read. Any further instance counts as
-/// migrating.
+/// Maximum number of instances whose migration history is read because they have an open migration. Instances beyond
+/// this limit are assumed to be migrating.
 const HISTORIES_MAX: usize = 100;
 
-/// The statuses of an open migration. Nova filters by one at a time, and its whole history would be long.
+/// The statuses of an open migration. Each status is queried separately, because Nova filters by only one status at a
+/// time and the unfiltered history would be long.
 const OPEN_STATUSES: [&str; 10] = [
     "accepted",
     "queued",
@@ -38,7 +41,7 @@ const OPEN_STATUSES: [&str; 10] = [
     "reverting",
 ];
 
-/// One page of instances. Most fields are not needed, and skipping them is several times faster than building a
+/// One page of instances. A typed struct skips the many unneeded fields, which is several times faster than building a
 /// `Value`.
 #[derive(Deserialize)]
 struct Page {
@@ -48,10 +51,11 @@ struct Page {
 }
 
 impl Nova {
-    /// Lists all services, instances and open migrations, and the free capacity. Each request has the timeout.
+    /// Lists all services, instances and open migrations, and the free capacity. The timeout applies to each request
+    /// separately.
     ///
-    /// It logs in separately, so that it shares nothing with a failover. A Placement error only makes the capacity
-    /// unknown.
+    /// It uses a separate Keystone session, so that it cannot interfere with a failover. If Placement fails, the call
+    /// still succeeds and the capacity is unknown.
     pub async fn cloud(&self) -> Result<Cloud, Failure> {
         let nova = self.detached();
         let services = nova.services().await?;

@@ -1,6 +1,6 @@
-//! Reads which aggregates and images have the mark `evacuable`, as InstanceHA uses it.
+//! Reads the `evacuable` mark from aggregates and images, following the convention of InstanceHA.
 //!
-//! The marks are cached, and each coverage report renews them, so that a failover rarely waits for them.
+//! The marks are cached, and each coverage report refreshes the cache, so that a failover rarely has to wait for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +23,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// Maximum time that a failover waits for the marks.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// Glance's default maximum. Further marked images are reported as unread.
+/// Maximum number of marked images per query, which is Glance's default page limit. If there are more, the image marks
+/// are reported as unread.
 const IMAGES_MAX: &str = "1000";
 
 /// The latest marks, and when to read them again.
@@ -35,7 +36,7 @@ type Values = BTreeMap<String, Vec<String>>;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Marks {
-    /// A source that has never been read is missing.
+    /// The mark's values for each source. A source that has never been read successfully has no entry.
     values: BTreeMap<MarkSource, Values>,
     /// Why the latest read of a source failed.
     pub(super) failures: BTreeMap<MarkSource, Failure>,
@@ -54,8 +55,8 @@ impl Marks {
                     let values = values.get(&key).into_iter().flatten();
                     server.marks.extend(values.map(|it| (source, it.clone())));
                 }
-                // A refusal does not count: a credential without the right can never read the marks, and the coverage
-                // report shows that.
+                // A refused read does not set `has_unread_marks`, because a credential that lacks the permission can
+                // never read the marks. The coverage report shows that problem instead.
                 None => {
                     server.has_unread_marks |= self
                         .failures
@@ -127,7 +128,7 @@ async fn of_aggregates(client: &Client, deadline: Instant) -> Result<Values, Fai
     Ok(values)
 }
 
-/// InstanceHA reads an image's tag; its property is read too.
+/// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
 async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure> {
     let mut values = Values::new();
     if !client.service_types(deadline).await?.contains("image") {

@@ -1,4 +1,5 @@
-//! The decider's calls to Nova, and to Placement, Glance, Neutron, Cinder and Barbican where an evacuation needs them.
+//! Implements the decider's calls to Nova, and the calls to Placement, Glance, Neutron, Cinder and Barbican that an
+//! evacuation requires.
 
 mod compute;
 mod fleet;

@@ -9,7 +9,7 @@ use crate::failover::core::coverage::Resources;
 use crate::failover::core::{Failure, FailureKind};
 use crate::openstack::client::{Call, Client};
 
-/// Rocky, the first release whose summaries list all resource classes.
+/// The microversion of Rocky, the first release whose provider summaries list all resource classes.
 const MICROVERSION: &str = "placement 1.27";
 
 #[derive(Deserialize)]
@@ -34,7 +34,8 @@ struct ProviderSummary {
     resources: BTreeMap<String, Usage>,
 }
 
-/// The capacity includes the allocation ratio, and excludes what is reserved.
+/// The usage of one resource class. `capacity` already accounts for the allocation ratio and excludes the reserved
+/// amount.
 #[derive(Deserialize)]
 struct Usage {
     capacity: u64,
@@ -47,8 +48,8 @@ pub(super) async fn free(nova: &Client) -> Result<BTreeMap<String, Resources>, F
         .for_service("placement", "")
         .with_microversion(MICROVERSION);
     let providers: Providers = get(&client, "resource_providers", &[]).await?;
-    // Inventories and usages would take one request per provider. This query returns both, for all providers with free
-    // memory.
+    // Reading inventories and usages directly would take requests for each provider. This single query returns both for
+    // all providers that have free memory.
     let query = [("resources", "MEMORY_MB:1")];
     let candidates: Candidates = get(&client, "allocation_candidates", &query).await?;
     let entry = |provider: Provider| {

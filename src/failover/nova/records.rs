@@ -1,6 +1,6 @@
 //! Converts Nova's JSON into the decider's records.
 //!
-//! Nova omits or ignores what a user has no right to, without an error. These functions detect that.
+//! If a user lacks a permission, Nova may silently omit fields or ignore filters. These functions detect those cases.
 //!
 //! Pure: no I/O and no clock.
 
@@ -106,7 +106,7 @@ struct Fault {
 }
 
 impl Flavor {
-    /// Ironic's flavors ask for a whole node instead of memory.
+    /// Whether this is an Ironic flavor. Such flavors request a whole node and set their memory request to zero.
     pub(super) fn is_bare_metal(&self) -> bool {
         let memory = self
             .extra_specs
@@ -152,7 +152,8 @@ impl ServerFields {
     }
 }
 
-/// The values of `evacuable` in an object. A flavor may have it in a namespace, to keep it from the scheduler's filters.
+/// Returns the values of the `evacuable` key in a JSON object. A flavor may prefix the key with a namespace, so that
+/// the scheduler's filters ignore it.
 pub(super) fn marks(object: &Value) -> Vec<String> {
     let entries = object.as_object().into_iter().flatten();
     let is_mark = |key: &str| {
@@ -174,10 +175,10 @@ pub(super) fn server(value: &Value) -> Result<Server, RecordError> {
     parse::<ServerFields>("instance", value)?.into_server()
 }
 
-/// An instance from the listing of one host.
+/// Parses an instance from a listing that was filtered by `host`. Fails if the instance is on a different host.
 pub(super) fn server_on(host: &str, value: &Value) -> Result<Server, RecordError> {
     let server = server(value)?;
-    // Nova's database compares host names without case.
+    // Nova's database compares host names case-insensitively.
     match &server.host {
         Some(actual) if actual.eq_ignore_ascii_case(host) => Ok(server),
         _ => Err(RecordError::MissingRight(
@@ -219,7 +220,7 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
 pub(super) struct InstanceAction {
     pub(super) name: String,
     pub(super) started_at: UtcTime,
-    /// False for an action of Nova's own periodic tasks.
+    /// Whether a user started the action. False if one of Nova's periodic tasks started it.
     pub(super) has_user: bool,
     /// The action's request ID, if one of its steps has failed.
     pub(super) failed_request: Option<String>,
@@ -232,7 +233,7 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
         start_time: String,
         request_id: Option<String>,
         user_id: Option<String>,
-        /// `Error`, or null.
+        /// The string `Error` if the action failed, and otherwise null.
         message: Option<String>,
     }
     let fields: Fields = parse("instance action", value)?;
@@ -244,7 +245,8 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
     })
 }
 
-/// Describes a failed action by its details, which may be null, and names the log that has more.
+/// Builds an error message for a failed action from its `details`, which may be null. The message names the log that
+/// has more information.
 pub(super) fn action_error(details: &Value, request: &str, fault: Option<&str>) -> String {
     let events = details.pointer("/instanceAction/events");
     let events = events.and_then(Value::as_array).into_iter().flatten();
@@ -292,7 +294,8 @@ pub(super) fn items<'a>(page: &'a Value, key: &str) -> Result<&'a Vec<Value>, Re
     items.ok_or_else(|| RecordError::Malformed("page", format!("it has no list {key:?}")))
 }
 
-/// The marker of the next page. The link itself is not followed: behind a proxy it often names the wrong server.
+/// Returns the pagination marker for the next page. The `next` link itself is not used, because behind a proxy it often
+/// names the wrong server.
 pub(super) fn next_marker(page: &Value, key: &str) -> Result<Option<String>, RecordError> {
     let links = page.get(format!("{key}_links")).or(page.get("links"));
     let mut links = links.and_then(Value::as_array).into_iter().flatten();
@@ -324,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flavors_mark_is_read_in_any_case_and_namespace() {
+    fn evacuable_flavor_key_is_case_insensitive_and_may_have_a_namespace() {
         for (key, is_mark) in [
             ("evacuable", true),
             ("aggregate_instance_extra_specs:Evacuable", true),

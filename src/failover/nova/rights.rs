@@ -1,8 +1,11 @@
-//! Tests the decider's rights without changing anything, and lists the server groups.
+//! Tests the decider's OpenStack permissions without changing anything, and lists the server groups.
 //!
-//! No service has a call for this. A right in Nova is tested with a request that Nova authorizes and then rejects.
-//! Rights in Neutron, Cinder and Glance are tested through Nova's proxies, which pass the token on as an evacuation
-//! does. The shipped policies grant the reads used here only together with the changes that an evacuation makes.
+//! No service has an API for querying permissions. A Nova permission is tested with a request that passes authorization
+//! and is then rejected for another reason.
+//!
+//! Permissions in Neutron, Cinder and Glance are tested through Nova's proxy APIs, which forward the token just as an
+//! evacuation does. These tests only read. They suffice because the default policies grant these reads only to users
+//! who may also make the changes that an evacuation needs.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,17 +21,18 @@ use crate::openstack::client::{Call, Client};
 use crate::openstack::error::Error;
 use crate::support::clock;
 
-/// The timeout of the whole check, so that one hung service does not delay instances that do not need it.
+/// The timeout for the whole check. It keeps one hung service from delaying instances that do not depend on that
+/// service.
 const DURATION_MAX: Duration = Duration::from_secs(15);
 
-/// The last version with Nova's proxies to Cinder and Glance.
+/// The last microversion that includes Nova's proxy APIs for Cinder and Glance.
 const PROXY_MICROVERSION: &str = "compute 2.35";
 
-/// A well-formed ID that no service has.
+/// A well-formed UUID that matches no service.
 const NO_SERVICE: &str = "00000000-0000-4000-8000-000000000000";
 
 impl Nova {
-    /// Tests the right to update services, and each right of `samples`.
+    /// Tests the permission to update services, and each permission listed in `samples`.
     pub async fn preflight(&self, samples: &Samples) -> Preflight {
         let deadline = self.client.deadline().min(clock::now() + DURATION_MAX);
         let on_instances = samples
@@ -47,10 +51,13 @@ impl Nova {
         }
     }
 
-    /// Tests a right on the samples. One success proves the right, since a failure may be specific to an instance. Keys
-    /// have their own access lists, so for keys one refusal disproves it.
+    /// Tests a permission on the sample instances.
+    ///
+    /// One success is enough to confirm the permission, because a failure may be specific to one instance. Encryption
+    /// keys are the exception. Each key has its own access list, so one refusal means that the permission is denied.
     async fn test_all(&self, right: Right, samples: &[Sample], deadline: Instant) -> Access {
-        // A right in the decider's own project implies nothing about other projects.
+        // Prefer samples from other projects. A permission in the decider's own project implies nothing about other
+        // projects.
         let own = self.client.project(deadline).await.ok().flatten();
         let is_foreign = |it: &&Sample| own.as_ref().is_none_or(|own| own.id != it.project);
         let has_foreign = samples.iter().any(|it| is_foreign(&it));
@@ -76,7 +83,8 @@ impl Nova {
         match right {
             Right::Services => self.test_services(deadline).await,
             Right::Evacuate => {
-                // Nova never forces an evacuation without a host, whatever the instance's state.
+                // This request is harmless. Nova always rejects a forced evacuation without a target host, whatever the
+                // instance's state.
                 let body = json!({"evacuate": {"force": true}});
                 let call = Call::with_body(Method::POST, &action, &body);
                 rejection(
@@ -84,7 +92,8 @@ impl Nova {
                     StatusCode::BAD_REQUEST,
                 )
             }
-            // The sample may be minutes old, and only an active instance cannot be started.
+            // Reread the instance, because the sample may be minutes old. A start request is certain to be rejected
+            // only if the instance is active.
             Right::Start => match self.server(&sample.instance, deadline).await {
                 Ok(Some(it)) if it.vm_state == "active" && it.task_state.is_none() => {
                     let body = json!({"os-start": null});
@@ -147,7 +156,8 @@ impl Nova {
         }
     }
 
-    /// Nova has no proxy for keys, so Cinder and Barbican are asked directly.
+    /// Tests access to the volumes' encryption keys. Nova has no proxy API for keys, so Cinder and Barbican are queried
+    /// directly.
     async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
         let types = self.client.service_types(deadline).await?;
         let kind = if types.contains("volumev3") {
@@ -173,7 +183,7 @@ impl Nova {
 
     async fn groups(&self, deadline: Instant) -> Result<BTreeMap<String, Group>, Failure> {
         let (mut groups, mut count) = (BTreeMap::new(), 0);
-        // Nova pages this listing by offset, and does not say whether more follows.
+        // Nova paginates this listing by offset and does not indicate the last page, so read until a page is empty.
         loop {
             let offset = count.to_string();
             let query = [("all_projects", "1"), ("offset", &offset)];
@@ -191,7 +201,8 @@ impl Nova {
     }
 }
 
-/// Barbican authorizes the request for a payload, and then refuses to return it as JSON. So no key is transferred.
+/// Tests access to one key by requesting its payload as JSON. Barbican authorizes the request and then rejects the
+/// format, so the key is never transferred.
 async fn test_key(barbican: &Client, key: &str, deadline: Instant) -> Access {
     let (metadata, payload) = (["secrets", key], ["secrets", key, "payload"]);
     let result = match barbican.call(&Call::get(&metadata, &[]), deadline).await {
@@ -214,7 +225,8 @@ fn rejection(result: Result<Value, Error>, expected: StatusCode) -> Access {
     }
 }
 
-/// Nova hides an instance from a user who may not see it.
+/// Converts an error to an access result. "Not found" counts as denied, because Nova hides an instance from a user who
+/// may not see it.
 fn refusal(error: Error) -> Access {
     let is_forbidden = matches!(
         error.status(),

@@ -12,14 +12,14 @@ use crate::openstack::http::parse_url;
 use crate::openstack::tls::{self, TlsFiles};
 use crate::support::log::Chain;
 
-/// The keys that are read, in a cloud or its `auth`.
+/// The keys that the decider reads, either directly in a cloud's entry or in its `auth` section.
 const KEYS: &str = "auth_type auth_url username user_id password user_domain_id user_domain_name \
     project_id project_name tenant_id tenant_name project_domain_id project_domain_name domain_id domain_name \
     default_domain application_credential_id application_credential_name application_credential_secret \
     region_name compute_region_name interface compute_interface endpoint_type compute_endpoint_override \
     compute_endpoint_type cacert cert key verify insecure profile";
 
-/// Keys that openstacksdk or its users know, and that the decider does not need.
+/// Keys that openstacksdk or its clients recognize but the decider does not need. They are ignored without a warning.
 const UNUSED_KEYS: &str = "cloud cloudname name description default_interface default_domain_id default_domain_name \
     api_timeout timeout no_cache networks external_network internal_network floating_ip_source secgroup_source \
     image_format image_api_use_tasks disable_vendor_agent force_ipv4 requires_floating_ip system_scope status message \
@@ -64,7 +64,8 @@ impl Cloud {
         }
     }
 
-    /// Applies the region that `region_name` names, or else the first.
+    /// Applies the settings of the region named by `region_name`. If `region_name` is not set, the first region is
+    /// used.
     pub(super) fn enter_region(&mut self) {
         let named = self.get(&["region_name"]);
         let mut regions = std::mem::take(&mut self.regions).into_iter();
@@ -76,7 +77,8 @@ impl Cloud {
         }
     }
 
-    /// One warning for each key that nothing reads. A typing mistake can turn a password into a key, so only words are quoted.
+    /// Returns one warning for each unknown key. A key is quoted only if it looks like a word, because a typo can cause
+    /// a password to be parsed as a key.
     pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
         self.unknown_keys.iter().map(|key| {
             let is_word =
@@ -215,7 +217,8 @@ impl Cloud {
     }
 }
 
-/// A path relative to the file's directory, or with `~/` to the user's home.
+/// Resolves a path relative to the configuration file's directory. A path that starts with `~/` is relative to the
+/// user's home directory.
 fn locate(directory: &Path, name: &str) -> PathBuf {
     match name.strip_prefix("~/").zip(std::env::home_dir()) {
         Some((rest, home)) => home.join(rest),

@@ -1,4 +1,5 @@
-//! Reads one cloud's settings from `clouds.yaml` and the files beside it, as openstacksdk does, or from an `openrc` file.
+//! Reads one cloud's settings from `clouds.yaml` or from an `openrc` file. Like openstacksdk, it also reads
+//! `secure.yaml` and `clouds-public.yaml` from the same directory.
 
 mod cloud;
 mod openrc;
@@ -18,7 +19,7 @@ use crate::support::text::paste_hint;
 /// Maximum file size. One cloud takes a few hundred bytes.
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// How many cloud names an error lists, and how many unknown keys are reported.
+/// Maximum number of cloud names listed in an error, and of unknown keys that are reported.
 const LISTED_MAX: usize = 12;
 
 const READ_BY_OTHERS: u32 = 0o004;
@@ -73,7 +74,8 @@ pub(crate) fn load(
     }
 }
 
-/// Reads the first file with this stem in the same directory, if there is one.
+/// Reads the YAML or JSON file with this stem from the directory of `main`, if one exists. If there are several, only
+/// the first is read.
 fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
     let paths = ["yaml", "yml", "json"].map(|it| main.with_file_name(format!("{stem}.{it}")));
     let Some(path) = paths.into_iter().find(|it| it != main && it.exists()) else {
@@ -82,7 +84,7 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
     read(&path, None).map_err(|problem| CloudsError { path, problem })
 }
 
-/// Reads the clouds of one file. The only cloud of an `openrc` file is called `name`.
+/// Reads the clouds that one file defines. An `openrc` file defines a single cloud, which is given the name `name`.
 fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
     let mut bytes = Vec::new();
     let mut reading = || -> io::Result<u32> {

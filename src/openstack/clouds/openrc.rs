@@ -3,7 +3,7 @@
 use super::cloud::Cloud;
 use super::shell;
 
-/// Whether the text sets an `OS_` variable and has no key `clouds`.
+/// Whether the text is an `openrc` script: it sets an `OS_` variable and has no `clouds:` key.
 pub(super) fn is_script(text: &str) -> bool {
     let is_assignment = |word: &str| word.starts_with("OS_") && word.contains('=');
     let sets = |line: &str| line.split_whitespace().take(3).any(is_assignment);

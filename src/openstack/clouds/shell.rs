@@ -1,4 +1,5 @@
-//! Finds the variables that a shell script sets, as far as that is certain without running it.
+//! Extracts the variables that a shell script sets, without running it. Values that cannot be determined statically are
+//! marked as unknown.
 //!
 //! Pure: no I/O and no clock.
 
@@ -9,7 +10,8 @@ use std::str::Chars;
 /// Maximum length of a value. It keeps repeated variable expansion from exhausting memory.
 const VALUE_BYTES_MAX: usize = 4096;
 
-/// The variables by name, each with the line that last set it and its value, if that is certain.
+/// Maps each variable name to the line that last set it and to its value. The value is None if it cannot be determined
+/// statically.
 pub(super) type Variables = BTreeMap<String, (usize, Option<String>)>;
 
 pub(super) fn variables(script: &str) -> Result<Variables, String> {
@@ -40,7 +42,7 @@ struct Word {
 struct Reader<'a> {
     chars: Peekable<Chars<'a>>,
     line: usize,
-    /// The number of open conditions, loops and functions.
+    /// The nesting depth of conditionals, loops and functions.
     depth: usize,
     variables: Variables,
 }
@@ -152,7 +154,7 @@ impl Reader<'_> {
         Some(word)
     }
 
-    /// Returns the value of the expansion after a dollar sign, if that is certain.
+    /// Parses the expansion after a dollar sign. The inner Option is None if the value cannot be determined statically.
     fn expansion(&mut self, is_quoted: bool) -> Option<Option<String>> {
         let name = match self.chars.next_if(|it| "({".contains(*it)) {
             Some('(') => return self.until('(', ')').map(|_| None),

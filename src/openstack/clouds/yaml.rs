@@ -8,7 +8,7 @@ use serde::de::{Deserializer, Error, IgnoredAny, MapAccess, Visitor};
 
 use super::cloud::Cloud;
 
-/// The deepest nesting, which keeps the parser's stack small. Real files have six levels.
+/// Maximum nesting depth, which limits the parser's stack use. Real files have six levels.
 const DEPTH_MAX: usize = 16;
 
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
@@ -23,7 +23,7 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Cloud>, String> {
     };
     match serde_saphyr::from_str_with_options::<Option<Document>>(text, options) {
         Ok(document) => Ok(document.and_then(|it| it.clouds).unwrap_or_default()),
-        // The parser's own message may quote a password.
+        // Report only the location, because the parser's own message may quote a password.
         Err(error) => {
             let place = error.location().map_or(String::new(), |at| {
                 format!(" at line {}, column {}", at.line(), at.column())
@@ -68,7 +68,7 @@ impl<'de> Visitor<'de> for Cloud {
     }
 }
 
-/// A name, or a map with `name` and `values`.
+/// An entry of `regions`: either a region name, or a map with `name` and `values`.
 #[derive(Default)]
 struct Region(String, Cloud);
 

@@ -1,4 +1,4 @@
-//! Produces the samples that an agent on a simulated host would.
+//! Produces the samples that an agent would report on a simulated host.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,7 +10,7 @@ use crate::model::{GatewayStatus, Metadata, Meter, Sample, Value, Volume, metada
 /// How often agents poll.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
-/// How many of the hosts also probe the others.
+/// The number of hosts that also act as observers and probe the other hosts.
 pub(super) const OBSERVERS: u8 = 3;
 
 /// The networks' names and prefixes, from the ranges that are reserved for documentation.

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 
 use crate::model::{UtcTime, uuid};
 
-/// Where Nova keeps disks on every host.
+/// The shared storage on which every host keeps its instances' disks.
 pub(super) const SHARED_DISK: &str = "rbd:vms";
 
 /// Nova's default `report_interval`.
@@ -19,7 +19,7 @@ const DOWN_SECONDS: f64 = 60.0;
 
 const BOOT_SECONDS: f64 = 5.0;
 
-/// How long one evacuation takes. They run one after another.
+/// Duration of one evacuation, in seconds. Evacuations run sequentially.
 const REBUILD_SECONDS: f64 = 2.0;
 
 /// The simulated hosts and instances.
@@ -99,7 +99,7 @@ pub(super) enum Refusal {
 }
 
 impl Instance {
-    /// An active instance on Ceph.
+    /// Creates an active instance whose disk is on Ceph.
     pub fn new(name: &str, host: &str) -> Self {
         Instance {
             id: stable_uuid(name),
@@ -139,7 +139,7 @@ impl Cloud {
         }
     }
 
-    /// Switches a host's power. It then takes some seconds to boot.
+    /// Powers a host on or off. A host that is powered on takes a few seconds to boot.
     pub fn set_power(&mut self, name: &str, is_on: bool) {
         let since = self.now;
         if let Some(host) = self.host_mut(name) {
@@ -176,7 +176,7 @@ impl Cloud {
         !service.is_forced_down && self.now.seconds_since(service.updated_at) < DOWN_SECONDS
     }
 
-    /// Ends all faults. Power is left to the decider.
+    /// Clears all injected faults. Powered-off hosts stay off, because powering them on is the decider's job.
     pub(super) fn repair(&mut self) {
         self.is_storage_down = false;
         for host in &mut self.hosts {
@@ -245,7 +245,8 @@ impl Cloud {
         Ok(())
     }
 
-    /// A starting nova-compute removes the evacuated guests, and finds the others stopped.
+    /// Simulates the start of nova-compute on a host. It cleans up the guests that were evacuated, and marks the host's
+    /// remaining guests as stopped.
     fn start_compute(&mut self, host: &str) {
         for migration in &mut self.migrations {
             if migration.source == host && migration.status == "done" {

@@ -12,7 +12,7 @@ use super::directory::Switches;
 use super::scenario::{FAIL_AFTER, FAILING_HOST, HOSTS};
 use crate::status::i18n::{Language, tr};
 
-/// The buttons' values and labels. The first three apply to the selected host.
+/// The form values and label keys of the buttons. The first three actions apply to the selected host.
 const ACTIONS: [(&str, &str); 5] = [
     ("cut-storage", "demo-cut-storage"),
     ("cut-power", "demo-cut-power"),

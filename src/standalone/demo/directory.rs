@@ -11,7 +11,7 @@ use super::agents::OBSERVERS;
 use super::scenario::HOSTS;
 use crate::app::secret;
 
-/// A host is off while `off/HOST` exists beside this script.
+/// The demo's fence agent. A host is powered off while the file `off/HOST` exists in the script's directory.
 const FENCE_AGENT: &str = r#"#!/bin/sh
 while IFS== read -r name value; do
     case $name in action) action=$value ;; plug) switch=${0%/*}/off/$value ;; esac
@@ -23,15 +23,16 @@ case $action in
 esac
 "#;
 
-/// A private directory that is removed when this is dropped.
+/// A private temporary directory, which is deleted on drop.
 pub(super) struct Directory(PathBuf);
 
-/// The hosts' power switches, which the fence agent also operates.
+/// The hosts' simulated power switches. They are files, which the demo's fence agent also changes.
 #[derive(Clone)]
 pub(super) struct Switches(PathBuf);
 
 impl Directory {
-    /// Creates the directory under `TMPDIR`, for a dashboard at `listen` and the cloud in `clouds_yaml`.
+    /// Creates the directory under `TMPDIR`. Its configuration serves the dashboard at `listen` and uses the cloud
+    /// defined in `clouds_yaml`.
     pub(super) fn create(listen: SocketAddr, clouds_yaml: &str) -> io::Result<Self> {
         let suffix = base16ct::lower::encode_string(&secret::random::<3>()?);
         let path = path::absolute(env::temp_dir())?.join(format!("ha-demo-{suffix}"));
@@ -67,7 +68,7 @@ impl Directory {
 
 impl Drop for Directory {
     fn drop(&mut self) {
-        // A failure leaves only a few megabytes of temporary files.
+        // Ignore errors, because a failure only leaves a few megabytes of temporary files behind.
         let _ = fs::remove_dir_all(&self.0);
     }
 }
@@ -82,8 +83,8 @@ impl Switches {
     }
 }
 
-/// Generates the demo's configuration. It keeps the default grace period, but shortens the waits before the first fence
-/// and for a host's recovery.
+/// Generates the demo's configuration. It keeps the default grace period, but shortens the startup period and the
+/// delays for a host's recovery.
 fn configuration(listen: SocketAddr) -> io::Result<String> {
     let free_port = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?
         .local_addr()?

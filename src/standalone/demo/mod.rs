@@ -1,4 +1,5 @@
-//! Runs the real collector, database, decider and dashboard against simulated hosts, power and Nova.
+//! Runs the real collector, database, decider and dashboard against simulated hosts, simulated power switches and a
+//! simulated Nova.
 //!
 //! ```text
 //! cloud ─► agents ── UDP ──► collector ─► SQLite ◄─► decider ── fence agent ─► power switches ─► cloud
@@ -6,8 +7,8 @@
 //!   └────────────── controls ◄── dashboard ◄┘
 //! ```
 //!
-//! It reads only the configuration that it generates, and no options from the environment, so it cannot be pointed at
-//! a real cloud.
+//! The demo reads only the configuration that it generates, and ignores options in the environment. It therefore cannot
+//! be pointed at a real cloud.
 
 mod agents;
 mod cloud;
@@ -41,7 +42,7 @@ use crate::operator::dashboard::Dashboard;
 use crate::support::clock;
 use crate::transport::wire::Signing;
 
-/// The simulated cloud, shared by its hosts, its Nova and the controls.
+/// The simulated cloud, shared by the simulated hosts, the simulated Nova and the dashboard's controls.
 #[derive(Clone)]
 pub struct SharedCloud(Arc<Mutex<Cloud>>);
 
@@ -105,7 +106,8 @@ fn journal(configuration: &Configuration) -> Result<Journal, DaemonError> {
         .map_err(|error| DaemonError::failed("opening the journal", error))
 }
 
-/// Starts the thread that follows the power switches and sends the readings of each running agent.
+/// Starts the thread that simulates the hosts. It applies the state of the power switches and sends the readings of
+/// each running agent.
 fn start_hosts(
     settings: &Settings,
     secret: Secret,

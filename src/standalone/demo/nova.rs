@@ -1,6 +1,7 @@
 //! Serves the parts of Keystone, Nova and Placement that the decider uses, from the simulated cloud.
 //!
-//! It passes the same checks as a real Nova, in `tests/system/openstack/failover.rs`. It accepts any login.
+//! The checks in `tests/system/openstack/failover.rs` run against both this simulation and a real Nova. The simulation
+//! accepts any login.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,7 +22,7 @@ use super::SharedCloud;
 use super::cloud::{Cloud, Host, Instance, Migration, Refusal};
 use crate::model::UtcTime;
 
-/// Each instance's size, and how many fit on a host.
+/// The size of each instance, and the number of instances that fit on a host.
 const VCPUS: usize = 4;
 const MEMORY_MB: usize = 8192;
 const INSTANCES_PER_HOST: usize = 16;
@@ -108,8 +109,8 @@ async fn update_service(
     Ok(Json(json!({"service": {"id": id}})))
 }
 
-/// Applies a service update. Returns whether a real Nova would now block on a dead nova-compute that still counts as
-/// up.
+/// Applies a service update. Returns whether a real Nova would block on this request, which happens if nova-compute is
+/// dead but still considered up.
 fn apply(cloud: &mut Cloud, id: &str, update: &ServiceUpdate) -> Result<bool, Refusal> {
     let host = cloud.hosts.iter().find(|host| host.service.id == id);
     let host = host.ok_or_else(|| Refusal::NotFound(format!("Service {id} not found.")))?;

@@ -1,4 +1,4 @@
-//! Defines the demo's fleet, enrols it as an operator would, and fails one host.
+//! Defines the demo's fleet, confirms each host's fence device as an operator would, and injects a failure on one host.
 
 use std::time::Duration;
 
@@ -26,7 +26,8 @@ pub(super) const FAIL_AFTER: Duration = Duration::from_secs(15);
 /// The pause between two attempts to reach the decider.
 const RETRY: Duration = Duration::from_millis(250);
 
-/// Three instances on each host, and one more that its owner has excluded from failover.
+/// Builds the demo's cloud. It has three instances on each host, plus one instance that its owner has excluded from
+/// failover.
 pub(super) fn cloud(now: UtcTime) -> Cloud {
     let on_host = |(number, host): (u8, &str)| {
         ["db", "web", "worker"].map(|role| {
@@ -59,7 +60,7 @@ pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
     tracing::warn!(host = FAILING_HOST, "simulating a storage link failure");
 }
 
-/// Repeats an order until the decider accepts it, which it does once it has started and knows the host.
+/// Resends an order until the decider accepts it. The decider accepts it once it has started and knows the host.
 async fn carry_out(journal: &Journal, order: Order) {
     while !matches!(send(journal, order.clone()).await, Ok(Response::Done(_))) {
         tokio::time::sleep(RETRY).await;

@@ -1,4 +1,4 @@
-//! Tests the tags and metadata that opt instances in, and an outage of an API that evacuations need.
+//! Tests opting instances in to failover through tags and metadata, and an outage of an API that evacuations depend on.
 
 use serde_json::json;
 
@@ -35,7 +35,7 @@ fn image_tags_and_aggregate_metadata_opt_instances_in() {
 }
 
 #[test]
-fn an_outage_of_neutron_fails_doctor_and_is_journalled() {
+fn neutron_outage_makes_doctor_fail_and_is_journalled() {
     let lab = Lab::up(&[]);
     lab.boot(["web:node-1:port"]);
     lab.wait_until_protected("node-1");

@@ -2,8 +2,10 @@
 
 use crate::lab::Lab;
 
-/// With only one target host, the two members of the anti-affinity group fail Nova's late policy check unless they move
-/// one at a time.
+/// Injects each kind of failure in turn, and checks that the instances recover.
+///
+/// The two instances share an anti-affinity group, and there is only one target host. They fail Nova's late policy
+/// check unless they are evacuated one at a time.
 fn recovers_from_each_failure(credential: &str) {
     let lab = Lab::up(&["--credential", credential]);
     lab.set_service("node-3", "disabled");
@@ -33,7 +35,8 @@ fn recovers_from_each_failure(credential: &str) {
         assert_eq!(incident["host"], node);
         lab.run(&["wait", "boot", "data"]);
         lab.recover();
-        // In a cluster of three, a second fence within 30 minutes would need approval.
+        // Reset the decider's history, because in a three-node cluster a second fence within 30 minutes would need
+        // approval.
         lab.run(&["reset-product"]);
     }
     lab.verify(&["boot", "data"]);

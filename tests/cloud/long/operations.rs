@@ -24,7 +24,7 @@ fn await_closed(lab: &Lab, count: usize) -> Vec<Json> {
 }
 
 #[test]
-fn a_switch_reboot_fences_nothing() {
+fn network_switch_reboot_does_not_cause_fencing() {
     let lab = Lab::up(&[]);
     lab.boot(["web:node-1:port,boot-volume", "db:node-2:port"]);
     lab.wait_until_protected("node-1");
@@ -44,8 +44,8 @@ fn a_switch_reboot_fences_nothing() {
         lab.run(&["repair", node]);
     }
     let entries = await_closed(&lab, 2);
-    // With three nodes, the mass failure gate would also have blocked fencing, so check that the grace period never
-    // expired.
+    // With only three nodes, the mass failure gate would also have blocked fencing. Check that it was not needed,
+    // because the grace period never expired.
     let has = |kind: &str| entries.iter().any(|it| it["kind"] == kind);
     assert!(has("wait") && !has("held"), "{entries:#?}");
     lab.verify(&["web", "db"]);
@@ -78,13 +78,14 @@ fn guests_run_again_after_a_site_power_failure() {
 }
 
 #[test]
-fn node_failing_together_with_a_controller_is_evacuated() {
+fn node_is_evacuated_when_a_controller_fails_at_the_same_time() {
     let lab = Lab::up(&[]);
     lab.configure_deciders("domain_grace_period = 90");
     lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     lab.run(&["fault", "power-loss", "ctl-2"]);
-    // Freeze the node, because a node that its BMC reports as off could be fenced without any observer.
+    // Freeze the node instead of powering it off. If its BMC reported it as off, it could be fenced without any
+    // observer's evidence.
     lab.run(&["fault", "freeze", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);

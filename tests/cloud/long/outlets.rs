@@ -22,7 +22,7 @@ fn a_node_on_two_outlets_is_fenced_only_when_both_are_off() {
     let (before, rest) = text.split_once("{template: ipmi, ip: ").unwrap();
     let (bmc, after) = rest.split_once("}\n      - ceph: main").unwrap();
     fs::write(&path, format!("{before}{device}{after}")).unwrap();
-    // The BMC only simulates the power cabling: the node has power while either outlet is on.
+    // This hook uses the BMC to simulate the power cabling. The node stays powered while at least one outlet is on.
     let wiring = format!(
         "if [ -e off-2 ] && [ -e off-3 ]; then state=off; else state=on; fi\n\
          ipmitool -I lanplus -C 3 -H {bmc} -U fencer -P fencer chassis power $state\n"

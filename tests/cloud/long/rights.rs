@@ -32,7 +32,8 @@ fn reports_problems(lab: &Lab) -> [bool; 2] {
     ]
 }
 
-/// Removes each evacuator rule of a service's policy in turn, and asserts that its absence is reported.
+/// Removes each rule for the evacuator role from a service's policy, one at a time, and asserts that the missing rule
+/// is reported.
 pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     let path = lab.etc("ctl-1", &format!("{service}/policy.yaml"));
     let text = fs::read_to_string(&path).unwrap();

@@ -1,4 +1,4 @@
-//! Follows the evacuation runbooks for one host whose instances each have a different problem.
+//! Tests the evacuation runbooks on one failed host, whose instances each have a different problem.
 
 use std::fs;
 
@@ -28,7 +28,7 @@ fn fill_targets(lab: &Lab) {
 }
 
 #[test]
-fn each_runbook_ends_in_a_closed_incident() {
+fn following_the_evacuation_runbooks_closes_the_incident() {
     let lab = Lab::up(&["--credential", "evacuator"]);
     lab.configure_deciders("return_stranded_after = 0");
     let [refused, unanswered, _, affine, paused, stopped] = lab.boot([
@@ -103,7 +103,8 @@ fn each_runbook_ends_in_a_closed_incident() {
     assert_eq!(lab.server(&stopped)["status"], "SHUTOFF");
     lab.verify(&["refused", "unanswered", "stuck", "affine", "paused"]);
 
-    // Each start of nova-compute closes one migration per instance, and the instance `stuck` has several.
+    // Each start of nova-compute completes only one migration per instance. The instance `stuck` has several, so
+    // recovery stalls until more restarts.
     lab.run_command("recover 1");
     lab.wait_for_state("recovery_stalled");
     let completed = || {

@@ -1,4 +1,4 @@
-//! A healthy fleet of any size: its agents' readings, and a mock of Keystone, Nova and Placement.
+//! Simulates a healthy fleet of any size. It provides the agents' readings and a mock of Keystone, Nova and Placement.
 //!
 //! The mock provides fleet sizes and faults that the real lab cannot produce. Its instances have all of Nova's fields.
 
@@ -29,7 +29,7 @@ pub(crate) struct Contents {
     pub(crate) hosts: Vec<String>,
     /// The JSON of each instance, indexed by the number in its ID.
     pub(crate) servers: Vec<String>,
-    /// An injected fault: requests whose URL contains the text get this status code.
+    /// An injected fault, as (text, status). Requests whose URL contains the text receive that HTTP status.
     pub(crate) fault: Option<(&'static str, u16)>,
 }
 
@@ -42,7 +42,7 @@ pub(crate) fn instance_id(number: usize) -> String {
 }
 
 impl Fleet {
-    /// Stores one round of every agent and of two observers. The readings stay valid for an hour.
+    /// Stores one poll's readings for every agent and for two observers. The readings stay valid for an hour.
     pub(crate) async fn report(self, database: &Database) {
         for host in 0..self.hosts {
             let readings = numbered(&host_name(host), self.readings_of(host));
@@ -224,7 +224,8 @@ fn token(request: &Request) -> Response {
     Response::json(201, "x-subject-token: token\r\n", &body)
 }
 
-/// An instance as an administrator sees it at microversion 2.59, with 600 bytes of user data.
+/// Builds an instance's JSON as Nova returns it to an administrator at microversion 2.59. It has 600 bytes of user
+/// data.
 pub(crate) fn server(number: usize, host: &str) -> Json {
     let (id, time) = (instance_id(number), "2030-01-01T00:00:00.000000");
     let link = |rel| json!({"rel": rel, "href": format!("https://nova.example.org:8774/v2.1/servers/{id}")});

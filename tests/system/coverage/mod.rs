@@ -1,4 +1,4 @@
-//! `compute-ha coverage` with a real decider and database.
+//! Tests `compute-ha coverage` with a real decider and database.
 
 mod fleet;
 
@@ -14,7 +14,7 @@ use crate::support::process::Process;
 use crate::support::site::{Daemon, Site};
 use crate::support::{program, query, run, run_unchecked, wait_for, wait_for_value, write_private};
 
-/// Three hosts without fence devices. Their instances fill two pages at the reduced page size.
+/// Three hosts without fence devices. At the fallback page size, listing their instances takes two pages.
 const FLEET: Fleet = Fleet {
     hosts: 3,
     instances_per_host: 40,

@@ -1,4 +1,4 @@
-//! `--check-config`, reloads and the stop file.
+//! Tests the decider's `--check-config`, configuration reloads and the stop file.
 
 use std::fs;
 
@@ -11,7 +11,7 @@ use crate::support::{run, run_unchecked, sqlite3, wait_for_value, write_private}
 
 const PASSWORD: &str = "never-to-be-printed";
 
-/// Writes credentials that point to the site's own address, where no Keystone listens.
+/// Writes OpenStack credentials whose `auth_url` is the test site's own address, where no Keystone is listening.
 fn write_clouds(site: &Site) {
     let text = format!(
         "clouds:\n  one:\n    auth:\n      auth_url: http://{}:15000/v3\n      username: ha\n      \
@@ -45,7 +45,7 @@ fn assert_check(site: &Site, lines: &str, code: i32, expected: &[&str]) {
 }
 
 #[test]
-fn check_config_checks_both_files_and_ignores_other_programs_options() {
+fn check_config_validates_clouds_and_devices_files_and_skips_unrelated_options() {
     let site = Site::new();
     let others = "[dashboard]\ntoken_file = absent\n[compute]\nping_count = 0";
     let unconfigured = [
@@ -82,7 +82,7 @@ fn check_config_checks_both_files_and_ignores_other_programs_options() {
 }
 
 #[test]
-fn valid_reload_applies_mode_and_files_and_invalid_one_is_ignored() {
+fn reload_applies_a_valid_configuration_and_rejects_an_invalid_one() {
     let site = Site::new();
     let _daemons = [site.collector(), site.agent()];
     configure(&site, &site.database(), "");

@@ -1,4 +1,5 @@
-//! Dropped ICMP on hosts that probe a Ceph monitor, in `auto` mode with real Nova and fence agents.
+//! Tests dropped ICMP on hosts that also probe a Ceph monitor. The decider runs in `auto` mode with a real Nova and
+//! real fence agents.
 
 mod long {
     use crate::failover::hardware::NODES;
@@ -12,7 +13,7 @@ mod long {
     /// Duration of each fault in seconds: four times the test setup's grace period.
     const FAULT_SECONDS: u64 = 20;
 
-    /// Starts a monitor on the gateway, and makes every node probe it.
+    /// Starts a Ceph monitor on the gateway, and configures every node to probe it.
     fn probe_a_monitor(cloud: &mut Cloud) -> Ceph {
         let ceph = Ceph::monitors_only(&[(cloud.network("gw"), SERVER)]);
         cloud.options +=
@@ -29,7 +30,8 @@ mod long {
         ceph
     }
 
-    /// Waits until a node's lost pings are reported as filtered, and checks that no incident opens for a while.
+    /// Waits until a node's ping failures are attributed to ICMP filtering. Then checks that no incident opens for
+    /// [`FAULT_SECONDS`].
     #[track_caller]
     fn assert_vetoed(cloud: &Cloud, node: &str) {
         let name = format!("gateway_lost {node}");

@@ -1,4 +1,4 @@
-//! Startup, shutdown and the lease, with real daemons on loopback.
+//! Tests the decider's startup, shutdown and lease handling, with real daemons on the loopback interface.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -43,13 +43,14 @@ fn start_pair() -> Pair {
     }
 }
 
-/// Returns how many seconds after the last lease renewal the leader must wait for its predecessor's actions to finish.
+/// Returns how long the leader must still wait for the previous leader's actions to finish, in seconds from the last
+/// lease renewal.
 fn settling_seconds(site: &Site) -> u64 {
     site.number("SELECT max(settled_at - renewed_at, 0) / 1000000 FROM ha_lease")
 }
 
 #[test]
-fn decider_starts_without_a_database_and_leads_once_it_exists() {
+fn decider_starts_without_a_database_and_becomes_leader_once_it_is_created() {
     let site = Site::new();
     configure(&site, &site.database(), "");
     let systemd = UnixDatagram::bind(site.path("notify")).unwrap();
@@ -105,7 +106,8 @@ mod long {
     #[test]
     fn a_paused_leader_is_replaced_and_resumes_as_a_standby() {
         let pair = start_pair();
-        // A process that is paused inside a write would keep SQLite locked.
+        // Hold the database lock while pausing the leader. If it were paused during a write, it would keep SQLite
+        // locked.
         let lock = Lock::hold(&pair.first.database());
         pair.leader.signal(Signal::SIGSTOP);
         lock.release();
@@ -147,7 +149,7 @@ mod long {
     }
 
     #[test]
-    fn a_failed_commit_discards_the_state_and_starts_a_new_term() {
+    fn failed_commit_discards_the_state_and_starts_a_new_leadership_term() {
         let site = Site::new();
         let _daemons = [site.collector(), site.agent()];
         configure(&site, &site.database(), "");

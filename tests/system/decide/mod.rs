@@ -26,7 +26,7 @@ fn configure(site: &Site, database: &Path, lines: &str) {
     fs::write(site.path("decider.conf"), text).unwrap();
 }
 
-/// `compute-ha` with these arguments and the site's decider configuration.
+/// Builds a `compute-ha` command with these arguments and the site's decider configuration.
 fn compute_ha(site: &Site, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.args(arguments.split(' '));

@@ -1,4 +1,4 @@
-//! `observe` mode without credentials, on real agents and collectors.
+//! Tests `observe` mode without OpenStack credentials, using real agents and collectors.
 
 use std::process::Command;
 

@@ -1,6 +1,7 @@
-//! Faults that must not lead to a fence, in `auto` mode with real Nova and fence agents.
+//! Tests faults that must not cause fencing. The decider runs in `auto` mode with a real Nova and real fence agents.
 //!
-//! Each test ends with a real failure that is fenced, which shows that the decider was able to act throughout.
+//! Each test ends with a real failure that must be fenced. This shows that the decider was able to act during the
+//! earlier faults.
 
 mod long {
     use std::fs;
@@ -40,8 +41,8 @@ mod long {
         region.lab.control(action, &format!("nova-compute@{node}"));
     }
 
-    /// Disconnects `machines` from all networks, or reconnects them. While isolated, the nova-compute of `nodes` stops
-    /// reporting.
+    /// Disconnects `machines` from all networks, or reconnects them. During the isolation, the nova-compute services on
+    /// `nodes` also stop reporting.
     fn set_isolated(region: &Region, machines: &[&str], nodes: &[&str], is_isolated: bool) {
         let (links, action) = match is_isolated {
             true => ("down", "hang"),
@@ -55,7 +56,7 @@ mod long {
         }
     }
 
-    /// Checks for a number of seconds that no BMC receives `off`, and that Nova is asked to evacuate nothing.
+    /// Checks for the given number of seconds that no BMC receives `off` and that Nova receives no evacuation request.
     #[track_caller]
     fn assert_restraint_for(region: &Region, seconds: u64) {
         let until = clock::now() + Duration::from_secs(seconds);
@@ -128,7 +129,7 @@ mod long {
     }
 
     #[test]
-    fn packet_loss_and_gaps_within_the_grace_period_fence_nothing() {
+    fn packet_loss_and_outages_shorter_than_the_grace_period_cause_no_fencing() {
         let region = start("grace_period = 30\ncancel_after = 2");
         let loss = "-m statistic --mode random --probability 0.3 -j DROP";
         for machine in ["node-1", "gw"] {
@@ -155,7 +156,7 @@ mod long {
     }
 
     #[test]
-    fn a_jump_of_the_databases_clock_does_not_end_a_grace_period() {
+    fn database_clock_jump_does_not_end_a_grace_period_early() {
         let region = start("grace_period = 30\nstartup_period = 15\ncancel_after = 2");
         let log = region.hardware.machines().cloud.path("ctl-1-decider.log");
         for (offset, direction) in [(3600, "jumped by +"), (0, "jumped by -")] {
@@ -172,7 +173,7 @@ mod long {
     }
 
     #[test]
-    fn failures_of_an_agent_the_collectors_or_the_database_fence_nothing() {
+    fn agent_collector_and_database_failures_cause_no_fencing() {
         let region = start("cancel_after = 2\nfence_timeout = 15\napi_timeout = 15");
         region
             .hardware
@@ -185,7 +186,7 @@ mod long {
         region.hardware.machines().cloud.spawn("node-1", AGENT);
         assert_return_to_normal(&region);
 
-        // node-1's Nova service goes stale too, so only the `collector_silent` reason prevents fencing.
+        // Make node-1's Nova service stale as well, so that only the `collector_silent` reason prevents fencing.
         for controller in CONTROLLERS {
             region
                 .hardware
@@ -218,7 +219,7 @@ mod long {
     }
 
     #[test]
-    fn isolated_controllers_and_a_storage_outage_fence_nothing() {
+    fn isolated_controllers_and_a_shared_storage_outage_cause_no_fencing() {
         let region = start("cancel_after = 2");
         for controllers in [&CONTROLLERS[..1], &CONTROLLERS] {
             set_isolated(&region, controllers, &["node-1"], true);
@@ -237,7 +238,7 @@ mod long {
     }
 
     #[test]
-    fn a_rolling_reboot_and_the_stop_file_fence_nothing() {
+    fn no_host_is_fenced_during_a_rolling_reboot_or_while_the_stop_file_exists() {
         let region = start("cancel_after = 2\nstop_file = stop");
         let stop_file = region.hardware.machines().cloud.path("stop");
         fs::write(&stop_file, "").unwrap();

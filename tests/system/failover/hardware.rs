@@ -1,4 +1,4 @@
-//! Makes an agent's namespace, a nova-compute and a simulated BMC behave as one machine.
+//! Combines an agent's namespace, a nova-compute service and a simulated BMC into one simulated machine.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,7 +30,7 @@ pub(crate) struct Machines {
     lab: Arc<OpenStack>,
     /// The Unix time in seconds at which each stopped machine went down.
     pub(crate) down_since: BTreeMap<String, f64>,
-    /// The guest list last exposed to each agent.
+    /// For each node, the guest list that was last written to its agent's libvirt.
     guests: BTreeMap<String, Json>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) fn system_uuid(node: &str) -> String {
     format!("4c4c4544-0042-3510-8052-b4c04f56443{}", &node[5..])
 }
 
-/// Starts a BMC that requests each power change by creating a file, and waits until the file is removed.
+/// Starts a simulated BMC. It signals each power change by creating a file, and then waits until the file is removed.
 pub(crate) fn start_bmc(cloud: &Cloud, node: &str, protocol: Protocol) -> SimulatedBmc {
     let bmc = SimulatedBmc::start(protocol, &system_uuid(node));
     let request = |change| {
@@ -93,7 +93,7 @@ impl Drop for Hardware {
 }
 
 impl Machines {
-    /// Stops the links, agent, nova-compute and guests.
+    /// Halts a node by stopping its network links, agent, nova-compute service and guests.
     pub(crate) fn halt(&mut self, node: &str) {
         if self.down_since.contains_key(node) {
             return;

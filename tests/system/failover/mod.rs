@@ -1,4 +1,4 @@
-//! Failovers with faults that `tests/cloud` cannot cause, on a real Nova with a fake hypervisor.
+//! Tests failovers with faults that `tests/cloud` cannot inject, using a real Nova with a fake hypervisor.
 
 pub(crate) mod hardware;
 mod long;

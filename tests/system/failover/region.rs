@@ -1,4 +1,5 @@
-//! Three compute nodes with BMCs, their controllers, an OpenStack and deciders in `auto` mode.
+//! Sets up a test region: three compute nodes with BMCs, controllers, an OpenStack installation and deciders in `auto`
+//! mode.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -27,7 +28,7 @@ const FAST: &str =
 
 #[derive(Clone, Copy)]
 pub(crate) struct Setup {
-    /// Whether the decider and Nova keep their default periods.
+    /// Whether the decider and Nova use their default timings.
     pub(crate) has_default_times: bool,
     /// Additional lines for the `[decider]` section.
     pub(crate) options: &'static str,
@@ -38,7 +39,7 @@ pub(crate) struct Setup {
     pub(crate) deciders: usize,
     /// The protocol of `node-1`'s BMC. The others use IPMI.
     pub(crate) protocol: Protocol,
-    /// Whether Nova's responses to evacuations are lost.
+    /// Whether the proxy drops Nova's responses to evacuation requests.
     pub(crate) drops_responses: bool,
     /// Whether the gateway runs Ceph, which is then the last fence level of every node.
     pub(crate) has_ceph: bool,
@@ -75,7 +76,7 @@ pub(crate) struct Region {
 }
 
 impl Region {
-    /// Starts the region, and waits until the leader would fence `node-1` if it failed.
+    /// Starts the region, and waits until the leader is ready to fence `node-1` in case of a failure.
     pub(crate) fn start(setup: Setup) -> Self {
         let (interval, times) = match setup.has_default_times {
             true => (10, ""),
@@ -149,7 +150,7 @@ impl Region {
         });
     }
 
-    /// Waits until an agent's report of whether an instance is running agrees with Nova.
+    /// Waits until an agent reports the same running state for the instance as Nova does.
     #[track_caller]
     pub(crate) fn wait_until_reported(&self, id: &str) {
         let is_running = self.lab.server(id)["status"] == "ACTIVE";
@@ -191,8 +192,8 @@ impl Region {
         leader.unwrap().kill();
     }
 
-    /// Waits until a host's incident has this state, or needs an operator action with this code. Returns the incident
-    /// record.
+    /// Waits until a host's incident is in this state, or requires an operator action with `state` as its code. Returns
+    /// the incident record.
     #[track_caller]
     pub(crate) fn wait_for_state(&self, host: &str, state: &str) -> Json {
         let sql = format!("SELECT state, record FROM ha_incident WHERE host = '{host}'");
@@ -224,7 +225,8 @@ impl Region {
         })
     }
 
-    /// Checks that the host is off and out of service, and that each instance was evacuated once, after it went down.
+    /// Checks that the host is powered off and out of service. Also checks that each instance was evacuated exactly
+    /// once, and only after the host had stopped.
     #[track_caller]
     pub(crate) fn assert_evacuated(&self, node: &str, instances: &[String]) {
         assert!(!self.bmcs[node].is_on());
@@ -244,7 +246,7 @@ impl Region {
         }
     }
 
-    /// Checks that exactly one hypervisor runs an instance, the one that Nova names, and returns that host.
+    /// Checks that the instance runs on exactly one hypervisor and that Nova records the same host. Returns that host.
     #[track_caller]
     pub(crate) fn assert_runs_once(&self, id: &str) -> &'static str {
         let server = self.lab.server(id);
@@ -269,7 +271,7 @@ impl Region {
         assert!(is_in, "{service}");
     }
 
-    /// The journal, with times in seconds after `origin`.
+    /// Returns the journal as text, with times in seconds after `origin`.
     pub(crate) fn journal(&self, origin: f64) -> String {
         let sql = format!(
             "SELECT printf('%6.1f %s %s: %s', recorded_at / 1e6 - {origin}, host, kind, message) AS line \
@@ -329,7 +331,8 @@ fn add_ceph(cloud: &Cloud) -> Ceph {
     ceph
 }
 
-/// Deciders run outside the namespaces, where Nova and the BMCs listen.
+/// Starts a decider. It runs outside the simulated machines' network namespaces, because Nova and the BMCs also listen
+/// outside them.
 fn start_decider(cloud: &Cloud, host: String) -> (String, Process) {
     let mut command = Command::new(program("compute-ha"));
     command

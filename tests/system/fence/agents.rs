@@ -1,4 +1,4 @@
-//! The agent protocol and process handling, with scripts in place of agents that misbehave.
+//! Tests the fence agent protocol and process handling, using scripts that imitate misbehaving agents.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::Site;
 use crate::support::process::Process;
 use crate::support::{LIMIT, wait_for};
 
-/// An agent that hangs with a child, and records both process IDs.
+/// A fence agent script that starts a child process, records both process IDs and hangs.
 const HANGS: &str = "cat >/dev/null; sleep 100 & echo $$ $! >new; mv new pids; wait";
 
 fn wait_for_start(site: &Site) -> String {
@@ -32,7 +32,7 @@ fn wait_for_end(site: &Site) {
 }
 
 #[tokio::test]
-async fn power_state_needs_both_exit_code_and_status_line() {
+async fn power_state_requires_a_matching_exit_code_and_status_line() {
     let site = Site::new();
     for (body, expected) in [
         ("echo Status: ON", Some(Power::On)),
@@ -159,7 +159,7 @@ async fn dropping_a_call_kills_the_process_group() {
 }
 
 #[tokio::test]
-async fn processes_that_an_agent_leaves_behind_are_killed() {
+async fn leftover_child_processes_of_a_fence_agent_are_killed() {
     let site = Site::new();
     let agent = site.script("agent", "sleep 100 & echo $! >pids");
     let (fencer, ids) = site.fencer(&format!("{{agent: {agent}}}"));
@@ -167,7 +167,7 @@ async fn processes_that_an_agent_leaves_behind_are_killed() {
     wait_for_end(&site);
 }
 
-/// The test runs a copy of itself as the daemon.
+/// This test re-executes its own binary, and the child process plays the role of the daemon.
 #[tokio::test]
 async fn agents_do_not_outlast_a_killed_or_frozen_daemon() {
     if let (Ok(path), Ok(seconds)) = (env::var("FENCE_TEST_FILE"), env::var("FENCE_TEST_TIMEOUT")) {

@@ -1,4 +1,4 @@
-//! `fence_ipmilan` and `fence_redfish` against simulated BMCs.
+//! Tests `fence_ipmilan` and `fence_redfish` against simulated BMCs.
 
 use std::fs;
 use std::time::Duration;
@@ -12,7 +12,8 @@ use crate::support::fence_devices::{Behaviour, PASSWORD, Protocol, SimulatedBmc}
 const UUID: &str = "4c4c4544-0042-3510-8052-b4c04f564433";
 const OTHER_UUID: &str = "8f1d2c3b-5a69-4788-9a0b-1c2d3e4f5061";
 
-/// The BMC's entry with more options, and without the agent's pause after a command.
+/// Returns the BMC's entry for the devices file, with additional options. The agent's pause after each power command is
+/// disabled.
 fn device(bmc: &SimulatedBmc, options: &str) -> String {
     format!("{{<<: {}, power_wait: 0, {options}}}", bmc.device())
 }
@@ -65,12 +66,12 @@ async fn switches_and_identifies(protocol: Protocol) {
 }
 
 #[tokio::test]
-async fn ipmi_switches_and_identifies_a_host() {
+async fn ipmi_controls_power_and_reads_the_system_uuid() {
     switches_and_identifies(Protocol::Ipmi).await;
 }
 
 #[tokio::test]
-async fn redfish_switches_and_identifies_a_host() {
+async fn redfish_controls_power_and_reads_the_system_uuid() {
     switches_and_identifies(Protocol::Redfish).await;
 }
 
@@ -86,7 +87,7 @@ async fn redfish_verifies_certificates_when_ssl_insecure_is_false() {
 }
 
 #[tokio::test]
-async fn the_ipmi_password_is_never_an_argument() {
+async fn ipmi_password_is_never_passed_on_the_command_line() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
     let recorder = site.script("ipmitool", "echo \"$@\" >>arguments; exec ipmitool \"$@\"");
     let (fencer, _) = site.fencer(&device(&bmc, &format!("ipmitool_path: {recorder}")));
@@ -100,7 +101,7 @@ async fn the_ipmi_password_is_never_an_argument() {
 }
 
 #[tokio::test]
-async fn fence_level_is_off_only_when_all_its_devices_are() {
+async fn fence_level_is_off_only_when_all_its_devices_are_off() {
     let site = Site::new();
     let [left, right] = [UUID, OTHER_UUID].map(|uuid| SimulatedBmc::start(Protocol::Ipmi, uuid));
     let [one, other] = [&left, &right].map(|bmc| device(bmc, "power_timeout: 2"));
@@ -127,7 +128,7 @@ async fn fence_level_is_off_only_when_all_its_devices_are() {
 }
 
 #[tokio::test]
-async fn a_hanging_bmc_fails_only_its_own_level_within_one_timeout() {
+async fn hung_bmc_times_out_without_affecting_other_fence_levels() {
     let site = Site::new();
     let placeholder = "03000200-0400-0500-0006-000700080009";
     let bmcs = [UUID, UUID, placeholder].map(|uuid| SimulatedBmc::start(Protocol::Ipmi, uuid));
@@ -154,7 +155,7 @@ async fn a_hanging_bmc_fails_only_its_own_level_within_one_timeout() {
     );
 }
 
-/// Only heartbeats and pings can expose a false power report, which is the decider's job.
+/// The fencer cannot detect a false power report. The decider detects it from heartbeats and pings.
 #[tokio::test]
 async fn false_bmc_power_reports_are_returned_unchanged() {
     let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));

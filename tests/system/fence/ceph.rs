@@ -1,4 +1,4 @@
-//! The storage fence on a real Ceph cluster, with QEMU's RBD driver as the client.
+//! Tests fencing through the blocklist of a real Ceph cluster, with QEMU's RBD driver as the client.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use crate::support::ceph::{Ceph, inside};
 use crate::support::lab::{Family, Lab};
 use crate::support::{LIMIT, run, write_private};
 
-/// The capabilities that the guide recommends.
+/// Extracts the recommended Ceph monitor capabilities from the fence devices guide.
 fn documented_capabilities() -> &'static str {
     let guide = include_str!("../../../docs/guide/fence-devices.md");
     let (_, rest) = guide.split_once("client.compute-ha mon '").unwrap();
@@ -51,7 +51,7 @@ fn fencer(
     (Fencer::new(&file.unwrap(), ["n"], timeout), key)
 }
 
-/// A `qemu-io` that keeps an image open.
+/// A `qemu-io` process that keeps an RBD image open.
 struct Client(Child, BufReader<ChildStdout>);
 
 impl Client {
@@ -95,7 +95,8 @@ async fn old_client_is_fenced(family: Family) {
     let (site, lab) = (Site::new(), Lab::new());
     let ceph = Ceph::start(&[(lab.network("gw1"), family.gateways()[0])]);
     let image = ceph.create_image("disk");
-    // Disable the exclusive lock, or the new client would blocklist the old one itself when it takes the lock.
+    // Disable the exclusive lock. Otherwise, the new client would itself blocklist the old client when it takes the
+    // lock.
     ceph.rbd(&[
         "feature",
         "disable",
@@ -171,7 +172,7 @@ async fn blocklist_fence_works_over_ipv6() {
 }
 
 #[tokio::test]
-async fn expiring_entries_missing_rights_or_hung_monitor_confirm_no_fence() {
+async fn short_lived_entry_missing_rights_or_hung_monitor_never_count_as_fenced() {
     let (site, lab) = (Site::new(), Lab::new());
     let ceph = Ceph::monitors_only(&[(lab.network("gw1"), "10.77.1.11")]);
     let addresses = BTreeSet::from(["10.77.1.2".parse().unwrap()]);
@@ -179,7 +180,7 @@ async fn expiring_entries_missing_rights_or_hung_monitor_confirm_no_fence() {
     ceph.admin(&["osd", "blocklist", "add", "10.77.1.2:0/7", "1000000000"]);
     ceph.admin(&["osd", "blocklist", "range", "add", "10.77.9.0/24"]);
 
-    // Nova's user may blocklist single clients only.
+    // Nova's Ceph user may blocklist only individual clients, not whole addresses.
     let (nova, _) = fencer(&site, &lab, &ceph, ("nova", "profile rbd, allow r"), LIMIT);
     assert_eq!(nova.blocked("main").await.unwrap(), [].into());
     let problem = nova
@@ -197,7 +198,7 @@ async fn expiring_entries_missing_rights_or_hung_monitor_confirm_no_fence() {
 
     let user = ("compute-ha", documented_capabilities());
     let (working, _) = fencer(&site, &lab, &ceph, user, LIMIT);
-    // The fence replaces the entry that would expire in an hour.
+    // Blocklisting replaces the existing entry, which would expire in an hour.
     working.blocklist("main", &addresses).await.unwrap();
     assert_eq!(working.blocked("main").await.unwrap(), addresses);
 

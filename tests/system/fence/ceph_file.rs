@@ -1,4 +1,4 @@
-//! Ceph clusters and levels in the devices file.
+//! Tests the parsing of Ceph clusters and Ceph fence levels in the devices file.
 
 use ceilometer_ha::failover::core::StorageLevel;
 use ceilometer_ha::failover::fence::{Fencer, LoadError};
@@ -38,12 +38,12 @@ fn level(site: &Site, text: &str, host: &str) -> StorageLevel {
 }
 
 #[test]
-fn commented_ceph_lines_of_the_sample_file_load() {
+fn sample_file_loads_with_its_ceph_lines_uncommented() {
     let site = site();
     write_private(&site.path("bmc.password"), "hunter2");
     let sample = include_str!("../../../packaging/fence_devices.yaml");
     let text = sample.replace("\n#  ", "\n  ").replace("\n#ceph", "\nceph");
-    // Verifications are stored by ID, so IDs must stay the same between releases.
+    // Verified fence levels are stored by level ID, so the IDs must not change between releases.
     assert_eq!(level(&site, &text, "compute-1").id, "ceph main #7314f8");
 }
 

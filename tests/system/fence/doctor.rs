@@ -1,4 +1,4 @@
-//! `compute-ha doctor` on the devices file and on what deciders have stored.
+//! Tests the `compute-ha doctor` checks of the devices file and of the state that deciders have stored.
 
 use std::fs;
 use std::path::Path;
@@ -19,7 +19,7 @@ const FILE: (&str, &str) = ("host", "fence devices file");
 const DECIDER: (&str, &str) = ("host", "decider");
 
 fn doctor(config: &Path, mode: &str) -> DiagnosticReport {
-    // Without these capabilities, root is subject to file modes like any other user.
+    // Drop the capabilities that let root bypass file permissions.
     let mut command = Command::new("setpriv");
     command
         .arg("--bounding-set=-dac_override,-dac_read_search")
@@ -111,7 +111,7 @@ fn the_devices_file_is_checked_against_agents_and_hosts() {
 }
 
 #[tokio::test]
-async fn the_lease_incidents_and_stored_checks_are_reported() {
+async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
     let site = Site::new();
     let _collector = site.collector();
     let config = site.collector_config("");
@@ -209,7 +209,7 @@ async fn the_lease_incidents_and_stored_checks_are_reported() {
         json!(["unprotected", "wrong"])
     );
 
-    // The records that a removed decider leaves behind do not fail the checks.
+    // After the decider has been removed, its leftover records no longer make the checks fail.
     journal.retire().await.unwrap();
     let result = doctor(&config, "observe");
     result.expect(("host", "incidents"), "warn", "incident 7", "");

@@ -1,4 +1,4 @@
-//! Reading and validating the devices file.
+//! Tests the parsing and validation of the devices file.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -24,7 +24,7 @@ fn level_id(device: &str) -> String {
 }
 
 #[tokio::test]
-async fn sample_file_loads_in_any_format_and_passes_agent_checks() {
+async fn sample_file_loads_with_bom_crlf_or_yaml_markers_and_passes_agent_checks() {
     let site = Site::new();
     write_private(&site.path("bmc.password"), "hunter2\r\n");
     let windows = format!("\u{feff}{}", SAMPLE.replace('\n', "\r\n"));
@@ -32,7 +32,7 @@ async fn sample_file_loads_in_any_format_and_passes_agent_checks() {
         let file = site.load(text).unwrap();
         let fencer = Fencer::new(&file, ["compute-1", "compute-2"], LIMIT);
         let devices = fencer.devices();
-        // Verifications are stored by ID, so IDs must stay the same between releases.
+        // Verified fence levels are stored by level ID, so the IDs must not change between releases.
         assert_eq!(
             devices["compute-1"].levels,
             ["fence_ipmilan 192.0.2.11 #e3d344"]

@@ -1,4 +1,4 @@
-//! Kdump notices from the real `fence_kdump_send`, on loopback.
+//! Tests the reception of kdump notices from the real `fence_kdump_send`, on the loopback interface.
 
 use std::net::UdpSocket;
 use std::process::Command;
@@ -12,7 +12,7 @@ use crate::support::LIMIT;
 use crate::support::fence_devices::free_udp_port;
 use crate::support::process::Process;
 
-/// Returns a fencer for the hosts `n1` to `n3`, which send from 127.0.0.1 to 127.0.0.3.
+/// Returns a fencer for the hosts `n1` to `n3`. Host `nN` sends its notices from the address 127.0.0.N.
 fn fencer(site: &Site, port: u16) -> Fencer {
     let entry =
         |n| format!(" n{n}: {{kdump: [127.0.0.{n}], levels: [{{agent: fence_x, plug: {n}}}]}}\n");
@@ -24,7 +24,7 @@ fn fencer(site: &Site, port: u16) -> Fencer {
 }
 
 #[tokio::test]
-async fn kdump_waits_share_one_port_across_a_reload() {
+async fn kdump_listeners_from_before_and_after_a_reload_share_one_port() {
     let (site, port) = (Site::new(), free_udp_port());
     let (old, new) = (fencer(&site, port), fencer(&site, port));
     let _n1 = Process::start(
@@ -42,7 +42,7 @@ async fn kdump_waits_share_one_port_across_a_reload() {
             ["127.0.0.2:0", "127.0.0.3:0"].map(|source| UdpSocket::bind(source).unwrap());
         let mut ticks = tokio::time::interval(Duration::from_millis(50));
         loop {
-            // A big-endian host, and a datagram of an unknown version.
+            // n2 sends a valid notice in big-endian byte order. n3 sends a notice with an unknown version.
             n2.send_to(&[0x1b, 0x30, 0x2a, 0x40, 0, 0, 0, 1], ("127.0.0.1", port))
                 .unwrap();
             n3.send_to(&[0x1b, 0x30, 0x2a, 0x40, 0, 0, 0, 2], ("127.0.0.1", port))
@@ -60,7 +60,8 @@ async fn kdump_waits_share_one_port_across_a_reload() {
     let notices = tokio::select! { notices = wait => notices, never = send => never };
     assert_eq!(notices, (Ok(false), Ok(true), Ok(true)));
 
-    // The port is released, and a port in use is an error rather than "no notice".
+    // The port has been released, so this bind succeeds. Waiting on a port that is in use must fail instead of
+    // reporting "no notice".
     let _other = UdpSocket::bind(("127.0.0.1", port)).unwrap();
     let failure = new.await_kdump("n1", LIMIT).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::NotSent);

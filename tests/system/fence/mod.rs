@@ -1,4 +1,4 @@
-//! The devices file, and fencing with the real agents against simulated BMCs.
+//! Tests the devices file, and fencing with the real fence agents against simulated BMCs.
 
 mod agents;
 mod bmcs;
@@ -35,7 +35,7 @@ impl Site {
         DevicesFile::load(&self.path("fence_devices.yaml"))
     }
 
-    /// A fencer for the host `n` with these levels, and their IDs.
+    /// Returns a fencer for the host `n` with these fence levels, and the IDs of the levels.
     fn fencer_within(&self, timeout: Duration, levels: &str) -> (Fencer, Vec<String>) {
         let file = self.load(&format!("hosts: {{n: {{levels: [{levels}]}}}}"));
         let fencer = Fencer::new(&file.unwrap(), ["n"], timeout);

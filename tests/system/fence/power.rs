@@ -1,4 +1,4 @@
-//! Levels whose "off" might leave the host running.
+//! Tests fence levels whose `off` action might leave the host running.
 
 use std::fs;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::Site;
 use crate::support::{LIMIT, pdu};
 
 #[tokio::test]
-async fn each_outlet_of_a_pdu_is_switched_and_read() {
+async fn each_pdu_outlet_is_controlled_and_read_separately() {
     let site = Site::new();
     let (fencer, ids) = site.fencer(&pdu::install(site.0.path(), site.0.path(), "2,3"));
     let off = || ["off-2", "off-3"].map(|name| site.path(name).exists());
@@ -43,7 +43,7 @@ async fn level_check_reports_a_single_device_that_is_off() {
 }
 
 #[test]
-fn a_level_that_cuts_no_power_loads_but_is_not_used() {
+fn level_that_cannot_cut_power_is_accepted_but_never_used() {
     let site = Site::new();
     for agent in [
         "scsi",
@@ -92,7 +92,7 @@ async fn unknown_agent_is_classified_by_its_metadata() {
 }
 
 #[tokio::test]
-async fn a_delay_beyond_the_timeout_fails_the_check() {
+async fn device_check_fails_if_the_delay_option_reaches_the_timeout() {
     let site = Site::new();
     let agent = site.script("agent", "echo Status: ON");
     for (delay, is_usable) in [(59, true), (60, false)] {

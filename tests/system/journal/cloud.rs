@@ -1,4 +1,4 @@
-//! A leader for the command tests: the real decision logic and journal, with five scripted hosts.
+//! Simulates a leader for the command tests. It runs the real decision logic and journal against five scripted hosts.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -18,8 +18,8 @@ use crate::support::store::{EPOCH, reading_of};
 /// The name of each host's only instance, with control characters that a malicious tenant could choose.
 const INSTANCE_NAME: &str = "web\u{1b}[2J\n🔥";
 
-/// A simulated cloud of `node-1.example` to `node-5.example`. All but the last have a fence device, which refuses to
-/// power them off.
+/// A simulated cloud with the hosts `node-1.example` to `node-5.example`. The first four hosts have a fence device,
+/// which refuses every power-off request.
 pub(crate) struct Cloud {
     world: Arc<Mutex<World>>,
     leader: JoinHandle<()>,

@@ -12,7 +12,7 @@ use super::*;
 use crate::support::store::on_each_engine;
 use crate::support::{program, run_unchecked, wait_until};
 
-/// The user `ann` on `ctl-2`, with a terminal of 80 columns.
+/// Runs commands as the operator `ann` on `ctl-2`, in a terminal of 80 columns.
 struct Operator(tempfile::TempDir);
 
 impl Operator {
@@ -35,7 +35,7 @@ impl Operator {
         command
     }
 
-    /// The output of a successful command, with single spaces between its words.
+    /// Runs a command that must succeed, and returns its output with all white space collapsed to single spaces.
     #[track_caller]
     fn text(&self, line: &str) -> String {
         let text = crate::support::run(&mut self.command(line));
@@ -102,7 +102,7 @@ fn assert_failed(output: &Output, code: i32, why: &str) {
 }
 
 on_each_engine! {
-    async fn an_operator_takes_incidents_from_approval_to_recovery(scratch: Scratch) {
+    async fn operator_commands_move_incidents_from_approval_to_recovery(scratch: Scratch) {
         let (cloud, ann) = (Cloud::start(&scratch, Mode::Approve).await, Operator::new(&scratch));
         ann.shows("incidents", &["Leader ctl-1, mode approve", "No incident is open"]);
         ann.shows("approve --all", &["no incident needs approval"]);

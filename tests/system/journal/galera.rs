@@ -1,9 +1,9 @@
-//! Deciders and operators on different nodes of a Galera cluster.
+//! Tests deciders and operators that use different nodes of a Galera cluster.
 
 use super::*;
 use crate::support::mariadb::Cluster;
 
-/// Creates the tables, and returns each node's URL once it has them.
+/// Creates the tables, waits until every node has them, and returns the nodes' URLs.
 async fn migrated(cluster: &Cluster) -> [Secret; 3] {
     let urls = [0, 1, 2].map(|node| Secret::new(cluster.url(&[node])));
     Database::dbsync(&urls[0]).await.unwrap();
@@ -13,7 +13,8 @@ async fn migrated(cluster: &Cluster) -> [Secret; 3] {
     urls
 }
 
-/// The test writes the takeover directly, to simulate a decider whose database node's clock is ahead.
+/// The test performs the takeover with direct SQL. This simulates a decider that takes over early because the clock of
+/// its database node is ahead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn takeover_on_another_node_blocks_the_old_leaders_commits() {
     let cluster = Cluster::start();

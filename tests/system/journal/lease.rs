@@ -1,4 +1,4 @@
-//! The lease and the list of running deciders.
+//! Tests the lease and the list of running deciders.
 
 use ceilometer_ha::failover::core::Mode;
 use ceilometer_ha::failover::journal::{DeciderStatus, LEASE_DURATION};
@@ -23,7 +23,7 @@ on_each_engine! {
         contend(&[(); 4].map(|()| journal(&scratch.url)), 20).await;
     }
 
-    async fn expired_leader_cannot_commit_and_its_successor_waits(scratch: Scratch) {
+    async fn leader_cannot_commit_after_lease_expiry_and_its_successor_waits(scratch: Scratch) {
         let old = leader(&scratch.url).await;
         assert_eq!(acquire(&journal(&scratch.url)).await, None);
         old.renew(1, 2 * EFFECT).await.unwrap();
@@ -45,7 +45,7 @@ on_each_engine! {
         assert_eq!(scratch.query_lines("SELECT count(*) FROM ha_journal").await, ["0"]);
     }
 
-    async fn successor_of_a_released_lease_waits_only_the_remaining_time(scratch: Scratch) {
+    async fn next_leader_after_a_release_waits_only_for_actions_still_in_flight(scratch: Scratch) {
         leader(&scratch.url).await.release(1, true).await.unwrap();
         let [second, third, fourth] = [(); 3].map(|()| journal(&scratch.url));
         assert_waits(acquire(&second).await.unwrap(), 0.0);
@@ -89,7 +89,7 @@ blockers: Vec::new(),
 }
 
 #[tokio::test]
-async fn the_journal_does_not_wait_for_collectors_on_mariadb() {
+async fn journal_commit_is_not_blocked_by_a_collectors_lock_on_mariadb() {
     let mut scratch = Scratch::mariadb();
     let leader = leader(&scratch.url).await;
     // A prepared XA transaction keeps its lock after the client disconnects.
@@ -105,7 +105,7 @@ mod long {
     use super::*;
 
     on_each_engine! {
-        async fn a_clock_that_jumps_back_delays_the_takeover_by_one_lease(scratch: Scratch) {
+        async fn backward_clock_jump_delays_the_takeover_by_one_lease_duration(scratch: Scratch) {
             leader(&scratch.url).await;
             age_lease(&scratch, -3600).await;
             let (standby, start) = (journal(&scratch.url), clock::now());
@@ -114,7 +114,7 @@ mod long {
             assert_waits(tenure, 60.0);
         }
 
-        async fn a_clock_that_jumps_ahead_does_not_hasten_the_takeover(scratch: Scratch) {
+        async fn forward_clock_jump_does_not_cause_an_early_takeover(scratch: Scratch) {
             let (leader, standby) = (leader(&scratch.url).await, journal(&scratch.url));
             assert_eq!(acquire(&standby).await, None);
             let old = leader.renew(1, EFFECT).await.unwrap();

@@ -1,4 +1,5 @@
-//! The decider's lease, journal and command queue on each engine, and the commands that use them.
+//! Tests the decider's lease, journal and command queue on each database engine, and the `compute-ha` commands that use
+//! them.
 
 pub(crate) mod cloud;
 mod commands;
@@ -112,8 +113,8 @@ async fn submit(operator: &Journal, leader: &Journal, reason: &str) -> (Ticket, 
     (ticket, command.unwrap())
 }
 
-/// In each round, all candidates try to acquire the free lease at once. The winner commits an entry and releases the
-/// lease.
+/// Runs rounds in which all candidates try to acquire the free lease concurrently. In each round, the winner commits an
+/// entry and releases the lease.
 async fn contend(candidates: &[Journal], rounds: u64) {
     let mut previous: Option<&Journal> = None;
     for token in 1..=rounds {
@@ -139,7 +140,8 @@ async fn contend(candidates: &[Journal], rounds: u64) {
     assert_eq!(timeline.len() as u64, rounds);
 }
 
-/// Races answers against withdrawals. Exactly the commands that the operator sees as answered must take effect.
+/// Races the leader's answers against the operator's withdrawals. A command must take effect if and only if the
+/// operator sees it as answered.
 async fn race_withdrawals(leader: &Journal, operator: &Journal) {
     let mut answered = Vec::new();
     for round in 0..40 {

@@ -1,4 +1,4 @@
-//! The operator command queue.
+//! Tests the operator command queue.
 
 use super::*;
 use crate::support::store::on_each_engine;
@@ -38,11 +38,11 @@ on_each_engine! {
         leader.commit(1, &report).await.unwrap();
         assert_eq!(operator.response(ticket).await.unwrap(), None);
 
-        // The clock jumps back by an hour.
+        // Simulate a clock that jumps back by an hour.
         scratch.run("UPDATE ha_command SET expires_at = expires_at + 3600000000").await;
         assert_eq!(leader.pending_commands().await.unwrap(), []);
 
-        // An insert that arrives after its own withdrawal must fail.
+        // Submitting a command must fail if its withdrawal reached the database first.
         let late = Ticket::random();
         assert_eq!(operator.withdraw(late).await.unwrap(), None);
         assert!(operator.submit(late, "ann", "", expired.order).await.is_err());

@@ -1,4 +1,4 @@
-//! Committing, loading, reading and pruning records.
+//! Tests committing, loading, reading and pruning the decider's records.
 
 use std::sync::Arc;
 
@@ -130,7 +130,7 @@ on_each_engine! {
         assert_eq!(leader.response(ticket).await.unwrap(), None);
     }
 
-    async fn unreadable_records_and_missing_tables_are_clear_errors(scratch: Scratch) {
+    async fn unreadable_records_and_missing_tables_produce_clear_errors(scratch: Scratch) {
         let leader = leader(&scratch.url).await;
         leader.commit(1, &writes([incident(7, "a"), incident(8, "a")])).await.unwrap();
         for (damage, expected) in [
@@ -146,7 +146,7 @@ on_each_engine! {
         }
     }
 
-    async fn a_repeated_migration_keeps_the_lease(scratch: Scratch) {
+    async fn rerunning_the_schema_migration_preserves_the_lease(scratch: Scratch) {
         let leader = leader(&scratch.url).await;
         scratch.run("DELETE FROM ha_migration WHERE version >= 3").await;
         let done = Database::dbsync(&scratch.url).await.unwrap();
@@ -171,7 +171,7 @@ on_each_engine! {
         }
     }
 
-    async fn only_pruning_deletes_entries_and_it_spares_open_incidents(scratch: Scratch) {
+    async fn only_pruning_deletes_journal_entries_and_open_incidents_are_kept(scratch: Scratch) {
         let leader = leader(&scratch.url).await;
         let mut report = writes([incident(1, "node-1"), closed(2, "b", ago(DAY)), closed(3, "c", ago(9 * DAY))]);
         let old = |incident| Event { at: ago(10 * DAY), ..event(incident, "old") };

@@ -1,4 +1,4 @@
-//! `--check-config`, and TLS and logins through `test-notification`.
+//! Tests `--check-config` for the notification options, and tests TLS and SMTP logins through `test-notification`.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -29,7 +29,7 @@ fn assert_run(site: &Site, arguments: &str, lines: &str, code: i32, expected: &s
     assert_output(&mut compute_ha(site, arguments), code, expected);
 }
 
-/// The options for both channels with TLS and a login.
+/// Returns the options that configure mail and the webhook with TLS, and mail with a login.
 fn encrypted_channels(site: &Site, security: &str) -> String {
     let plain = both_channels(site);
     let url = format!("https://{}:{HTTP_PORT}/{SECRET}", site.ip);
@@ -111,7 +111,7 @@ fn test_notification_uses_tls_and_login_and_reports_failures() {
 }
 
 #[test]
-fn a_webhook_can_time_out_and_obeys_the_proxy_variables() {
+fn webhook_request_times_out_and_honours_proxy_environment_variables() {
     let site = Site::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =\nnotification_timeout = 2";
@@ -150,7 +150,7 @@ async fn mail_is_retried_after_a_corrected_password_is_reloaded() {
 }
 
 #[test]
-fn a_self_signed_certificate_is_trusted_only_for_its_name_and_lifetime() {
+fn self_signed_certificate_is_trusted_only_if_its_name_and_dates_are_valid() {
     let site = Site::new();
     make_certificates(&site);
     let lines = encrypted_channels(&site, "starttls");
@@ -203,7 +203,7 @@ fn smtp_tls_mode_mismatch_is_reported_with_the_fix() {
 }
 
 #[test]
-fn each_chat_service_gets_its_format_and_errors_are_quoted() {
+fn webhook_format_matches_the_chat_service_and_server_errors_are_reported() {
     let site = Site::new();
     let http = Server::http(&site, "none");
     let lines = both_channels(&site) + "mail_to =\nsmtp_host =";

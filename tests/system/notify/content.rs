@@ -26,7 +26,7 @@ fn fields(body: &Value, pointers: &[&str]) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn observed_failure_is_notified_when_fence_is_due_and_on_close() {
+async fn observe_mode_notifies_when_a_fence_is_due_and_when_the_incident_closes() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site)
@@ -58,7 +58,7 @@ async fn observed_failure_is_notified_when_fence_is_due_and_on_close() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pending_decisions_include_commands_and_short_outages_are_omitted() {
+async fn notifications_include_remedy_commands_and_omit_short_observed_outages() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let _decider = start(&site, &scratch, &both_channels(&site)).await;

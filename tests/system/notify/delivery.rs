@@ -1,4 +1,4 @@
-//! Retries, restarts, refusals and servers that hang.
+//! Tests notification delivery with retries, restarts, rejected messages and hung servers.
 
 use std::time::Duration;
 
@@ -56,7 +56,7 @@ on_each_engine! {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hung_smtp_server_blocks_nothing_and_restart_resends_the_mail() {
+async fn hung_smtp_server_does_not_block_the_decider_and_mail_is_resent_on_restart() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let lines = both_channels(&site) + "notification_timeout = 600";
@@ -84,7 +84,7 @@ async fn hung_smtp_server_blocks_nothing_and_restart_resends_the_mail() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_notification_is_dropped_and_blocks_no_other() {
+async fn rejected_notification_is_dropped_and_does_not_block_other_notifications() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let recipients = "mail_to = unknown@example.org, full@example.org, ops@example.org";
@@ -118,7 +118,7 @@ async fn a_refused_notification_is_dropped_and_blocks_no_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reload_starts_new_channel_at_journal_end_and_drops_removed_one() {
+async fn reload_adds_a_channel_without_old_entries_and_stops_a_removed_channel() {
     let (site, scratch) = (Site::new(), Scratch::sqlite());
     let (smtp, http) = (Server::smtp(&site, "none"), Server::http(&site, "none"));
     let no_mail = both_channels(&site) + "mail_to =\nsmtp_host =";

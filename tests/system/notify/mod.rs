@@ -1,4 +1,5 @@
-//! Notifications, from the real daemon to aiosmtpd and Python's HTTP server. Python's `email` parses the mail.
+//! Tests notifications that the real daemon sends to aiosmtpd and to Python's HTTP server. Python's `email` package
+//! parses the mail.
 
 mod blocked;
 mod configuration;
@@ -23,7 +24,7 @@ use crate::support::{program, wait_for_value, write_private};
 /// A string that is part of every password and webhook URL.
 const SECRET: &str = "s3cret";
 
-/// The options for mail to one recipient and for the webhook, both without TLS.
+/// Returns the options that configure mail to one recipient and the webhook, both without TLS.
 fn both_channels(site: &Site) -> String {
     let url = format!("http://{}:{HTTP_PORT}/hook/{SECRET}\n", site.ip);
     write_private(&site.path("url"), &url);
@@ -33,13 +34,15 @@ fn both_channels(site: &Site) -> String {
     )
 }
 
-/// Writes the decider's configuration. The cluster `east` is in `approve` mode, and Keystone takes long to time out.
+/// Writes the decider's configuration. The cluster `east` is in `approve` mode. Keystone never responds, and the API
+/// timeout is long.
 fn configure(site: &Site, database: &str, lines: &str) {
     let (ip, address) = (site.ip, site.http_address(Daemon::Decider));
     let clouds = format!(
         "clouds: {{one: {{auth: {{auth_url: 'http://{ip}:15000', username: a, password: b, project_name: c}}}}}}"
     );
-    // Bind Keystone's port for the whole test, because a refused connection would soon cause a notification of its own.
+    // Keep Keystone's port bound for the whole test. A refused connection would soon trigger an unwanted notification
+    // that failover is blocked.
     std::mem::forget(TcpListener::bind((ip, 15000)));
     write_private(&site.path("clouds.yaml"), &clouds);
     let text = format!(
@@ -50,7 +53,8 @@ fn configure(site: &Site, database: &str, lines: &str) {
     fs::write(site.path("decider.conf"), text).unwrap();
 }
 
-/// `compute-ha` with the site's configuration, and without this machine's proxies.
+/// Builds a `compute-ha` command with the site's configuration. The environment is cleared, so that this machine's
+/// proxy settings do not apply.
 fn compute_ha(site: &Site, arguments: &str) -> Command {
     let mut command = Command::new(program("compute-ha"));
     command.env_clear().args(arguments.split(' '));
@@ -62,7 +66,7 @@ fn spawn(site: &Site, log: &str) -> Process {
     Process::start(&mut compute_ha(site, "decide"), &site.path(log))
 }
 
-/// Creates the tables and starts a decider whose last channel is the webhook.
+/// Creates the tables, starts a decider, and waits until its webhook channel is running. That channel is started last.
 async fn start(site: &Site, scratch: &Scratch, lines: &str) -> Process {
     Database::dbsync(&scratch.url).await.unwrap();
     configure(site, scratch.url.expose(), lines);
@@ -78,7 +82,8 @@ fn literal(text: &str) -> String {
     format!("CAST(X'{hex}' AS CHAR)")
 }
 
-/// Appends entries (incident, host, kind, message) in one statement, as a step of the leader does.
+/// Appends journal entries, given as (incident, host, kind, message). It uses one statement, as the leader does for a
+/// step.
 async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
     let last = scratch.query_lines("SELECT coalesce(max(id), 0) FROM ha_journal");
     let first = last.await[0].parse::<u64>().unwrap() + 1;
@@ -94,13 +99,14 @@ async fn append(scratch: &Scratch, entries: &[(u64, &str, &str, &str)]) {
     scratch.run(&insert).await;
 }
 
-/// Appends the end of an incident, which every channel reports.
+/// Appends a journal entry that closes an incident. Every channel reports such an entry.
 async fn close(scratch: &Scratch, incident: u64) {
     let entry = (incident, "node-1", "closed", "abandoned: by ann");
     append(scratch, &[entry]).await;
 }
 
-/// Stores an open incident's record, which a running leader does not read.
+/// Stores the record of an open incident. A leader that is already running does not load it, so only the notifications
+/// use it.
 async fn store_incident(scratch: &Scratch, id: u64, cluster: &str, phase: &str, needs: &[&str]) {
     let now = clock::utc();
     let need = |code| json!({"code": code, "message": ""});
@@ -122,7 +128,7 @@ fn text(message: &Value) -> &str {
     message["text"].as_str().unwrap()
 }
 
-/// The incidents that a mail or a webhook's text reports, in order.
+/// Returns the IDs of the incidents that the text of a mail or webhook request reports, in order.
 fn incidents(message: &Value) -> Vec<u64> {
     let lines = text(message).lines();
     let ids = lines.filter_map(|line| line.strip_prefix("  Details: compute-ha incidents "));

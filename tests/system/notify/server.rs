@@ -28,7 +28,7 @@ impl Server {
     }
 
     fn start(site: &Site, protocol: &str, security: &str, port: u16) -> Self {
-        // Debian's interpreter, which has Debian's aiosmtpd.
+        // Use Debian's Python interpreter, because aiosmtpd is installed from Debian's package.
         let mut command = Command::new("/usr/bin/python3");
         command.args(["-c", include_str!("servers.py"), protocol, security]);
         command.args([site.ip.to_string(), port.to_string()]);
@@ -41,7 +41,7 @@ impl Server {
         Server { process, reply }
     }
 
-    /// Sets the reply to further messages.
+    /// Sets the server's reply to all subsequent messages.
     pub(super) fn reply(&self, reply: &str) {
         let draft = self.reply.with_extension("new");
         fs::write(&draft, reply).unwrap();
@@ -55,7 +55,8 @@ impl Server {
         lines.flatten().filter(Value::is_object).collect()
     }
 
-    /// Waits until at least this many messages have got a reply that begins with `reply`, and returns them.
+    /// Waits until at least `count` messages have been answered with a reply that begins with `reply`. Returns those
+    /// messages.
     #[track_caller]
     pub(super) fn wait_for(&self, count: usize, reply: &str) -> Vec<Value> {
         wait_until(&format!("{count} messages with reply {reply}"), || {
@@ -74,7 +75,8 @@ impl Server {
     }
 }
 
-/// Writes a `server.pem` that is its own CA, as `openssl req -x509` makes it, and a copy of it as `ca.pem`.
+/// Writes a self-signed `server.pem` with the CA flag, which `openssl req -x509` sets by default. Also copies it to
+/// `ca.pem`.
 pub(super) fn make_self_signed(site: &Site, launcher: &str, names: &str) {
     let line = format!(
         "{launcher} openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2 \
@@ -85,7 +87,8 @@ pub(super) fn make_self_signed(site: &Site, launcher: &str, names: &str) {
         .current_dir(site.folder.path()));
 }
 
-/// Writes `ca.pem`, which has signed the servers' certificate, and `other.pem`, which has not.
+/// Writes the servers' certificate and two CA certificates. `ca.pem` has signed the servers' certificate, and
+/// `other.pem` is unrelated.
 pub(super) fn make_certificates(site: &Site) {
     let server = format!(
         "-CA ca.pem -CAkey ca.key -addext subjectAltName=IP:{} -addext basicConstraints=CA:FALSE",

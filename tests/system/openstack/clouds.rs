@@ -10,7 +10,8 @@ use serde_json::{Value as Json, json};
 use crate::support::openstack::{HttpServer, Response, clouds_yaml};
 use crate::support::{LIMIT, write_private};
 
-/// Returns the `auth` object of the login that these files produce. `URL` stands for Keystone's URL.
+/// Returns the `auth` object of the login request that these files produce. In `clouds`, the placeholder `URL` is
+/// replaced with Keystone's URL.
 async fn login(clouds: &str, secure: Option<&str>, name: Option<&str>) -> Json {
     let keystone = HttpServer::start(None, |_| Response::json(401, "", &Json::Null));
     let directory = tempfile::tempdir().unwrap();
@@ -35,7 +36,7 @@ fn error(path: &Path, name: Option<&str>) -> String {
 }
 
 #[tokio::test]
-async fn a_file_from_horizon_works_with_its_password_in_secure_yaml() {
+async fn clouds_yaml_from_horizon_is_merged_with_the_password_in_secure_yaml() {
     let clouds = "\u{feff}# Downloaded\r\ncache: {expiration_time: 5}\r\nclouds:\r\n  other:\r\n    regions: [a, {name: b}]\r\n  \
         openstack:\r\n    auth:\r\n      auth_url: URL/v3/\r\n      username: \"ha\"\r\n      project_id: 12e4\r\n      \
         project_name: \"service\"\r\n      user_domain_name: \"Default\"\r\n    cacert: ''\r\n    verify: true\r\n    \
@@ -102,7 +103,7 @@ fn errors_name_the_cause_and_never_the_password() {
 }
 
 #[tokio::test]
-async fn an_openrc_file_is_read_and_never_run() {
+async fn openrc_file_is_parsed_without_being_executed() {
     let directory = tempfile::tempdir().unwrap();
     let trace = directory.path().join("ran");
     let script = format!(
@@ -156,7 +157,7 @@ fn openrc_values_that_need_execution_are_refused() {
 }
 
 #[tokio::test]
-async fn the_first_region_and_its_values_apply() {
+async fn settings_of_the_first_region_apply_by_default() {
     let clouds = "clouds:\n  a:\n    auth: {auth_url: 'http://127.0.0.1:1', username: u, password: p, project_name: x}\n    \
         regions:\n    - {name: east, values: {auth: {auth_url: 'URL', project_name: eastern}}}\n    - west\n";
     assert_eq!(

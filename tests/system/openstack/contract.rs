@@ -1,4 +1,5 @@
-//! The client and the shipped policy against a real Keystone and Nova. The checks share one lab.
+//! Tests the client and the packaged policy against a real Keystone and Nova. All checks share one OpenStack
+//! installation.
 //!
 //! The demo's simulated Nova must also pass the checks in `failover`.
 
@@ -19,7 +20,7 @@ const PLACEMENT_POLICY: &str = include_str!("../../../packaging/placement-policy
 
 #[tokio::test]
 async fn evacuator_role_allows_failover_and_nothing_else() {
-    // With these settings, three instances need two pages, and a killed service still counts as up.
+    // With these settings, listing three instances takes two pages, and Nova still considers a killed service to be up.
     let lab = OpenStack::start("[api]\nmax_limit = 2\n[DEFAULT]\nservice_down_time = 600\n");
     let nova = client(&lab.clouds_yaml("evacuator", ""), LIMIT);
     let [a, b, c, other] = lab.create_servers("small", ["node-1", "node-1", "node-1", "node-2"]);

@@ -1,4 +1,5 @@
-//! The contract that a failover relies on, which both a real Nova and the demo's simulated Nova must meet.
+//! Checks the Nova behaviour that a failover relies on. Both a real Nova and the demo's simulated Nova must pass these
+//! checks.
 
 use std::time::Duration;
 
@@ -11,7 +12,8 @@ use ceilometer_ha::support::clock;
 use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;
 
-/// A cloud of `node-1` to `node-3`. Each instance is named `from HOST` and has the metadata `born=HOST`.
+/// The cloud under test, with the hosts `node-1` to `node-3`. Each instance is named `from HOST` and has the metadata
+/// `born=HOST`.
 pub(super) struct Subject<'a> {
     pub(super) clouds_yaml: String,
     /// The IDs of three active instances on `node-1`.
@@ -150,7 +152,8 @@ fn statuses(inventory: &Inventory) -> Vec<&str> {
     migrations.map(|row| row.status.as_str()).collect()
 }
 
-/// Polls the inventory of a host and the `further` instances until it matches. The first of `further` is traced.
+/// Polls the inventory of `host` and of the additional instances in `further` until `is_expected` accepts it. The
+/// evacuation of the first instance in `further` is traced.
 async fn wait_for(
     nova: &Nova,
     host: &str,

@@ -1,4 +1,4 @@
-//! How the client handles servers that misbehave, which a real Nova cannot be made to do.
+//! Tests how the client handles server faults that a real Nova cannot be made to produce.
 
 use std::net::TcpListener;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::support::{LIMIT, run};
 
 const LOGIN: &str = "POST /v3/auth/tokens";
 
-/// A server that issues tokens valid for this many seconds, and leaves other requests to `respond`.
+/// Starts a server that issues tokens valid for `seconds`, and passes all other requests to `respond`.
 fn server(
     tls: Option<ServerConfig>,
     seconds: u8,
@@ -122,7 +122,7 @@ async fn failure_before_the_request_is_classified_as_not_sent() {
 
 #[tokio::test]
 #[expect(clippy::disallowed_methods, reason = "the stand-in has to be slow")]
-async fn after_a_timeout_a_listing_waits_for_a_hung_cell() {
+async fn listing_timeout_is_extended_after_a_timeout_to_allow_for_a_hung_cell() {
     let timeout = Duration::from_secs(3);
     let server = server(None, 59, move |request| {
         if request.head.contains("/os-services") {
@@ -177,7 +177,7 @@ async fn a_404_from_a_proxy_does_not_mean_that_the_instance_was_deleted() {
     assert_fails(result, Refused, "404");
 }
 
-/// Creates `ca.pem`, and `leaf.pem` with `leaf.key` for both server and client.
+/// Creates `ca.pem`, `leaf.pem` and `leaf.key`. Both the server and the client use the leaf certificate.
 fn mutual_tls(directory: &Path) -> ServerConfig {
     let openssl = |arguments: &str| {
         let common = "req -x509 -nodes -newkey ec -pkeyopt ec_paramgen_curve:P-256";
@@ -205,7 +205,7 @@ fn mutual_tls(directory: &Path) -> ServerConfig {
 }
 
 #[tokio::test]
-async fn https_needs_a_trusted_server_and_presents_the_client_certificate() {
+async fn https_client_verifies_the_server_and_presents_its_own_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let server = server(Some(mutual_tls(directory.path())), 59, |_| status(202));
     let start = async |files: &[(&str, &str)]| {

@@ -1,4 +1,4 @@
-//! The Nova client: its configuration file, its handling of faults, and its contract with a real Nova.
+//! Tests the Nova client: its configuration file, its handling of faults, and its behaviour against a real Nova.
 
 mod clouds;
 mod contract;

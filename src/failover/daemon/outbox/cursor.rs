@@ -16,8 +16,8 @@ use crate::failover::notify::Kind;
 pub(super) struct Cursor {
     /// The ID of the last processed entry.
     pub(super) after: u64,
-    /// The last entry of the notification being sent. Retries stop at the same entry, so the notification's ID and
-    /// events stay the same.
+    /// The ID of the last entry in the notification that is being sent. A retry reads up to the same entry, so the
+    /// notification keeps its ID and its events.
     pub(super) sending_through: Option<u64>,
     /// The incidents that opened in `observe` mode and are still within their grace period.
     pub(super) unannounced: BTreeSet<u64>,
@@ -27,8 +27,9 @@ impl Cursor {
     /// Advances past an entry, and returns the kind of event to send, if any. `mode` matters only for an entry that
     /// opens an incident.
     ///
-    /// In `observe` mode nothing happens to a host that returns within the grace period, so its incident is not
-    /// reported at all. Any other is reported as opened by the first entry that shows the grace period to be over.
+    /// In `observe` mode, an incident is not reported at all if its host returns within the grace period, because
+    /// nothing happens to that host. Other incidents in that mode are reported as opened at the first entry that shows
+    /// that the grace period has ended.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
         let Some(incident) = entry.incident else {
@@ -52,7 +53,8 @@ impl Cursor {
             EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
                 Some(Kind::Evacuated)
             }
-            // `Action` and `Phase` entries occur here after a change of mode or after `confirm-off`.
+            // An unannounced incident can have `Action` and `Phase` entries after a change of mode or after
+            // `confirm-off`.
             EventKind::WouldFence | EventKind::Held | EventKind::Action | EventKind::Phase => {
                 self.unannounced.remove(&incident).then_some(Kind::Opened)
             }

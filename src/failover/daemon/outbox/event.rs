@@ -33,8 +33,8 @@ pub(super) fn describe(
     }
 }
 
-/// Builds the command that the operator should run. It is built from codes and never taken from the message, which can
-/// contain a tenant's text.
+/// Builds the command that the operator should run. The command is derived from codes only, because the entry's message
+/// can contain text supplied by a tenant.
 fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
     let mut needs = incident.needs.iter().map(|need| need.code);
     let need = needs.find(|code| code.as_str() == code_of(entry));

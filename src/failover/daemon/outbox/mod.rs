@@ -1,7 +1,8 @@
 //! Notifies operators of incidents, with the journal as the queue.
 //!
-//! The leader runs one task per channel. It reads the entries after the channel's cursor, sends them as one
-//! notification and publishes the new cursor. Delivery is thus at least once, across restarts and leaders.
+//! The leader runs one task per channel. Each task reads the entries after its channel's cursor, sends them as one
+//! notification and stores the new cursor. This gives at-least-once delivery, even across restarts and changes of
+//! leader.
 //!
 //! | module | job |
 //! |---|---|

@@ -11,7 +11,7 @@ use crate::failover::journal::{Entry, Journal, JournalError};
 use crate::failover::notify::{Channel, Event};
 use crate::support::log::Chain;
 
-/// The kind of the published documents that hold the cursors, which are named after their channels.
+/// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";
 
 /// Maximum number of events in one notification, about 150 kB. The rest go into the next notification.
@@ -20,7 +20,7 @@ const EVENTS_MAX: usize = 500;
 /// The number of journal entries read per query.
 const PAGE_ENTRIES: u32 = 1000;
 
-/// The journal, as the channels of one term and one configuration see it.
+/// The notification channels' access to the journal, valid for one leadership term and one configuration.
 #[derive(Clone)]
 pub(super) struct Queue {
     pub(super) reader: Arc<Journal>,
@@ -31,7 +31,8 @@ pub(super) struct Queue {
 }
 
 impl Queue {
-    /// Loads the cursors. A new channel starts after the entry `newest`, and a removed one loses its cursor.
+    /// Loads the cursors. The cursor of a new channel starts after the entry `newest`. The cursor of a removed channel
+    /// is deleted.
     pub(super) async fn open(&self, newest: u64) -> Result<Vec<(Channel, Cursor)>, JournalError> {
         let stored = self.reader.published(CURSORS).await?.into_iter();
         let mut stored: BTreeMap<String, serde_json::Value> =
@@ -67,7 +68,7 @@ impl Queue {
             .await
     }
 
-    /// The events of the next notification, and the cursor that follows them.
+    /// Returns the events for the next notification, and the cursor position after those events.
     pub(super) async fn read(&self, cursor: &Cursor) -> Result<(Vec<Event>, Cursor), JournalError> {
         let (mut events, mut next) = (Vec::new(), cursor.clone());
         let through = next.sending_through.take().unwrap_or(u64::MAX);

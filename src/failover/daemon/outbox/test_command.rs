@@ -6,7 +6,7 @@ use crate::failover::daemon::{DeciderFiles, reader};
 use crate::failover::notify::Notification;
 use crate::support::clock;
 
-/// Runs `compute-ha test-notification`. It fails if any channel does.
+/// Runs `compute-ha test-notification`. Fails if delivery fails on any channel.
 pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader(args).read()?;
     let channels = &DeciderFiles::of(&configuration).channels;

@@ -1,4 +1,5 @@
-//! Runs one channel: sends what is pending, retries with backoff, and drops what cannot be delivered.
+//! Runs one notification channel. It sends pending events, retries with backoff, and drops notifications that cannot be
+//! delivered.
 
 use std::time::Duration;
 
@@ -56,7 +57,7 @@ pub(super) struct Worker {
     channel: Channel,
     host: String,
     cursor: Cursor,
-    /// The cursor in the database, which lags while the database is unavailable.
+    /// The cursor as last stored in the database. It lags behind `cursor` while the database is unavailable.
     saved: Cursor,
     /// The current backoff; None unless the latest attempt failed.
     backoff: Option<Duration>,
@@ -114,7 +115,8 @@ impl Worker {
         Ok(pause)
     }
 
-    /// Succeeds if the notification is delivered or dropped.
+    /// Sends the notification. Returns `Ok` if it was delivered or permanently dropped, and an error if it must be
+    /// retried.
     async fn send(&self, notification: &Notification) -> Result<(), Failure> {
         let (name, medium) = (self.channel.name(), self.channel.medium().as_str());
         let (id, events) = (&notification.id, notification.events.len());

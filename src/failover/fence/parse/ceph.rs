@@ -13,7 +13,7 @@ use crate::failover::fence::device::StorageEntry;
 use crate::failover::fence::yaml::{Entry, Node, Value};
 use crate::model::Secret;
 
-/// Maximum number of addresses in one list. Blocklisting each address takes a process.
+/// Maximum number of addresses in one list. Blocklisting starts one process per address.
 const ADDRESSES_MAX: usize = 16;
 
 /// Whether a level names a Ceph cluster instead of a fence agent.
@@ -95,7 +95,7 @@ fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// The value of `mon_host`, from one text or a list. Ceph parses the addresses.
+/// Builds the value of `mon_host` from a string or a list of strings. Parsing the addresses is left to Ceph.
 fn monitors(node: &Node) -> Option<String> {
     let parts: Option<Vec<_>> = one_or_many(node).iter().map(text).collect();
     let words = parts?

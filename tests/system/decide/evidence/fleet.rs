@@ -1,4 +1,4 @@
-//! Scripted agents and one collector on a real database with a virtual clock.
+//! Simulates scripted agents and one collector on a real database with a virtual clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Agent {
         self.readings.retain(|(name, _), _| name != meter);
     }
 
-    /// Reports whether a host answers on each of these addresses.
+    /// Makes this agent report probes of `host` on each of these addresses, with the result `answers`.
     pub(crate) fn probe(&mut self, host: &str, answers: bool, addresses: &[&str]) {
         self.set("host.connectivity", host, answers.into(), json!({}));
         for address in addresses {
@@ -77,7 +77,8 @@ impl Agent {
 }
 
 impl Fleet {
-    /// Starts with two healthy nodes, so that the collector keeps receiving when others fall silent.
+    /// Creates the fleet with two healthy nodes, so that the collector keeps receiving readings when other nodes become
+    /// silent.
     pub(crate) async fn new(scratch: Scratch, options: &str) -> Self {
         scratch.use_test_clock().await;
         let file = ConfigText {

@@ -10,7 +10,8 @@ use serde_json::json;
 use self::fleet::{Fleet, GATEWAY, PATH, at};
 use crate::support::store::Scratch;
 
-/// Runs each function as a test on both engines. Unlike `on_each_engine!`, this leaves their bodies to rustfmt.
+/// Runs each function as a test on both database engines. Unlike with `on_each_engine!`, the functions are defined
+/// outside the macro, so rustfmt can format them.
 macro_rules! on_both_engines {
     ($($name:ident),+ $(,)?) => {$(
         mod $name {
@@ -28,14 +29,14 @@ macro_rules! on_both_engines {
 }
 
 on_both_engines!(
-    host_is_silent_only_with_a_current_agent_and_a_listening_collector,
-    storage_loss_is_doubtful_while_readings_arrive_over_the_storage_network,
+    silence_requires_a_non_legacy_agent_and_a_listening_collector,
+    storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_network,
     probe_results_account_for_aliases_subnets_and_ignored_pings,
     silence_counts_from_the_end_of_maintenance_or_an_announced_reboot,
-    identity_uses_the_current_epoch_and_similar_host_names_conflict,
+    host_identity_comes_from_the_current_run_and_similar_names_are_a_conflict,
     pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute,
-    guest_list_includes_other_hosts_reports_of_the_same_instances,
-    a_reboot_interrupts_only_the_guests_that_were_running,
+    guest_query_includes_reports_of_the_same_instances_from_other_hosts,
+    only_guests_running_before_a_reboot_are_listed_as_interrupted,
     probes_record_whether_a_host_answers_on_the_storage_network,
 );
 
@@ -70,7 +71,7 @@ async fn assert_agrees_with_ha_host(fleet: &Fleet) {
     assert_eq!(fleet.scratch.cells(text).await, Vec::from_iter(expected));
 }
 
-async fn host_is_silent_only_with_a_current_agent_and_a_listening_collector(scratch: Scratch) {
+async fn silence_requires_a_non_legacy_agent_and_a_listening_collector(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     fleet.node("dies");
     fleet.node("legacy").proof = Proof::HostKey(0);
@@ -102,7 +103,9 @@ async fn host_is_silent_only_with_a_current_agent_and_a_listening_collector(scra
     assert_eq!(fleet.hosts["steady-1"].heartbeat, Heartbeat::Alive);
 }
 
-async fn storage_loss_is_doubtful_while_readings_arrive_over_the_storage_network(scratch: Scratch) {
+async fn storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_network(
+    scratch: Scratch,
+) {
     let mut fleet = Fleet::new(scratch, "").await;
     for name in ["cut", "filtered"] {
         let status = (format!("{name}/removed"), json!({"gateway": "removed"}));
@@ -256,7 +259,9 @@ async fn silence_counts_from_the_end_of_maintenance_or_an_announced_reboot(scrat
     assert_agrees_with_ha_host(&fleet).await;
 }
 
-async fn identity_uses_the_current_epoch_and_similar_host_names_conflict(scratch: Scratch) {
+async fn host_identity_comes_from_the_current_run_and_similar_names_are_a_conflict(
+    scratch: Scratch,
+) {
     let mut fleet = Fleet::new(scratch, "").await;
     for name in ["twin", "other", "restarts"] {
         fleet.node(name);
@@ -343,7 +348,7 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     ));
     assert_eq!(fleet.hosts["node-2"].domains, [""; 0]);
 
-    // Extend the validity so that no reading expires and nothing is written to `ha_change`.
+    // Extend the readings' validity, so that no reading expires and nothing is written to `ha_change`.
     let extend = "UPDATE ha_round SET believed_for = 100000000; UPDATE ha_observer SET believed_for = 100000000";
     fleet.scratch.run(extend).await;
     fleet.has_collector = false;
@@ -355,7 +360,7 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     assert_eq!(fleet.hosts["node-2"].roles, ["storage"]);
 }
 
-async fn guest_list_includes_other_hosts_reports_of_the_same_instances(scratch: Scratch) {
+async fn guest_query_includes_reports_of_the_same_instances_from_other_hosts(scratch: Scratch) {
     use GuestState::{IoError, Paused, Running, Stopped};
     let mut fleet = Fleet::new(scratch, "").await;
     let reports = [
@@ -401,7 +406,7 @@ async fn guest_list_includes_other_hosts_reports_of_the_same_instances(scratch: 
     assert_eq!((guests[1].disks.as_ref(), guests[1].since), (None, at(1)));
 }
 
-async fn a_reboot_interrupts_only_the_guests_that_were_running(scratch: Scratch) {
+async fn only_guests_running_before_a_reboot_are_listed_as_interrupted(scratch: Scratch) {
     let mut fleet = Fleet::new(scratch, "").await;
     let set = |fleet: &mut Fleet, instance: &str, state: f64| {
         let agent = fleet.agent("node");

@@ -11,7 +11,7 @@ const NFS: &str = "nfs://10.1.0.250:2049";
 const PATH: &str = "path:/mnt/a:b/probe";
 
 on_each_engine! {
-    async fn lost_storage_list_is_updated_and_excludes_paths_of_unknown_state(scratch: Scratch) {
+    async fn lost_storage_list_is_updated_and_omits_paths_whose_state_is_unknown(scratch: Scratch) {
         let mut fleet = Fleet::new(scratch, "").await;
         let agent = fleet.node("n");
         agent.unset(STATUS);
@@ -24,7 +24,7 @@ on_each_engine! {
         assert_eq!(fleet.hosts["n"].gateways, [service, path]);
         assert_eq!(fleet.hosts["n"].lost_storage, ["nfs:filer:/a"]);
 
-        // `storage_connectivity` stays 0 while the lost storage changes.
+        // `storage_connectivity` stays 0, but the list of lost storage backends changes.
         let agent = fleet.agent("n");
         agent.unset(STATUS);
         agent.set(STATUS, &format!("n/{NFS}"), 1.0, json!({"gateway": NFS}));

@@ -1,4 +1,4 @@
-//! A failover through the Ceph blocklist.
+//! Tests a failover in which the host is fenced through the Ceph blocklist.
 
 use serde_json::json;
 

@@ -22,7 +22,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
-    // The file's whole path must be on a local disk, which rules out /dev/shm.
+    // The disk file and all its parent directories must be on a local disk, so /dev/shm cannot be used.
     let disk = NamedTempFile::new().unwrap();
     let mut expected = plant_gaps(&region, disk.path());
     expected.extend(region.instances.clone().map(|id| (id, "")));
@@ -69,8 +69,8 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     region.assert_evacuated("node-1", &region.instances);
 }
 
-/// Creates coverage gaps in four instances of `node-1`, and a fifth gap by disabling `node-3`. Returns each instance's
-/// expected reason.
+/// Makes four instances on `node-1` unprotected, each for a different reason, and disables `node-3`. Returns the
+/// expected reason for each instance.
 fn plant_gaps(region: &Region, disk: &Path) -> BTreeMap<String, &'static str> {
     let lab = &region.lab;
     let flavor = json!({"id": "huge", "name": "huge", "ram": 500_000, "vcpus": 1, "disk": 1});
@@ -103,7 +103,7 @@ fn plant_gaps(region: &Region, disk: &Path) -> BTreeMap<String, &'static str> {
     ])
 }
 
-/// Adds a disk to a domain. The change lasts until the guests of `node-1` change.
+/// Adds a disk to a libvirt domain. The disk disappears again when the guest list of `node-1` changes.
 fn add_disk(region: &Region, id: &str, file: &Path) {
     let file = file.display();
     let disk = format!(

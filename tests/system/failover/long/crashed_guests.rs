@@ -1,4 +1,4 @@
-//! Real QEMU guests that crash, with a real Nova that holds the instances of the same UUIDs.
+//! Tests the restart of real QEMU guests that crash. A real Nova has instances with the same UUIDs as the guests.
 
 use std::fs;
 use std::process::Command;
@@ -24,7 +24,7 @@ fn reboots(lab: &OpenStack, id: &str) -> usize {
 }
 
 #[test]
-fn crashed_guests_are_rebooted_up_to_the_limit_and_stopped_ones_stay_off() {
+fn crashed_guests_are_rebooted_up_to_the_limit_and_stopped_guests_stay_off() {
     let lab = OpenStack::start("");
     let policy = lab.path("etc/nova-policy.yaml");
     let optional = "\"os_compute_api:servers:reboot\"";

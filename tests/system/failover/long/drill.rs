@@ -1,4 +1,4 @@
-//! `compute-ha drill` on a healthy host.
+//! Tests `compute-ha drill` on a healthy host.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use crate::failover::region::{Region, Setup};
 use crate::support::fence_devices::Behaviour;
 use crate::support::run_unchecked;
 
-/// Runs a drill of `node-1`, and returns whether it succeeded, its JSON and its errors.
+/// Runs a drill of `node-1`. Returns whether it succeeded, its JSON output and its stderr.
 fn drill(region: &Region, instances: &[String], option: Option<&str>) -> (bool, Json, String) {
     let mut command = region.command(&["drill", "node-1"]);
     command.args(instances.iter().flat_map(|id| ["--instance", id]));
@@ -36,7 +36,7 @@ fn assert_refused(region: &Region, instances: &[String], check: &str, words: &st
 }
 
 #[test]
-fn drill_is_refused_until_safe_then_fails_over_and_restores_the_host() {
+fn drill_runs_only_after_its_checks_pass_and_then_restores_the_host() {
     let region = Region::start(Setup::default());
     let instances = &region.instances;
     let (is_success, _, errors) = drill(&region, instances, None);

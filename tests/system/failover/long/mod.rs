@@ -40,7 +40,7 @@ fn host_that_lost_storage_is_fenced_through_redfish_and_evacuated() {
 }
 
 #[test]
-fn a_dead_but_powered_host_is_fenced_and_a_stopped_instance_stays_stopped() {
+fn crashed_host_is_fenced_and_its_stopped_instance_stays_stopped() {
     let region = Region::start(Setup::default());
     let stopped = &region.instances[1];
     stop(&region, stopped);
@@ -103,7 +103,7 @@ fn a_standby_finishes_the_evacuation_of_a_killed_leader() {
 }
 
 #[test]
-fn a_mass_outage_waits_for_one_approval() {
+fn mass_outage_is_evacuated_only_after_a_single_approval_for_all_hosts() {
     let region = Region::start(with_options("domain_grace_period = 30"));
     let on_second = region.lab.create_servers("small", ["node-2"]);
     region.wait_until_reported(&on_second[0]);
@@ -129,9 +129,9 @@ fn a_mass_outage_waits_for_one_approval() {
 }
 
 #[test]
-fn a_host_that_reboots_itself_gets_its_running_guests_started() {
+fn previously_running_guests_are_restarted_after_an_unplanned_host_reboot() {
     let region = Region::start(Setup {
-        // Nova notices stopped guests every ten minutes by default.
+        // By default, Nova checks for stopped guests only every ten minutes.
         nova_options: "sync_power_state_interval = 5\nperiodic_fuzzy_delay = 1",
         ..with_options("grace_period = 600")
     });

@@ -1,4 +1,4 @@
-//! Measures the time from a failure to the first evacuation request, with the decider's and Nova's default periods.
+//! Measures the time from a failure to the first evacuation request. The decider and Nova use their default timings.
 //!
 //! The tests print the times and assert only that the failover was correct.
 
@@ -12,8 +12,8 @@ use crate::support::{wait_within, wall_clock};
 /// How many clouds run at once. Each takes about 1 GB of memory and mostly waits.
 const PARALLEL_RUNS: usize = 5;
 
-/// The offset between failure times, which spreads ten failures over Nova's 10 s report interval and the agents' 1 s
-/// polling interval.
+/// The offset between the failure times of consecutive runs. It spreads ten runs evenly over both Nova's 10 s report
+/// interval and the agents' 1 s polling interval.
 const PHASE_STEP: Duration = Duration::from_millis(1090);
 
 #[test]
@@ -60,7 +60,7 @@ fn measure(runs: u32, setup: Setup, fail: fn(&mut Region)) {
     let phases = Vec::from_iter((0..runs).map(|run| PHASE_STEP * (run * 10 / runs)));
     let mut results = Vec::new();
     for phases in phases.chunks(PARALLEL_RUNS) {
-        // Starting and stopping clouds takes much CPU time, so neither overlaps with a measurement.
+        // Starting and stopping clouds is CPU-intensive, so neither is done while a measurement is running.
         let mut regions = in_parallel(phases, |_| Region::start(setup));
         let runs = regions.iter_mut().zip(phases);
         let batch = in_parallel(runs, |(region, phase)| run(region, *phase, fail));
@@ -78,8 +78,8 @@ fn measure(runs: u32, setup: Setup, fail: fn(&mut Region)) {
     println!("worst: {worst:.1}\n{journal}");
 }
 
-/// Fails `node-1` at `phase` after one of its reports to Nova. Returns the seconds until the first evacuation request,
-/// and the journal.
+/// Waits for `node-1` to report to Nova, sleeps for `phase`, and then injects the failure. Returns the seconds until
+/// the first evacuation request, and the journal.
 fn run(region: &mut Region, phase: Duration, fail: fn(&mut Region)) -> (f64, String) {
     let reported_at = || region.lab.service("node-1")["updated_at"].take();
     let before = reported_at();
@@ -88,7 +88,7 @@ fn run(region: &mut Region, phase: Duration, fail: fn(&mut Region)) -> (f64, Str
             .then_some(())
             .ok_or_else(String::new)
     });
-    #[allow(clippy::disallowed_methods)] // the delay is the input of the measurement
+    #[allow(clippy::disallowed_methods)] // This delay is a parameter of the measurement.
     thread::sleep(phase);
     let failed_at = wall_clock();
     fail(region);
