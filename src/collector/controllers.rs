@@ -1,6 +1,7 @@
 //! Adds the hosts that run a collector to `[collector] observers`, so that their external probes are accepted.
 //!
-//! Only those with a host key qualify: any holder of the shared secret can use the name of a host without one.
+//! Only hosts with a host key are added, because any holder of the shared secret can impersonate a host that has no
+//! key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,7 +29,8 @@ struct State {
 }
 
 impl Controllers {
-    /// Calls `apply` with the extended configuration, now and after each change.
+    /// Calls `apply` with the configuration, in which the controllers are added to the observers. Calls it again
+    /// whenever the set of controllers changes.
     pub(super) fn configure(
         &self,
         configuration: &Configuration,
@@ -58,7 +60,7 @@ impl Controllers {
         if !self.0.lock().current.as_ref().is_some_and(has_keys) {
             return;
         }
-        // The writer logs database errors.
+        // Errors are ignored here, because the writer already logs database errors.
         if let Ok(hosts) = database.keyed_controllers().await {
             let mut state = self.0.lock();
             if state.hosts != hosts {

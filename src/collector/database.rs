@@ -1,4 +1,5 @@
-//! Opens the collector's database and migrates its schema, in the background if the server is down.
+//! Opens the collector's database and migrates its schema. If the server is down, the migration is retried in the
+//! background.
 
 use std::time::Duration;
 
@@ -41,7 +42,7 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
             log_outage(&error);
             Database::new(connection, true).map_err(failed)?
         }
-        // A failed additive migration leaves the schema usable and must not stop monitoring.
+        // A failed additive migration leaves the schema usable, so the failure must not stop monitoring.
         StoreErrorKind::Lasting => Database::open(connection)
             .await
             .map_err(|_| failed(error))?,

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use crate::status::{FleetStatus, HostState, ProblemKind};
 use crate::support::metrics::{self, metrics};
 
-/// Maximum number of hosts with their own series; further hosts are only counted. One host is enough to raise an alert,
-/// and a fault on more hosts than this is not specific to any of them.
+/// Maximum number of hosts with their own series. Additional hosts are only counted. One host is enough to raise an
+/// alert, and a fault that affects more hosts than this limit is not host-specific.
 const HOSTS_NAMED_MAX: usize = 100;
 
 /// Maximum number of clusters with their own label. The largest are kept and the rest are summed.
@@ -18,10 +18,11 @@ const CLUSTERS_MAX: usize = 50;
 /// The `cluster` label for the sum of the remaining clusters.
 const OTHER_CLUSTERS: &str = "(others)";
 
-/// The state of a host in maintenance.
+/// The `state` label of a host in maintenance.
 const MAINTENANCE: &str = "maintenance";
 
-/// Maximum age of the fleet snapshot. Older series are removed, because their values are unknown.
+/// Maximum age of the fleet snapshot. If the snapshot is older, the fleet series are removed, because their current
+/// values are unknown.
 const AGE_MAX: Duration = Duration::from_secs(60);
 
 metrics! {
@@ -52,7 +53,7 @@ fn states() -> impl Iterator<Item = &'static str> {
 
 /// Removes the fleet series if the last snapshot is older than `AGE_MAX`.
 pub(super) fn measure(now: Instant) {
-    // Export this series from startup.
+    // Create this series now, so that it is exported before the first snapshot.
     UNNAMED.one(&[]);
     if AGE.of(&[], now) > AGE_MAX.as_secs_f64() {
         clear();

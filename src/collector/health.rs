@@ -37,7 +37,7 @@ impl CollectorHealth {
         }
     }
 
-    /// Locks the readiness state: problems with storing readings or with the collector heartbeat.
+    /// Locks the readiness state, which tracks problems with storing readings and with the collector heartbeat.
     pub(super) fn readiness(&self) -> MutexGuard<'_, Readiness> {
         self.readiness.lock()
     }

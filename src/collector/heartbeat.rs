@@ -1,8 +1,8 @@
 //! Sends and records the collector's heartbeat, which distinguishes a silent host from a failed collector.
 //!
-//! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the
-//! writer, all earlier messages are stored. A new connection then checks which hosts were seen, and
-//! `ha_collector` records until when the collector was receiving.
+//! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the writer, all
+//! earlier messages have been stored. The collector then opens a new database connection and checks which hosts were
+//! seen. It records in `ha_collector` that it was able to receive up to the time of this heartbeat.
 //!
 //! ```text
 //! send ──► own socket ──► queue ──► writer ──► new connection ──► ha_collector
@@ -28,8 +28,8 @@ use crate::transport::receiver::verdicts::refused_so_far;
 use crate::transport::wire::keys::{HostKey, KeyRing};
 use crate::transport::wire::{self, Signing};
 
-/// The heartbeat interval. Each heartbeat also flushes the queued frames of unchanged hosts, so this sets their write
-/// interval and maximum delay.
+/// The heartbeat interval. Each heartbeat also flushes the queued frames of hosts whose readings have not changed. This
+/// interval is therefore also the write interval and the maximum delay of those frames.
 const EVERY: Duration = Duration::from_millis(750);
 
 /// The key ID that authenticates heartbeats when host keys are in use. It is never issued to a host.
@@ -41,7 +41,7 @@ const METER: Meter = Meter::new("collector.sign_of_life", MeterType::Cumulative,
 /// The heartbeat's identity, and the latest heartbeat that has reached the writer.
 #[derive(Clone)]
 pub(super) struct Heartbeat {
-    /// Generated at startup and known only to this process.
+    /// The key that authenticates heartbeats. It is generated at startup and known only to this process.
     key: HostKey,
     /// The start time. A heartbeat's sequence number is the microseconds elapsed since then.
     began: Instant,
@@ -59,7 +59,7 @@ pub(super) enum HeartbeatTransport {
 impl Heartbeat {
     /// Creates the heartbeat of a collector on this host.
     pub(super) fn of(host: &str) -> io::Result<Self> {
-        // Host names never contain `@`, so this name can't collide with one.
+        // Host names never contain `@`, so this name can't collide with a host name.
         let observer = format!("collector@{host}");
         Ok(Heartbeat {
             key: HostKey::new(&observer, KEY, secret::random()?),
@@ -144,7 +144,7 @@ impl Heartbeat {
             .map(drop)
     }
 
-    /// Records each heartbeat that reaches the writer in the database, until `stop` is set.
+    /// Writes a database record for each heartbeat that reaches the writer. Runs until `stop` is set.
     pub(super) async fn prove(
         self,
         mut listener: ListeningCollector,
@@ -153,7 +153,7 @@ impl Heartbeat {
         stop: Stop,
     ) {
         let mut completed = self.completed.subscribe();
-        // Nothing was received before startup, so the first heartbeat reports a loss.
+        // Messages sent before startup were not received, so the first heartbeat reports message loss.
         let mut heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
             lost: Some(Duration::ZERO),

@@ -342,8 +342,8 @@ impl Collector {
     }
 }
 
-/// Consumes topics once the database has reported how each host authenticates. Until then the broker
-/// keeps the messages, whereas a wrongly refused one would be quarantined for good.
+/// Starts the topic consumers. Each waits until the database has reported how each host authenticates. Waiting is safe
+/// because the broker keeps the messages, whereas a message rejected by mistake would be quarantined permanently.
 fn consume(
     settings: &Settings,
     verifier: &Shared<Verifier>,

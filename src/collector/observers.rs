@@ -8,10 +8,11 @@ use crate::model::UtcTime;
 use crate::support::metrics::metrics;
 use crate::transport::receiver::ttl_map::TtlMap;
 
-/// Maximum number of tracked observers, far above any fleet size. Further ones are not counted until entries expire.
+/// Maximum number of tracked observers, far above any fleet size. Additional observers are not counted until entries
+/// expire.
 const OBSERVERS_MAX: usize = 65_536;
-/// Maximum number of tracked host name conflicts, such as those caused by cloned images. Further ones are neither
-/// counted nor logged individually.
+/// Maximum number of tracked host name conflicts, such as those caused by cloned images. Additional conflicts are
+/// neither counted nor logged individually.
 const CONFLICTS_MAX: usize = 1024;
 
 metrics! {
@@ -36,7 +37,8 @@ pub(super) struct Observers {
 }
 
 impl Observers {
-    /// Records a reading with the agent's timestamp `observed`, which arrived at `wall` on the collector's clock.
+    /// Records the arrival of a reading. `observed` is the agent's timestamp, and `wall` is the arrival time on the
+    /// collector's clock.
     pub(super) fn record_reading(
         &mut self,
         observer: &str,

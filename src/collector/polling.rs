@@ -1,6 +1,6 @@
 //! Polls the database for fleet metrics, remaining sample IDs and how each host authenticates.
 //!
-//! Failures are not logged here, because the writer reports the same ones.
+//! Failures are not logged here, because the writer already logs the same database errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +19,8 @@ metrics! {
         "Fraction of the sample.id range that is still unused");
 }
 
-/// How often the remaining sample IDs are checked, because a database taken over from Ceilometer may run out of them.
-/// At 10,000 samples per second, about 0.1 % of the `INT` range is used in this interval.
+/// Interval between checks of how many sample IDs remain. A database taken over from Ceilometer may run out of IDs. At
+/// 10,000 samples per second, about 0.1 % of the `INT` range is used in this interval.
 const HEADROOM_EVERY: Duration = Duration::from_secs(300);
 
 /// The minimum pause between fleet snapshots. They are taken in the background, independently of scrapes.
@@ -29,13 +29,13 @@ const FLEET_EVERY: Duration = Duration::from_secs(5);
 /// The shortest pause between two comparisons of external probes with agent readings.
 const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after a query is at least this multiple of its duration, so a large fleet on a slow database is polled
-/// less often.
+/// The pause after a query is at least the query's duration times this factor. A large fleet on a slow database is
+/// therefore polled less often.
 const FLEET_SHARE: u32 = 20;
 
 /// How often to poll which hosts have their own keys. It matches the interval at which key use is recorded.
 const KEYS_EVERY: Duration = Duration::from_secs(60);
-/// The same interval until the database has answered for the first time.
+/// The shorter polling interval that replaces `KEYS_EVERY` until the database has answered for the first time.
 pub(super) const KEYS_EVERY_AT_FIRST: Duration = Duration::from_secs(1);
 
 /// Keeps the sample ID headroom gauge up to date. Updates it once before returning.
@@ -114,7 +114,8 @@ impl AuthenticationPoller {
         let Ok(legacy) = database.legacy_hosts().await else {
             return;
         };
-        // Before the key owners, because loading those releases the consumers.
+        // Load the legacy hosts before the key owners, because the consumers start as soon as the key owners are
+        // loaded.
         self.legacy_hosts.load(&legacy);
         if std::mem::replace(&mut self.legacy_count, legacy.len()) != legacy.len() {
             log_legacy_hosts(&legacy);

@@ -1,6 +1,7 @@
-//! Writes the hosts' reported addresses to a file in `state_path`, from which the local agent learns what to probe.
+//! Writes the addresses that hosts have reported to a file in `state_path`. The local agent reads its probe targets
+//! from that file.
 //!
-//! The file outlives the collector and database outages, so probing continues without them.
+//! The file remains when the collector or the database is down, so probing continues during an outage.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,12 +16,13 @@ use crate::support::clock;
 use crate::support::log::now_and_then;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
-/// How long observers may go on reporting on a forgotten host before they have all read their new files.
+/// Time allowed for all observers to read their updated target files after a host is forgotten. Until then they may
+/// still report probe results for that host.
 const LAST_PROBES_WITHIN: Duration = Duration::from_secs(10);
 
 type Hosts = BTreeMap<String, Vec<String>>;
 
-/// Maintains the file while `is_enabled`, and removes it otherwise.
+/// Keeps the probe targets file up to date while `is_enabled` is true, and removes the file otherwise.
 pub(super) async fn maintain(
     database: Arc<Database>,
     state_path: PathBuf,
@@ -31,7 +33,7 @@ pub(super) async fn maintain(
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let (path, is_enabled) = (path.clone(), *is_enabled.get());
-        // The writer logs database errors.
+        // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
             let gone = known.iter().flat_map(Hosts::keys);
             let gone = gone.filter(|host| !hosts.contains_key(*host));
@@ -70,7 +72,7 @@ fn update(path: &Path, is_enabled: bool, hosts: Option<Hosts>) {
     let updated = match hosts {
         _ if !is_enabled && path.exists() => fs::remove_file(path),
         _ if !is_enabled => Ok(()),
-        // The database has not answered yet.
+        // The database has not answered yet, so keep the existing file.
         None if path.exists() => Ok(()),
         hosts => write(path, hosts.unwrap_or_default()),
     };

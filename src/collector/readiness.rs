@@ -1,20 +1,21 @@
 //! Derives the collector's readiness and liveness from database writes and its own heartbeat.
 //!
-//! Only a database call that hangs fails liveness, because a restart fixes none of the other faults.
+//! The liveness check fails only if a database call hangs, because a restart would not fix any other fault.
 //!
 //! Pure: no I/O and no clock.
 
 use std::time::{Duration, Instant};
 
-/// How long writes may fail before readiness does. Another client may hold the database lock briefly.
+/// How long writes may keep failing before the collector reports that it is not ready. Another client may hold the
+/// database lock briefly.
 const WRITE_FAILURE_GRACE: Duration = Duration::from_secs(1);
 /// How long a write may be pending before readiness fails. A busy database can take seconds.
 const PENDING_WRITE_GRACE: Duration = Duration::from_secs(5);
-/// How long a write may be pending before liveness fails. A restart loses the readings in memory and repairs neither a
-/// database nor a disk, so it is a last resort.
+/// How long a write may be pending before the liveness check fails. A restart is a last resort, because it loses the
+/// readings in memory and cannot repair a database or a disk.
 const STUCK_AFTER: Duration = Duration::from_secs(300);
-/// How long the collector heartbeat may be missing before readiness fails. One is sent every 0.75 s, and queues behind
-/// earlier messages.
+/// How long the collector heartbeat may be missing before the readiness check fails. A heartbeat is sent every 0.75 s,
+/// but it waits in the queue behind earlier messages.
 const HEARTBEAT_GRACE: Duration = Duration::from_secs(5);
 
 /// The message for a collector with neither UDP nor RabbitMQ configured.
@@ -41,7 +42,8 @@ struct HeartbeatStatus {
     proven: Instant,
     /// The latest error from storing a heartbeat.
     why: String,
-    /// If no host's readings are arriving: since when, and the number of hosts expected to report.
+    /// Set while no readings arrive from any host. Holds the start time of that condition and the number of hosts
+    /// expected to report.
     deaf: Option<(Instant, u64)>,
 }
 
@@ -51,7 +53,7 @@ impl Readiness {
         self.has_no_transport = true;
     }
 
-    /// Records a successful write. Returns when writes began to fail, if they were failing.
+    /// Records a successful write. If writes had been failing, returns the time of the first failure.
     pub fn stored(&mut self) -> Option<Instant> {
         self.unstored.take().map(|(since, _)| since)
     }
@@ -96,7 +98,7 @@ impl Readiness {
     }
 
     /// Records the result of storing a heartbeat and reading it back over a new connection. `Ok(Some((since, hosts)))`
-    /// means that none of the `hosts` hosts has been seen since `since`.
+    /// means that no host has been seen since the time `since`, although `hosts` hosts are expected to report.
     pub fn proven(&mut self, result: Result<Option<(Instant, u64)>, String>, now: Instant) {
         let Some(heartbeat) = &mut self.heartbeat else {
             return;
@@ -225,7 +227,7 @@ mod tests {
             stuck.as_deref(),
             Some("the database has not answered for 300 s")
         );
-        // Writes that return errors never fail liveness, because a restart would not help.
+        // A write that returns an error never causes a liveness failure, because a restart would not help.
         readiness.answered();
         readiness.unstored("database is locked".to_owned(), start);
         assert_eq!(readiness.stuck(start + SECOND * 900), None);

@@ -27,7 +27,8 @@ metrics! {
 const PASS_EVERY: Duration = Duration::from_secs(60);
 /// The minimum pause between retention passes.
 const PASS_EVERY_AT_LEAST: Duration = Duration::from_secs(1);
-/// Number of passes per retention period, within the limits above. Samples may outlast the period by one pause.
+/// Number of passes per retention period, subject to the minimum and maximum pause. An expired sample may remain for up
+/// to one pause before it is deleted.
 const PASSES_PER_PERIOD: u32 = 20;
 /// How often a pass also deletes rows that no sample refers to.
 const ORPHANS_EVERY: Duration = Duration::from_secs(600);
@@ -124,7 +125,8 @@ impl Retention {
         result
     }
 
-    /// Warns that history taken over from Ceilometer is neither downsampled nor expired unless that is configured.
+    /// Warns that history taken over from Ceilometer is not downsampled or expired unless the operator configures this
+    /// explicitly.
     fn warn_of_taken_over_history(&self) {
         let HistorySettings { interval, keep } = self.history;
         if interval.is_none() || keep.is_none() {
@@ -199,7 +201,8 @@ fn tables(expired: &Expired) -> [(&'static str, u64); 7] {
     ]
 }
 
-/// Runs one step of a pass, then pauses for as long as it took, to leave the database to the writer.
+/// Runs one step of a pass, then sleeps for as long as the step took. The pause gives the writer time to use the
+/// database.
 pub(super) async fn step(database: &Database, sweep: &mut Sweep) -> Result<Expired, StoreError> {
     let started = clock::now();
     let expired = database.sweep(sweep).await?;

@@ -11,7 +11,7 @@ metrics! {
         "Messages signed with [collector] secondary_secret; remove that secret once this stops increasing");
 }
 
-/// Counts one message. Plain Ceilometer samples have no observer.
+/// Counts a message that was signed with the secondary secret. `observer` is `None` for a plain Ceilometer sample.
 pub(super) fn record_use(observer: Option<&str>) {
     MESSAGES.inc(&[]);
     if let Some(kept_back) = now_and_then("secondary_secret", "", clock::now()) {

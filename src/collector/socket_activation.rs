@@ -9,18 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The first inherited file descriptor (`SD_LISTEN_FDS_START`). The others follow consecutively.
 const FIRST: RawFd = 3;
-/// Maximum number of inherited descriptors, far above any real count. Further ones are ignored.
+/// Maximum number of inherited descriptors, far above any real count. Additional descriptors are ignored.
 const HANDED_OVER_MAX: RawFd = 64;
 
 static ARE_TAKEN: AtomicBool = AtomicBool::new(false);
 
-/// Returns the inherited socket that is bound to this address. Closes the others, which nothing else would use.
+/// Returns the inherited socket that is bound to this address. All other inherited descriptors are closed, because
+/// nothing else would use them.
 pub(super) fn udp_socket(address: SocketAddr) -> Option<UdpSocket> {
     let mut sockets = take().into_iter().map(UdpSocket::from);
     sockets.rfind(|socket| socket.local_addr().ok() == Some(address))
 }
 
-/// Takes ownership of all inherited descriptors. Later calls return none.
+/// Takes ownership of all inherited descriptors. Later calls return an empty list.
 fn take() -> Vec<OwnedFd> {
     let number = |name| std::env::var(name).ok()?.parse::<RawFd>().ok();
     let is_for_this_process = std::env::var("LISTEN_PID") == Ok(std::process::id().to_string());

@@ -1,4 +1,4 @@
-//! Writes queued readings to the database in batches; under a backlog, current state goes first.
+//! Writes queued readings to the database in batches. When there is a backlog, current state is written before history.
 
 use std::borrow::Borrow;
 use std::sync::Arc;
@@ -24,8 +24,8 @@ const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LONGEST: Duration = Duration::from_secs(1);
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
-/// A write that fails this long after shutdown began is not retried. Another lock wait would exceed
-/// [`crate::app::DRAIN_LIMIT`], and the loss could not be logged.
+/// Time after the start of shutdown from which failed writes are no longer retried. A retry could wait for a database
+/// lock beyond [`crate::app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 metrics! {
@@ -97,8 +97,8 @@ impl BatchWriter {
         self.database.close().await;
     }
 
-    /// The current batch limits. With downsampled history (`thins`), batches write mostly current state, so state is
-    /// not also written ahead of them.
+    /// Returns the current batch limits. If history is downsampled (`thins`), batches consist mostly of current-state
+    /// updates. In that case, current state is not written separately ahead of the batches.
     fn limits(&self, thins: bool) -> Limits {
         let configured = *self.limits.get();
         match thins {
@@ -111,7 +111,7 @@ impl BatchWriter {
         }
     }
 
-    /// Stores a batch, and settles its receipts only after the commit. Returns `None` if it was abandoned during
+    /// Stores a batch, and settles its receipts only after the commit. Returns `None` if the batch was abandoned during
     /// shutdown.
     async fn store(&self, batch: Batch) -> Option<StoreReport> {
         let Batch {
@@ -151,8 +151,9 @@ impl BatchWriter {
         Some(report)
     }
 
-    /// Retries `store` until it succeeds, so that a full disk or a lock loses no readings. Returns `None` if the
-    /// shutdown timeout expires first. The batch has `size` readings, of which `only_here` have no copy in RabbitMQ.
+    /// Retries `store` until it succeeds, so that no readings are lost because of a full disk or a database lock.
+    /// Returns `None` if the shutdown timeout expires first. The batch has `size` readings, of which `only_here` have
+    /// no copy in RabbitMQ.
     async fn persist<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
         (size, only_here): (usize, usize),
@@ -185,7 +186,8 @@ impl BatchWriter {
         }
     }
 
-    /// Stores the newest of these states ahead of the history backlog. After a failure they are queued again.
+    /// Stores the newest of these states ahead of the history backlog. If the write fails, the states are returned to
+    /// the queue.
     async fn store_states(&self, states: States, from: &Outlet, pause: &mut Duration) {
         let alone = states.alone.iter().map(|arrived| &arrived.message);
         let (newest, passed) = newest_of(states.waiting.iter().chain(alone));
@@ -279,7 +281,8 @@ fn record_shutdown_loss(messages: usize) {
     }
 }
 
-/// Records the observers and clock offsets of stored readings. The current time stands in for a missing arrival time.
+/// Records the observers and clock offsets of stored readings. If a reading has no arrival time, the current time is
+/// used.
 fn record_observers(messages: &[Arc<Received>], health: &CollectorHealth, now: Instant) {
     let wall = clock::utc();
     let mut observers = health.observers();

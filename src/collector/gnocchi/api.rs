@@ -12,7 +12,7 @@ use crate::openstack::{self, Call, Client, Endpoint, Method, StatusCode, TlsFile
 use crate::support::clock;
 use crate::support::log::now_and_then;
 
-/// How long a request may take, including any login. Its samples are then sent again later.
+/// Timeout for a request, including any login. After a timeout, the request's samples are sent again later.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
 
 /// A failure to send samples to Gnocchi.
@@ -47,7 +47,7 @@ pub(super) struct Gnocchi {
     client: Client,
     /// Whether the archive policy is known to exist.
     has_policy: bool,
-    /// Whether Ceilometer is known to use this Gnocchi, and its archive policies exist.
+    /// Whether Ceilometer is known to use this Gnocchi service and Ceilometer's archive policies are known to exist.
     is_shared: bool,
 }
 
@@ -188,7 +188,8 @@ impl Gnocchi {
             match &done {
                 // Another client created it in the meantime.
                 Err(error) if error.is(StatusCode::CONFLICT) => return Ok(()),
-                // The type is missing or defined differently. A temporary error must not select the wrong type for good.
+                // The type is missing or defined differently, so try the next type. Other errors may be temporary and
+                // must not cause this fallback, because a resource's type is permanent.
                 Err(error)
                     if error.is(StatusCode::NOT_FOUND) || error.is(StatusCode::BAD_REQUEST) => {}
                 _ => break,
@@ -197,7 +198,7 @@ impl Gnocchi {
         done
     }
 
-    /// The ID of the project whose samples aren't sent.
+    /// Returns the ID of the project whose samples are excluded from the export, if there is one.
     async fn filtered_project(&self) -> Result<Option<String>, SendError> {
         if !self.settings.filter_service_activity {
             return Ok(None);

@@ -1,7 +1,8 @@
-//! Ceilometer's archive policies and resource types, for the meters that both it and we send to Gnocchi.
+//! Ceilometer's archive policies and resource types, for the meters that both Ceilometer and this collector send to
+//! Gnocchi.
 //!
-//! Neither can be changed after a metric or resource is created, so the first writer has to get them right. The
-//! source is Ceilometer's `publisher/data/gnocchi_resources.yaml`.
+//! A metric's archive policy and a resource's type cannot be changed after creation, so the first writer has to get
+//! them right. The source is Ceilometer's `publisher/data/gnocchi_resources.yaml`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,7 +12,8 @@ const LOW: &str = "ceilometer-low";
 const LOW_RATE: &str = "ceilometer-low-rate";
 
 const INSTANCE: &str = "instance";
-/// `ceilometer-upgrade` creates this resource type, so it shows that Ceilometer uses a Gnocchi.
+/// The resource type of instance disks. `ceilometer-upgrade` creates it, so its presence in Gnocchi indicates that
+/// Ceilometer uses that Gnocchi service.
 pub(super) const DISK: &str = "instance_disk";
 const INTERFACE: &str = "instance_network_interface";
 const SENSOR: &str = "ipmi_sensor";
@@ -37,8 +39,9 @@ pub(super) fn archive_policy(meter: &str) -> Option<&'static str> {
     definition(meter).map(|(_, policy)| policy)
 }
 
-/// The type and required attributes of a resource with these meters, or None if Ceilometer has no such resource.
-/// Attributes that the ID doesn't reveal are empty; Ceilometer fills them in with its first sample.
+/// Returns the type and required attributes of a resource with these meters, or None if Ceilometer has no such
+/// resource. Attributes that cannot be derived from the ID are left empty. Ceilometer fills them in with its first
+/// sample.
 pub(super) fn resource<'a>(
     id: &str,
     mut meters: impl Iterator<Item = &'a str>,

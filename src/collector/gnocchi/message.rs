@@ -13,7 +13,8 @@ use crate::openstack::Project;
 /// Maximum length of a unit in Gnocchi, in characters. Longer units are truncated.
 const UNIT_CHARS_MAX: usize = 31;
 
-/// Resolves a project ID or name to an ID. Only the name of our own project can be resolved.
+/// Resolves a project ID or name to an ID. The only name that can be resolved is that of the project the collector is
+/// logged in to.
 pub(super) fn project_id(own: Option<Project>, id_or_name: &str) -> String {
     let own = own.filter(|own| own.name == id_or_name);
     own.map_or_else(|| id_or_name.to_owned(), |own| own.id)
@@ -51,7 +52,8 @@ pub(super) fn measures<'a>(
     json!(all)
 }
 
-/// Converts a resource or metric name for Gnocchi, which forbids slashes, as Ceilometer's publisher does.
+/// Replaces the slashes in a resource or metric name, because Gnocchi forbids them. Ceilometer's publisher does the
+/// same.
 fn name(original: &str) -> String {
     original.replace('/', "_")
 }
@@ -66,8 +68,8 @@ pub(super) fn unknown_resources(answer: &Value) -> BTreeSet<&str> {
     ids.filter_map(Value::as_str).collect()
 }
 
-/// The types and request bodies with which to create a resource, best first: Ceilometer's type, then `generic` for a
-/// Gnocchi that lacks it.
+/// Returns the candidate types and request bodies for creating a resource, in order of preference. Ceilometer's type
+/// comes first. `generic` is the fallback if Gnocchi does not have that type.
 pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static str, Value)> {
     let mut matching = samples.iter().filter(|sample| name(&sample.resource) == id);
     let typed = ceilometer::resource(id, matching.clone().map(|it| it.meter.as_str()));
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn project_id_accepts_an_id_or_the_own_project_name() {
+    fn project_id_accepts_an_id_or_the_name_of_the_logged_in_project() {
         let own = Project {
             id: "1".to_owned(),
             name: "service".to_owned(),

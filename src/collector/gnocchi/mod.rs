@@ -55,7 +55,7 @@ pub(super) async fn spawn(
     if !settings.meter_dispatchers.contains(&Dispatcher::Gnocchi) {
         return None;
     }
-    // If the database is unavailable, the first pass retries the claim.
+    // Claim the export for this collector. If the database is unavailable, the first export pass retries the claim.
     let _ = database.claim_gnocchi(None).await;
     let sender = Sender {
         database,
@@ -98,8 +98,8 @@ impl Sender {
         }
     }
 
-    /// Sends the samples that already existed during the previous pass. Newer ones must wait, because a transaction
-    /// with lower IDs may commit last, and its samples would be skipped.
+    /// Sends the samples that already existed during the previous pass. Newer samples wait for the next pass, because a
+    /// transaction with lower sample IDs may still be uncommitted, and its samples would be skipped.
     async fn round(&mut self) -> Result<(), SendError> {
         let (first, last) = self.database.sample_range().await?;
         let until = std::mem::replace(&mut self.settled, last);
@@ -126,7 +126,7 @@ impl Sender {
     }
 
     /// Sends the next batch and returns the new export position. A rejected batch is halved until one sample remains.
-    /// That sample is skipped if Gnocchi accepts a test sample.
+    /// If Gnocchi rejects that sample but accepts a test sample, the rejected sample is skipped.
     async fn send(&mut self, sent: i64, until: i64) -> Result<i64, SendError> {
         let samples = self
             .database

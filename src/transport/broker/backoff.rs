@@ -9,8 +9,8 @@ use std::time::Duration;
 /// The initial delay. It doubles after each failure, up to the maximum.
 const FIRST: Duration = Duration::from_millis(200);
 
-/// Delays that grow with each failure. Each is partly random, so that a fleet doesn't reconnect all at once to a broker
-/// that has just started.
+/// Reconnection delays that grow with each failure. Each delay has random jitter, so that the hosts of a fleet don't
+/// all reconnect at once to a broker that has just started.
 #[derive(Debug)]
 pub struct Backoff {
     longest: Duration,
@@ -20,7 +20,8 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    /// Creates a backoff with this maximum delay, which bounds how late a recovered broker is noticed.
+    /// Creates a backoff with this maximum delay. The maximum limits how long it takes to notice that a broker has
+    /// recovered.
     pub fn up_to(longest: Duration) -> Self {
         Backoff {
             longest,

@@ -35,7 +35,7 @@ pub struct Broker {
     name: String,
     /// Index of the cluster node to try next.
     next: AtomicUsize,
-    /// Set once the cluster has refused a transient queue. Shared with its connections.
+    /// Set once the cluster has refused a transient queue. All connections to the cluster share this flag.
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
 }
 
@@ -46,7 +46,7 @@ pub struct Link {
     connection: Connection,
     member: String,
     pub(super) refuses_transient_queues: Arc<AtomicBool>,
-    /// Set while the shared exchange is missing and the fallback exchange replaces it.
+    /// Set while Ceilometer's exchange is missing and the fallback exchange is used instead.
     pub(super) uses_fallback: AtomicBool,
     _shutdown_guard: ShutdownGuard,
 }

@@ -1,8 +1,8 @@
 //! Declares queues and binds them to an exchange.
 //!
 //! A queue that already exists with different properties is used unchanged, so programs of different versions and
-//! configurations can share it. Quorum queues replace transient ones if the broker refuses those, or if
-//! `rabbit_quorum_queue` is set.
+//! configurations can share it. Quorum queues are declared instead of transient queues if the broker refuses transient
+//! queues, or if `rabbit_quorum_queue` is set.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -15,8 +15,9 @@ use super::connect::{Broker, Link, REPLY_LIMIT, in_time};
 use super::error::{BrokerError, PRECONDITION_FAILED, unless_refused};
 use crate::config::Declared;
 
-/// The delivery limit of quorum queues that only we declare. RabbitMQ 4's default drops a message after 20
-/// redeliveries. Its value for "unlimited", -1, would make RabbitMQ 3 drop a message at the first one.
+/// The delivery limit for quorum queues that only this project declares. By default, RabbitMQ 4 drops a message after
+/// 20 redeliveries. RabbitMQ 4 accepts -1 for "unlimited", but with that value RabbitMQ 3 would drop a message at its
+/// first redelivery.
 const DELIVERY_LIMIT: i32 = i32::MAX;
 
 /// The options and arguments of a queue declaration.
@@ -56,7 +57,8 @@ enum Outcome {
 }
 
 impl Broker {
-    /// Connects, then declares and binds the queues. Another service's exchange, such as Nova's, must already exist.
+    /// Connects, then declares and binds the queues. If the exchange belongs to another service, such as Nova, it must
+    /// already exist.
     pub(crate) async fn connect_and_declare(
         &self,
         declared: &Declared,
@@ -72,7 +74,7 @@ impl Broker {
             };
             match result {
                 Ok(_) => return Ok(link),
-                // This refusal closes the whole connection.
+                // Refusing a transient queue closes the whole connection, so the loop connects again.
                 Err(error) if error.is_transient_queue_refusal() && !was_refused => tracing::info!(
                     broker = link.member(),
                     "RabbitMQ does not allow transient queues; declaring quorum queues instead"
@@ -88,11 +90,11 @@ impl Broker {
 }
 
 impl Link {
-    /// Declares the queues and the exchange, and binds them. Returns the names of those that already existed with
-    /// different properties; each is logged once and used unchanged.
+    /// Declares the queues and the exchange, and binds them. Returns the names of any queue or exchange that already
+    /// existed with different properties. Each of these is logged once and used unchanged.
     ///
-    /// Ceilometer's exchange is only ever created with oslo.messaging's default properties. With other settings,
-    /// the exchange `ceilometer_ha` replaces it until Ceilometer has created it.
+    /// Ceilometer's exchange is only ever created with oslo.messaging's default properties. If other properties are
+    /// configured, the exchange `ceilometer_ha` is used instead until Ceilometer has created its own exchange.
     pub async fn declare(
         &self,
         declared: &Declared,
@@ -158,11 +160,11 @@ impl Link {
         } else if !is_transient || queue.own.is_none() {
             vec![configured]
         } else if declared.quorum {
-            // The transient form matches an older collector's queue, and works before RabbitMQ 3.10, whose
-            // quorum queues have no message TTL.
+            // Fall back to a transient queue for two cases: an older collector has already declared the queue as
+            // transient, or RabbitMQ is older than 3.10 and has no message TTL for quorum queues.
             vec![replaced, configured]
         } else {
-            // An earlier run may have replaced the queue already, which deserves no warning.
+            // An earlier run may already have declared this queue as a quorum queue. Accept that without a warning.
             vec![configured, replaced]
         };
         for (outcome, properties) in candidates {
@@ -185,14 +187,15 @@ impl Link {
         queue: &Queue,
         (options, mut arguments): Properties,
     ) -> Result<bool, BrokerError> {
-        // oslo.messaging may declare a topic's queue too, and would fail on an argument that it doesn't send.
+        // Set the delivery limit only on our own queues. oslo.messaging may also declare a topic's queue, and its
+        // declaration would fail if the queue had an extra argument.
         if queue.own.is_some() && arguments.inner().get("x-queue-type") == Some(&quorum()) {
             arguments.insert(
                 "x-delivery-limit".into(),
                 AMQPValue::LongInt(DELIVERY_LIMIT),
             );
         }
-        // A refusal closes the channel, so each declaration has its own.
+        // A refusal closes the channel, so each declaration uses a new channel.
         let (channel, name) = (self.channel().await?, queue.name.as_str());
         let declaring = channel.queue_declare(name.into(), options, arguments);
         let result = in_time(
@@ -236,8 +239,9 @@ fn differing_queues(queues: &[Queue], outcomes: &[Outcome]) -> Vec<String> {
     differing.map(|(queue, _)| queue.name.clone()).collect()
 }
 
-/// The replacement for a transient queue. A durable classic queue cannot be used or declared again while its node is
-/// down, and since RabbitMQ 4.2 neither can a transient one.
+/// The properties of the quorum queue that replaces a transient queue. A durable classic queue is not suitable, because
+/// it cannot be used or declared again while its node is down. Since RabbitMQ 4.2, transient queues have the same
+/// limitation.
 fn as_quorum(mut arguments: FieldTable) -> Properties {
     arguments.insert("x-queue-type".into(), quorum());
     let options = QueueDeclareOptions {

@@ -1,4 +1,4 @@
-//! Errors of RabbitMQ operations. No message contains a password.
+//! Errors of RabbitMQ operations. The error messages never contain a password.
 //!
 //! Pure: no I/O and no clock.
 

@@ -1,17 +1,20 @@
 //! Declares the exchange without breaking a Ceilometer that shares the broker.
 //!
-//! The first client to declare an exchange fixes its properties, and Ceilometer fails with `PRECONDITION_FAILED` if
-//! they differ from its own. Our queue options don't reveal Ceilometer's, and a wrong guess breaks it either way. So
-//! `ceilometer` is only ever created with oslo.messaging's defaults. With other settings it is used if it exists, and
-//! a fallback exchange replaces it if it doesn't. The two are bridged, so clients need not agree on which to use:
+//! The first client to declare an exchange determines its properties. Ceilometer fails with `PRECONDITION_FAILED` if
+//! those properties differ from its own settings. Ceilometer's settings cannot be inferred from our queue options, and
+//! any wrong guess would break Ceilometer. The exchange `ceilometer` is therefore only ever created with
+//! oslo.messaging's defaults.
+//!
+//! With non-default settings, `ceilometer` is used if it already exists, and a fallback exchange is used otherwise. The
+//! two exchanges forward messages to each other, so clients need not agree on which one to use:
 //!
 //! ```text
 //! ceilometer_ha ── binding ─► ceilometer_ha.forward ── alternate exchange ─► ceilometer
 //! ceilometer_ha ◄─ binding, added by each client that finds both ─────────── ceilometer
 //! ```
 //!
-//! Unlike a binding, an alternate exchange may be named before it exists. RabbitMQ detects the cycle and delivers a
-//! message to each queue once.
+//! One direction uses an alternate exchange because, unlike the destination of a binding, an alternate exchange does
+//! not have to exist yet. RabbitMQ detects the routing cycle and delivers a message to each queue only once.
 
 use std::sync::atomic::Ordering;
 
@@ -25,9 +28,9 @@ use crate::config::Declared;
 
 /// Ceilometer's exchange.
 const SHARED: &str = "ceilometer";
-/// Replaces the shared exchange while that is missing.
+/// The exchange that is used while Ceilometer's exchange does not exist.
 const FALLBACK: &str = "ceilometer_ha";
-/// Has no bindings, so it passes every message to its alternate exchange.
+/// An exchange without outgoing bindings, which therefore passes every message to its alternate exchange.
 const FORWARD: &str = "ceilometer_ha.forward";
 
 impl Link {
@@ -40,8 +43,8 @@ impl Link {
         }
     }
 
-    /// Selects an exchange for these routing keys and creates it if necessary. Returns whether it was found to
-    /// differ from the configuration.
+    /// Selects an exchange for these routing keys and creates it if necessary. Returns true if the exchange was found
+    /// to exist with properties that differ from the configuration.
     pub(super) async fn ensure_exchange(
         &self,
         declared: &Declared,
@@ -54,7 +57,8 @@ impl Link {
         }
         if self.exchange_exists(SHARED).await? {
             for key in keys {
-                // The fallback exists only if a client has needed it, and a restricted user may not bind it.
+                // Tolerate two refusals: the fallback exchange exists only if some client has needed it, and a
+                // restricted user may lack permission to bind it.
                 let bound = self.bind_exchange(SHARED, FALLBACK, key).await;
                 unless_refused(ACCESS_REFUSED, unless_refused(NOT_FOUND, bound))?;
             }
@@ -113,7 +117,7 @@ impl Link {
         options: ExchangeDeclareOptions,
         arguments: FieldTable,
     ) -> Result<(), BrokerError> {
-        // A refusal closes the channel, so each request has its own.
+        // A refusal closes the channel, so each request uses a new channel.
         let channel = self.channel().await?;
         let declaring =
             channel.exchange_declare(name.into(), ExchangeKind::Topic, options, arguments);

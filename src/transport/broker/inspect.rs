@@ -29,7 +29,7 @@ pub struct QueueState {
 impl Link {
     /// Returns the state of a queue, or `None` if it doesn't exist.
     pub async fn queue_state(&self, name: &str) -> Result<Option<QueueState>, BrokerError> {
-        // A refusal closes the channel, so each request has its own.
+        // A refusal closes the channel, so each request uses a new channel.
         let channel = self.channel().await?;
         let options = QueueDeclareOptions {
             passive: true,

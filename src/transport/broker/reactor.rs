@@ -1,7 +1,7 @@
 //! Adapts tokio's reactor so that lapin accepts our own TLS streams.
 //!
 //! lapin only accepts the socket type of its runtime, and its TLS feature would add PKCS#12 and X.509 parsers that we
-//! don't need. This reactor's socket type is any stream that can be read and written.
+//! don't need. The reactor in this module therefore uses any readable and writable stream as its socket type.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;

@@ -1,4 +1,4 @@
-//! Opens the TCP or TLS stream to a RabbitMQ node, with a guard that shuts it down even if AMQP is stuck.
+//! Opens the TCP or TLS stream to a RabbitMQ node. A guard can shut the socket down even if the AMQP client is stuck.
 
 use std::io;
 use std::net::{Shutdown, SocketAddr};

@@ -44,7 +44,8 @@ pub(super) fn connector(tls: &BrokerTls) -> Result<RustlsConnector, BrokerError>
         .map_err(|error| unusable(certificate, error))
 }
 
-/// Explains a TLS error in terms of the broker's host name and our options. Returns `None` for other errors.
+/// Returns a readable explanation of a TLS error, naming the broker's host or the option to check. Returns `None` for
+/// errors unrelated to TLS.
 pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String> {
     let mut causes = causes(error);
     Some(match causes.find_map(|error| error.downcast_ref::<TlsError>())? {
@@ -72,8 +73,8 @@ pub(super) fn reason(error: &(dyn Error + 'static), host: &str) -> Option<String
     })
 }
 
-/// Explains a connection that was closed right after the TLS handshake. The server checks the client certificate only
-/// at that point, and its alert may be lost.
+/// Returns an explanation if the server closed the connection right after the TLS handshake. The server checks the
+/// client certificate only at that point, and the TLS alert that reports a rejection may never reach the client.
 pub(super) fn closed(error: &(dyn Error + 'static)) -> Option<String> {
     let is_disconnect = |kind| {
         matches!(

@@ -12,8 +12,9 @@ use tokio::sync::Notify;
 use crate::model::Reading;
 use crate::support::clock;
 
-/// Maximum number of rounds queued for one publisher: over four minutes at four rounds per second, in a few megabytes
-/// at most. Rounds dropped beyond it are lost for this publisher, and counted.
+/// Maximum number of rounds queued for one publisher. At four rounds per second this covers over four minutes, and it
+/// needs a few megabytes at most. When the queue is full, the oldest rounds are dropped for this publisher and the loss
+/// is counted.
 pub const ROUNDS_MAX: usize = 1024;
 
 /// The readings of one round.
@@ -63,7 +64,7 @@ impl Queue {
         }
     }
 
-    /// Waits for the next round, and returns it with those that follow within `linger` of its arrival.
+    /// Waits for the next round. Returns that round together with any rounds that arrive within `linger` after it.
     #[cfg(feature = "agent")]
     pub(crate) fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
         let mut inner = self.inner.lock();
@@ -94,7 +95,8 @@ impl Queue {
         inner.batches.pop_front().map(|(_, batch)| batch)
     }
 
-    /// Waits until a round is pushed or the queue is closed. Returns at once if that happened since the last call.
+    /// Waits until a round is pushed or the queue is closed. Returns immediately if either has happened since the last
+    /// call.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }

@@ -16,13 +16,14 @@ use crate::support::log::now_and_then;
 use crate::support::metrics::metrics;
 use crate::transport::wire::{self, Datagram, Signing};
 
-/// The most bytes packed into one datagram. It fits IPv6's minimum MTU, so readings still arrive when a switch or
+/// Maximum payload of one datagram, in bytes. It fits IPv6's minimum MTU, so readings still arrive when a switch or
 /// tunnel silently drops packets that the local MTU allows.
 const PAYLOAD_MAX: usize = 1200;
 const IPV4_AND_UDP: usize = 28;
 
-/// How long a poll waits for others to share its compact frame. A source's pollsters start together, and on a healthy
-/// host they finish within a few milliseconds. A slower one gets its own frame.
+/// How long the publisher waits after a poll for other polls that can share the same compact frame. A source's
+/// pollsters start together, and on a healthy host they finish within a few milliseconds. The result of a slower
+/// pollster is sent in a separate frame.
 const LINGER: Duration = Duration::from_millis(20);
 
 metrics! {
@@ -107,7 +108,7 @@ impl UdpPublisher {
         }
     }
 
-    /// A publisher that sends in the target's format.
+    /// Creates a publisher that uses the wire format configured for this target.
     pub(crate) fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
         let path = target.without_options();
         UdpPublisher {
@@ -116,7 +117,7 @@ impl UdpPublisher {
         }
     }
 
-    /// How long to wait after a poll for others that can share its datagram.
+    /// How long to wait after a poll for other polls that can be sent in the same datagram.
     pub(crate) fn linger(&self) -> Duration {
         match self.is_compact {
             true => LINGER,
@@ -124,12 +125,13 @@ impl UdpPublisher {
         }
     }
 
-    /// Sends datagrams for loopback destinations from this address in 127.0.0.0/8, to simulate another host.
+    /// Simulates another host by using this address in 127.0.0.0/8 as the source address. Applies only to loopback
+    /// destinations.
     pub fn pretend(&mut self, source: Ipv4Addr) {
         self.source = Some(source);
     }
 
-    /// The source and destination addresses of its datagrams, while it has a socket.
+    /// The source and destination addresses of this publisher's datagrams, or `None` while no socket is open.
     #[cfg(feature = "agent")]
     pub(crate) fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
         let socket = &self.connection.as_ref()?.socket;
@@ -145,8 +147,9 @@ impl UdpPublisher {
         Ok(self.connection.insert(connection))
     }
 
-    /// Sends one datagram, and retries once on a new socket: a connected socket reports errors of earlier datagrams,
-    /// and keeps a source address that may have been removed. Returns the first error if the retry succeeded.
+    /// Sends one datagram, and retries once on a new socket if that fails. A connected socket can fail because it
+    /// reports an error caused by an earlier datagram, or because its source address has been removed. Returns the
+    /// first error if the retry succeeded.
     fn send(&mut self, datagram: &[u8]) -> io::Result<Option<io::Error>> {
         let source = self.source;
         let Err(reported) = self.connection()?.send(datagram, source) else {
@@ -178,7 +181,7 @@ impl UdpPublisher {
         self.send_all(self.datagrams(&polls, payload_max))
     }
 
-    /// The compact frame that these polls are sent as, if they take exactly one.
+    /// Encodes these polls as a single compact frame. Returns `None` unless they produce exactly one compact frame.
     pub(crate) fn single_frame(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Datagram> {
         let limit = self
             .connection
@@ -218,11 +221,13 @@ impl UdpPublisher {
             };
             return polls.iter().flat_map(pack).collect();
         }
-        // Only polls with one interval share frames, so that an unchanged host repeats its frames.
+        // Polls share a frame only if they have the same interval. A host whose state is unchanged then keeps sending
+        // frames with the same content.
         let interval = |poll: &[Reading]| poll.first()?.sample.metadata.get(INTERVAL)?.as_f64();
         let groups = polls.chunk_by(|a, b| interval(a) == interval(b));
         let pack = |group: &[&[Reading]]| {
-            // Pollsters finish in any order. These two always go last, for the same reason.
+            // Pollsters finish in any order. Always put these two meters last, so that the content of the frames stays
+            // the same from poll to poll.
             let mut group = group.to_vec();
             let last = [meters::HEARTBEAT, meters::HYPERVISOR_CONNECTIVITY];
             let rank = |poll: &[Reading]| {

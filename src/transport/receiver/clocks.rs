@@ -7,19 +7,21 @@ use std::time::{Duration, Instant};
 use super::ttl_map::TtlMap;
 use crate::model::{ClockOff, Identity, Standing};
 
-/// Maximum number of observers tracked with clock skew, far above what a fleet should have. Readings of further ones
-/// are counted but not logged individually.
+/// Maximum number of observers with clock skew that are tracked. A fleet should have far fewer. Skewed readings from
+/// additional observers are counted but not logged individually.
 const CLOCKS_MAX: usize = 1024;
 
-/// How long an observer is reported as skewed after such a reading; long enough for the reading to be stored.
+/// How long an observer is reported as skewed after it sent a reading with a skewed timestamp. This is long enough for
+/// the reading to be stored.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
-/// Tracks the observers with clock skew: its direction, and the agent's epoch.
+/// Tracks the observers with clock skew. Each entry holds the direction of the skew and the agent's epoch.
 #[derive(Debug, Default)]
 pub struct Clocks(TtlMap<(Standing, u64), CLOCKS_MAX>);
 
 impl Clocks {
-    /// Records the standing of an observer's reading. Returns a log message if it differs from the previous one.
+    /// Records the result of a reading's timestamp check (`standing`). Returns a log message if the result differs from
+    /// that of the observer's previous reading.
     pub fn judged(
         &mut self,
         identity: &Identity,
@@ -123,13 +125,13 @@ mod tests {
     }
 
     #[test]
-    fn skew_of_most_hosts_points_to_the_collectors_clock() {
+    fn skew_on_most_hosts_warns_about_the_collectors_own_clock() {
         let (mut clocks, now) = (Clocks::default(), clock::now());
         assert_eq!(clocks.trouble([].into_iter(), now), None);
         for host in ["a", "b"] {
             clocks.judged(&identity_of(host, 1), Ancient, now);
         }
-        // Hosts that were seen before their skew began are not also counted as correct.
+        // A host that was seen with a valid timestamp before its skew began counts only as skewed.
         let messages = clocks.trouble(["a", "b", "c"].into_iter(), now).unwrap();
         assert!(
             messages.starts_with("the clocks of 2 of 3 reporting hosts"),

@@ -1,8 +1,9 @@
 //! Estimates how long a reading was in transit.
 //!
-//! Time in the socket buffer comes from the kernel's timestamp. Time in the network or broker comes from the sender's
-//! timestamp: the minimum delay seen during one run of an agent is taken as its clock offset, and any excess as transit
-//! time. The monotonic clock is used throughout, so stepping the collector's clock does not age readings.
+//! The time spent in the socket buffer is computed from the kernel's timestamp. The time spent in the network or broker
+//! is computed from the sender's timestamp. For this, the minimum delay seen during one run of an agent is taken as
+//! that agent's clock offset, and any excess as transit time. The monotonic clock is used throughout, so a jump of the
+//! collector's wall clock does not make readings appear older.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,27 +12,29 @@ use std::time::Instant;
 
 use crate::model::{Identity, Received, Standing, UtcTime, meters};
 
-/// A sender's clock may run slow by up to one part in `DRIFT`; chrony slews a fast clock by one twelfth. As a result, a
-/// constant delay is mistaken for a clock offset after ten times its length.
+/// A sender's clock may run slow by up to one part in `DRIFT`. This covers chrony, which slows a fast clock by one
+/// twelfth to correct it. As a side effect, a constant delay is mistaken for a clock offset once it has persisted for
+/// ten times the delay.
 const DRIFT: i64 = 10;
 
-/// Maximum drift allowed for since a sender's last reading, in microseconds. After a long silence, a late reading is
-/// delayed rather than from a slow clock.
+/// Maximum clock drift that is assumed since a sender's last reading, in microseconds. If a reading is late after a
+/// long silence, the cause is taken to be a transit delay rather than a slow clock.
 const DRIFT_MAX: i64 = 1_000_000;
 
-/// Tolerance in microseconds for timestamps that are out of sequence, because two sources of an agent may number
-/// simultaneous readings in either order.
+/// How far a timestamp may go backwards, in microseconds, before the sender's clock counts as set back. Two sources in
+/// one agent may number simultaneous readings in either order.
 const SAME_MOMENT: i64 = 100_000;
 
-/// Maximum number of observers whose clocks are tracked, at about 150 bytes each. Beyond it all offsets are reset, and
-/// readings are dated by their arrival until the offsets are learnt again.
+/// Maximum number of observers whose clocks are tracked, at about 150 bytes each. If the limit is exceeded, all offsets
+/// are discarded. Readings are then dated by their arrival time until the offsets have been estimated again.
 const OBSERVERS_MAX: usize = 65_536;
 
-/// Maximum number of epochs tracked per observer. Two agents with the same name have one each. The oldest are dropped.
+/// Maximum number of epochs tracked per observer. Several are needed because two agents with the same host name have
+/// different epochs. The oldest epochs are dropped first.
 const EPOCHS_MAX: usize = 4;
 
-/// Maximum time in the socket buffer, in microseconds, for a reading to update a clock offset. That time is measured
-/// with the wall clock, which may just have been stepped.
+/// A reading that waited longer than this in the socket buffer does not update a clock offset. In microseconds. The
+/// wait is measured with the wall clock, so a long wait may really be a clock jump.
 const IN_SOCKET_MAX: i64 = 1_000_000;
 
 /// A live reading's identity, its timestamp, and what [`is_heartbeat`] returns for it.
@@ -41,12 +44,12 @@ type LiveReading<'a> = (&'a Identity, UtcTime, Option<bool>);
 #[derive(Debug, Default)]
 pub struct Delays {
     began: Option<Instant>,
-    /// Each observer's clocks, sorted by epoch. There is usually one.
+    /// Each observer's clock estimates, sorted by epoch. An observer usually has only one.
     epochs: HashMap<String, Vec<(u64, Clock)>>,
 }
 
-/// The clock of one agent epoch, estimated from one pollster's readings. These are produced in sequence, so a timestamp
-/// that goes backwards means that the clock was set back. All times are in microseconds.
+/// The estimated clock of one agent epoch, based on the readings of one pollster. A pollster produces its readings in
+/// sequence, so a timestamp that goes backwards means that the clock was set back. All times are in microseconds.
 #[derive(Debug, Clone, Copy)]
 struct Clock {
     /// An upper bound for the collector's monotonic time minus the agent's time.
@@ -60,7 +63,7 @@ struct Clock {
 }
 
 impl Delays {
-    /// Whether no sender's clock offset is known yet, in which case readings are dated by their arrival.
+    /// Returns true if no clock offset is known yet for any sender. Readings are then dated by their arrival time.
     pub fn is_empty(&self) -> bool {
         self.epochs.is_empty()
     }
@@ -153,8 +156,8 @@ impl Clock {
         self.offset.saturating_add((since / DRIFT).min(DRIFT_MAX))
     }
 
-    /// Updates the estimate with another reading. Ignores out-of-order readings, and other meters once the heartbeat
-    /// has been seen.
+    /// Updates the estimate with another reading. Out-of-order readings are ignored. Once a heartbeat has been seen,
+    /// readings of other meters are ignored too.
     fn then(self, next: Clock) -> Clock {
         let is_weaker_source = self.is_heartbeat && !next.is_heartbeat;
         if is_weaker_source || self.seq >= next.seq {
@@ -170,7 +173,8 @@ impl Clock {
     }
 }
 
-/// For a reading that is used to estimate its sender's clock, whether it is the heartbeat. `None` for other readings.
+/// Classifies a reading for clock estimation. Returns `Some(true)` for a heartbeat, `Some(false)` for a storage
+/// connectivity reading, and `None` for readings that are not used to estimate the sender's clock.
 pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
     let identity = message.identity.as_ref()?;
     let meter = &message.meter.name;
@@ -239,7 +243,7 @@ mod tests {
     const STORAGE: &str = "storage_connectivity";
 
     #[test]
-    fn delay_is_the_excess_over_the_minimum_seen() {
+    fn transit_delay_is_measured_relative_to_the_fastest_delivery() {
         type Case<'a> = (&'a str, &'a [(&'a str, u64, u64, i64, i64, i64)], &'a [i64]);
         let cases: [Case<'_>; 9] = [
             (
@@ -321,7 +325,7 @@ mod tests {
 
     /// This is the cost of tolerating slewed clocks: a constant delay is eventually treated as a clock offset.
     #[test]
-    fn constant_delay_becomes_a_clock_offset_after_ten_times_its_length() {
+    fn persistent_delay_is_eventually_treated_as_a_clock_offset() {
         let all: Vec<_> = (1..80_i64)
             .map(|second| {
                 let arrived = if second < 10 { second } else { second + 6 };

@@ -1,7 +1,7 @@
 //! A bounded round-robin queue with one sub-queue per sender, so that a busy sender delays only itself.
 //!
 //! A sub-queue may grow to [`SHARE`] times the remaining free space. A single sender can therefore use most of the
-//! capacity, several get less each, and some is always left for a new sender.
+//! capacity. With several senders, each gets a smaller share, and some space is always left for a new sender.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,10 +11,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// Identifies a sender: a hash of an authenticated host name or of a source address.
 pub(super) type Sender = u64;
 
-/// A sender may hold this multiple of the free space, which is four fifths of the capacity if it is the only sender.
+/// A sender's sub-queue may grow to this multiple of the remaining free space. A single sender can thus fill four
+/// fifths of the capacity.
 const SHARE: usize = 4;
 
-/// A number of items, and their bytes in memory.
+/// A number of items and their total size in memory, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Load {
     pub(super) count: usize,
@@ -32,7 +33,8 @@ impl Load {
         self.bytes -= bytes;
     }
 
-    /// Whether a sender with this load may add an item of size `bytes`, when `taken` of the `capacity` is in use.
+    /// Whether a sender with this load may add an item of size `bytes`. `taken` is the part of `capacity` that all
+    /// senders together already use.
     pub(super) fn may_grow(self, bytes: usize, taken: Load, capacity: Load) -> bool {
         let (free_slots, free) = (capacity.count - taken.count, capacity.bytes - taken.bytes);
         let is_fair = self.count < SHARE * free_slots && self.bytes + bytes <= SHARE * free;
@@ -64,7 +66,7 @@ struct SenderQueue<T> {
     load: Load,
     /// The number of items popped in the current turn.
     taken: usize,
-    /// How many of the first items have been visited by [`FairQueue::peek_new`].
+    /// The number of items at the front that [`FairQueue::peek_new`] has already visited.
     peeked: usize,
 }
 
@@ -87,7 +89,7 @@ impl<T> FairQueue<T> {
         self.turns_ended
     }
 
-    /// The value of [`Self::turns_ended`] at which every sender that is queued now has had a turn.
+    /// Returns the value that [`Self::turns_ended`] will have once every currently queued sender has had a turn.
     pub(super) fn last_turn(&self) -> u64 {
         self.turns_ended + u64::try_from(self.turns.len()).unwrap_or(u64::MAX)
     }
@@ -195,7 +197,7 @@ impl<T> FairQueue<T> {
         sub_queues.filter_map(|sub_queue| sub_queue.items.front().map(|(_, item)| item))
     }
 
-    /// The first item of each sub-queue that [`Self::peek_new`] has not visited.
+    /// For each sub-queue, the first item that [`Self::peek_new`] has not visited yet.
     pub(super) fn first_unpeeked(&self) -> impl Iterator<Item = &T> {
         let sub_queues = self.sub_queues.values();
         sub_queues

@@ -10,7 +10,8 @@ use super::refused::RefusedHosts;
 use crate::model::{ClockOff, Identity, Received, Standing, Value};
 use crate::transport::wire::{Refusal, entry};
 
-/// How long dropped messages affect readiness: four scrapes at a typical Prometheus interval.
+/// How long the collector stays not ready after dropping messages. This covers four scrapes at a typical Prometheus
+/// interval.
 const LOSS_FOR: Duration = Duration::from_secs(60);
 /// How long a topic may be without a consumer before readiness fails. Connecting or redeclaring a queue takes a moment.
 const UNCONSUMED_AFTER: Duration = Duration::from_secs(1);
@@ -30,7 +31,7 @@ struct HealthState {
     refused: RefusedHosts,
 }
 
-/// A topic without a consumer: since when, why, and whether that has been logged.
+/// The outage of a topic's consumer: its start time, its cause, and whether it has been logged.
 #[derive(Debug)]
 struct Unconsumed {
     since: Instant,
@@ -95,7 +96,8 @@ impl ReceiverHealth {
         self.0.lock().unconsumed.is_empty()
     }
 
-    /// Records the timestamp check of a new reading, and logs a change in its host's clock skew.
+    /// Records the result of a new reading's timestamp check. Logs a warning if the host's clock skew has started,
+    /// changed direction or ended.
     pub fn dated(&self, message: &Received, now: Instant) {
         let (Some(identity), Some(observed)) = (&message.identity, message.timestamp) else {
             return;
@@ -115,14 +117,15 @@ impl ReceiverHealth {
         }
     }
 
-    /// Records that a datagram or broker message, which begins with `first`, was refused entirely.
+    /// Records that all messages in a datagram or broker message were refused. `first` is the first of those messages,
+    /// and identifies the host.
     pub(super) fn refused<K: AsRef<str>>(&self, first: &[(K, Value)], why: Refusal, now: Instant) {
         if let Some(host) = entry(first, "ha_observer").and_then(Value::as_str) {
             self.refused_host(host, why, now);
         }
     }
 
-    /// Records that a datagram which names `host` as its sender was refused entirely.
+    /// Records that all messages in a datagram were refused. `host` is the sender named in the datagram.
     pub(super) fn refused_host(&self, host: &str, why: Refusal, now: Instant) {
         self.0.lock().refused.note(host, why, now);
     }

@@ -1,7 +1,7 @@
 //! The queue between the receivers and the database writer.
 //!
-//! The UDP receiver never blocks on it. RabbitMQ consumers wait for free space, and the writer waits until a batch or a
-//! state update is due.
+//! The UDP receiver never blocks on this queue. RabbitMQ consumers wait for free space, and the writer waits until a
+//! batch or a state update is due.
 
 use std::net::IpAddr;
 use std::pin::pin;
@@ -33,16 +33,17 @@ metrics! {
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
 }
 
-/// The maximum time between commits of a busy but working database. After it the database counts as stalled, and the
-/// UDP receiver stops waiting for free space.
+/// The maximum time between commits of a busy but working database. If no commit happens for this long, the database
+/// counts as stalled, and the UDP receiver stops waiting for free space.
 const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
 
-/// How many other messages may wait while repeated frames are backed up. They cost several times as much, but changes
-/// and new hosts must still get their turn.
+/// Maximum number of ordinary messages that may be queued while there is a backlog of repeated frames. Ordinary
+/// messages are several times as expensive to store, but state changes and new hosts must still be processed.
 const BESIDE_REPEATS_MAX: usize = 1000;
 
-/// How many transactions of repeated frames go before one of other messages while they are backed up. A host whose
-/// repeats are dropped becomes expensive itself, so with equal turns an overload would never end.
+/// Number of transactions of repeated frames for each transaction of ordinary messages, while repeated frames have a
+/// backlog. If a host's repeated frames are dropped, its next frames are expensive to store. With an equal number of
+/// turns, an overload would therefore never end.
 const BACKED_UP_TURNS: usize = 4;
 
 /// Creates the queue and returns its two ends.
@@ -63,7 +64,7 @@ pub struct Outlet(Arc<Intake>);
 /// The number of messages dropped because the queue was full.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Lost {
-    /// Messages whose history was lost, without the loss of a newer state.
+    /// Messages that were lost as history, but caused no loss of current state.
     pub history: usize,
     /// Readings whose current-state update was lost as well.
     pub states: usize,
@@ -117,7 +118,7 @@ struct Intake {
 struct IntakeState {
     waiting: Waiting,
     repeats: RepeatQueue,
-    /// How many jobs in a row came from `repeats`. The two queues take turns.
+    /// The number of consecutive jobs taken from `repeats`. The writer alternates between `repeats` and `waiting`.
     repeat_turns: usize,
     /// The number of live [`Inlet`] handles.
     inlets: usize,
@@ -128,15 +129,16 @@ struct IntakeState {
 }
 
 impl IntakeState {
-    /// Moves the heartbeats that have passed the repeats into the ordinary queue. The writer finishes one job before it
-    /// takes the next, so they come out only after those frames are stored.
+    /// Moves each heartbeat to the ordinary queue once no earlier repeated frame is waiting. The writer finishes one
+    /// job before it takes the next, so it sees the heartbeat only after those frames are stored.
     fn forward_heartbeats(&mut self) {
         while let Some(number) = self.repeats.pop_heartbeat() {
             self.waiting.push_heartbeat(number);
         }
     }
 
-    /// Takes repeats if it is their turn. Urgent ones go ahead of a due batch, which may hold their hosts' later frames.
+    /// Takes a batch of repeated frames if it is their turn. Urgent frames are taken before an ordinary batch that is
+    /// due, because that batch may contain later frames from the same hosts.
     fn take_repeats(&mut self, due: Due, limits: Limits, now: Instant) -> Option<RepeatBatch> {
         let (is_closed, is_other_due) = (self.inlets == 0, matches!(due, Due::Batch | Due::States));
         let is_due = self
@@ -158,7 +160,7 @@ impl IntakeState {
 }
 
 impl Intake {
-    /// Changes the queue of repeats, and wakes the writer if they are now due earlier.
+    /// Applies `change` to the queue of repeated frames, and wakes the writer if the frames are now due earlier.
     fn with_repeats<T>(&self, change: impl FnOnce(&mut RepeatQueue) -> T) -> T {
         let mut state = self.state.lock();
         let before = state.repeats.deadlines();
@@ -202,13 +204,14 @@ impl Intake {
 }
 
 impl Inlet {
-    /// The fair-queue sender for a source address.
+    /// Returns the sender ID under which the fair queue groups datagrams from this source address.
     pub(super) fn sender_at(&self, from: IpAddr) -> Sender {
         self.0.senders.of_address(from)
     }
 
-    /// Whether the queue is nearly full while the writer is still committing, so that space will free up soon. New
-    /// datagrams should then wait: verifying them only to drop them would take CPU time from the writer.
+    /// Whether the queue is nearly full but the writer is still committing, so that space will soon be available. In
+    /// that case new datagrams should wait. Verifying datagrams that would then be dropped would take CPU time from the
+    /// writer.
     pub(super) fn is_congested(&self, now: Instant) -> bool {
         let state = self.0.state.lock();
         let is_draining = state
@@ -246,7 +249,7 @@ impl Inlet {
         lost
     }
 
-    /// Queues a frame that repeats an earlier one, or gives it back if there is no room.
+    /// Queues a frame that repeats an earlier frame. Returns the frame to the caller if the queue has no room.
     pub(super) fn push_repeat(
         &self,
         frame: RepeatedFrame,
@@ -271,14 +274,15 @@ impl Inlet {
         })
     }
 
-    /// Marks a host's queued repeats as urgent, so that they are stored without further delay.
+    /// Marks a host's queued repeated frames as urgent, so that they are stored without delay.
     pub(super) fn mark_urgent(&self, observer: &str, now: Instant) {
         let host = self.0.senders.host(observer);
         self.0
             .with_repeats(|repeats| repeats.mark_urgent(host, now));
     }
 
-    /// Queues a collector heartbeat, which reaches the writer after every sender queued before it has had a turn.
+    /// Queues a collector heartbeat. The writer receives the heartbeat after it has served every sender that is
+    /// currently queued.
     pub fn sign(&self, sign: u64) {
         let mut state = self.0.state.lock();
         state.repeats.push_heartbeat(sign);
@@ -287,8 +291,8 @@ impl Inlet {
         self.0.wake_writer.notify_one();
     }
 
-    /// Queues messages that RabbitMQ retains until their receipts are settled, waiting for free space. If the future is
-    /// dropped, the remaining receipts stay unsettled.
+    /// Queues messages from RabbitMQ, waiting for free space if necessary. RabbitMQ retains each message until its
+    /// receipt is settled. If the future is dropped, the remaining receipts stay unsettled.
     pub async fn deliver(&self, messages: Vec<(Received, Receipt)>, at: Instant) {
         for (message, receipt) in messages {
             let mut next = self.0.arrived(message, None, at, Some(receipt));
@@ -335,7 +339,8 @@ impl Drop for Inlet {
 }
 
 impl Outlet {
-    /// Waits for work, calling `limits` at each check. Returns `None` once the queue is closed and empty.
+    /// Waits for the next unit of work. Calls `limits` each time it checks the queue. Returns `None` once the queue is
+    /// closed and empty.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
         Some(match self.next_job(limits).await? {
             Job::Work(work) => work,
@@ -392,8 +397,9 @@ impl Outlet {
         }
     }
 
-    /// Records a commit. State-only commits count too: otherwise, once states had piled up, the receivers would never
-    /// pause, and would keep adding them faster than they are stored.
+    /// Records a commit, including one that wrote only current state. If those commits were ignored, a database that is
+    /// busy with a backlog of states would appear stalled. The receivers would then never pause, and would keep adding
+    /// states faster than they can be stored.
     pub fn committed(&self, now: Instant) {
         self.0.state.lock().committed_at = Some(now);
     }
@@ -476,7 +482,7 @@ mod tests {
 
     /// The batch timeout never expires in this test, so the writer must be woken by other events.
     #[tokio::test]
-    async fn writer_wakes_for_a_full_batch_due_states_and_shutdown() {
+    async fn writer_wakes_on_full_batch_on_due_state_update_and_on_shutdown() {
         let (inlet, outlet) = intake();
         let limits = LONG_TIMEOUT;
         let fill = async { inlet.push((1..=3).map(message), None, clock::now()) };
@@ -491,7 +497,7 @@ mod tests {
         assert_eq!(next(&outlet, limits).await, "over");
     }
 
-    /// If the database is stalled, receivers must go on, so that the newest states are kept.
+    /// If the database is stalled, the receivers must keep receiving, so that the newest states are kept.
     #[tokio::test]
     async fn receivers_wait_for_room_only_while_the_writer_commits() {
         let (inlet, outlet) = intake();
@@ -501,7 +507,7 @@ mod tests {
             inlet.push([message(n)], Some(from), now);
         }
         assert!(!inlet.is_congested(now), "the writer has taken no batch");
-        // Without this, a slow test run would yield states before the batch.
+        // Without `states_first: false`, a slow test run would return a state update before the batch.
         let batches = Limits {
             states_first: false,
             ..LONG_TIMEOUT
@@ -523,7 +529,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn backed_up_repeats_get_most_turns_but_not_all() {
+    async fn backlog_of_repeated_frames_has_priority_but_does_not_starve_other_messages() {
         let (inlet, outlet) = intake();
         let long_ago = clock::now().checked_sub(Duration::from_secs(1)).unwrap();
         for host in 0..200 {

@@ -1,4 +1,5 @@
-//! Selects the newest reading per meter and resource, and keeps it when a full queue drops its history.
+//! Selects the newest reading per meter and resource. When a full queue cannot accept a reading as history, the newest
+//! reading is still kept to update the current state.
 //!
 //! Pure: no I/O and no clock.
 
@@ -26,13 +27,13 @@ pub struct Arrived {
 /// Identifies a state: observer, meter and resource.
 type StateKey = (String, String, String);
 
-/// The newest reading of each state whose history was not queued, grouped by sender.
+/// The newest reading of each state, among the readings that were not queued as history. They are grouped by sender.
 #[derive(Debug)]
 pub(super) struct OverflowStates {
     /// The limit for all senders together; `taken` is their current load.
     capacity: Load,
     taken: Load,
-    /// Only senders with at least one state.
+    /// The states of each sender. A sender without states has no entry.
     senders: HashMap<Sender, SenderStates>,
 }
 
@@ -58,8 +59,8 @@ impl OverflowStates {
         self.taken.count
     }
 
-    /// Keeps a reading of size `bytes`, unless it can't update a state or a newer one is already held. Returns false if
-    /// there is no room.
+    /// Keeps a reading of size `bytes`. The reading is ignored if it can't update a state, or if a newer reading of the
+    /// same state is already held. Returns false if there is no room.
     pub(super) fn keep(&mut self, arrived: Arrived, bytes: usize) -> bool {
         let capacity = self.capacity;
         self.keep_if(arrived, bytes, |held, taken| {
@@ -130,8 +131,8 @@ impl OverflowStates {
         taken
     }
 
-    /// One arbitrary state of each sender. Any will do, because these states are due with the next batch regardless of
-    /// age.
+    /// Returns one arbitrary state of each sender. The choice doesn't matter, because all of these states are due with
+    /// the next batch regardless of their age.
     pub(super) fn one_per_sender(&self) -> impl Iterator<Item = &Arrived> {
         let senders = self.senders.values();
         senders.filter_map(|of_sender| of_sender.states.values().next().map(|(_, arrived)| arrived))
@@ -151,9 +152,9 @@ impl OverflowStates {
     }
 }
 
-/// Splits readings into the newest of each state, including copies from other paths, and the older ones. The newest are
-/// grouped by observer, so that the results of one poll are stored together. Messages that can't update a state are
-/// omitted.
+/// Splits readings into two lists: the newest reading of each state, and the older readings. The first list includes
+/// copies of the newest reading that arrived by other paths. It is grouped by observer, so that the results of one poll
+/// are stored together. Messages that can't update a state are omitted.
 pub fn newest_of<'m>(
     messages: impl IntoIterator<Item = &'m Arc<Received>>,
 ) -> (Vec<Arc<Received>>, Vec<Arc<Received>>) {

@@ -13,7 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// One message's share of a delivery. It is not `Clone`, because each receipt is settled exactly once.
+/// Tracks one message of a delivery until it is stored. It is not `Clone`, because each receipt is settled exactly
+/// once.
 #[derive(Debug)]
 pub struct Receipt(Arc<Open>);
 
@@ -26,28 +27,30 @@ pub struct Settled {
     pub is_lost: bool,
 }
 
-/// Creates a [`Tickets`] and the channel that reports settled deliveries. The channel is unbounded, but never holds
-/// more entries than deliveries were opened.
+/// Creates a [`Tickets`] and the channel that reports settled deliveries. The channel is unbounded, but it holds at
+/// most one entry per tracked delivery.
 pub fn receipts() -> (Tickets, UnboundedReceiver<Settled>) {
     let (settled, outcomes) = unbounded_channel();
     (Tickets(settled), outcomes)
 }
 
-/// Starts tracking deliveries. The channel of settled deliveries closes once this and all receipts are dropped.
+/// Issues the first receipt of each delivery. The channel of settled deliveries closes once this value and all receipts
+/// have been dropped.
 #[derive(Debug)]
 pub struct Tickets(UnboundedSender<Settled>);
 
 #[derive(Debug)]
 struct Open {
     delivery: u64,
-    /// The number of unsettled receipts. It never reaches zero if one was dropped.
+    /// The number of unsettled receipts. It never reaches zero if a receipt was dropped without being settled.
     unsettled: AtomicUsize,
     is_lost: AtomicBool,
     outcomes: UnboundedSender<Settled>,
 }
 
 impl Tickets {
-    /// Starts tracking a delivery. It stays unsettled until this first receipt is settled, so that more can be added.
+    /// Starts tracking a delivery and returns its first receipt. The delivery stays unsettled at least until this
+    /// receipt is settled, so the caller can safely add more receipts.
     pub fn open(&self, delivery: u64) -> Receipt {
         Receipt(Arc::new(Open {
             delivery,
@@ -104,8 +107,8 @@ mod tests {
     }
 
     proptest! {
-        /// In any order of settlement, a delivery is reported once after its last receipt, and never if one was
-        /// dropped.
+        /// A delivery is reported once, after its last receipt is settled, regardless of the order. It is never
+        /// reported if one of its receipts was dropped.
         #[test]
         fn delivery_is_settled_once_after_all_its_receipts(
             deliveries in prop::collection::vec(prop::collection::vec(end(), 1..6), 1..8),

@@ -1,6 +1,6 @@
 //! Tracks the hosts whose messages are refused, so that they are not mistaken for silent ones.
 //!
-//! The names are unauthenticated. They can only keep a known host from being reported as silent.
+//! The host names are not authenticated. Their only effect is to prevent a known host from being reported as silent.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,10 +10,10 @@ use super::ttl_map::TtlMap;
 use crate::model::is_host_name;
 use crate::transport::wire::Refusal;
 
-/// The most hosts tracked at once, which exceeds the largest supported fleet.
+/// Maximum number of hosts tracked at once. It exceeds the size of the largest supported fleet.
 const HOSTS_MAX: usize = 16_384;
 
-/// How long a refusal is reported, which spans several collector heartbeats.
+/// How long a refusal is reported. This period spans several collector heartbeats.
 const REPORTED_FOR: Duration = Duration::from_secs(5);
 
 /// The latest refusal of each host.

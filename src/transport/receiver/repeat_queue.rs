@@ -1,13 +1,14 @@
-//! Queues frames that repeat their predecessor, so that unchanged hosts are written together.
+//! Queues frames that report the same states as the previous frame, so that the readings of unchanged hosts are written
+//! together.
 //!
-//! A transaction rewrites every page that it touches. With many small transactions a fleet rewrites
-//! its state tables many times a second; with one, once. Frames therefore wait for the collector's
-//! next heartbeat, which follows them out and so still shows that everything before it is stored.
-//! The frames of a host that is marked as urgent leave at once.
+//! A transaction rewrites every database page that it touches. Many small transactions would rewrite the state tables
+//! many times a second, whereas one large transaction rewrites them once. Frames therefore wait for the collector's
+//! next heartbeat. The heartbeat leaves the queue after these frames, so it still proves that all earlier messages are
+//! stored. The frames of a host that is marked as urgent do not wait for the heartbeat.
 //!
-//! A fleet that is too large for one transaction is written in ranges of host names, one after the
-//! other, as the tables are ordered. A page is then written once per sweep instead of once per
-//! transaction, and a slower sweep costs less per frame.
+//! A fleet that is too large for one transaction is written in consecutive ranges of host names, which matches the
+//! order of the tables. One pass over all ranges is called a sweep. Each page is then written once per sweep instead of
+//! once per transaction, and a slower sweep costs less per frame.
 //!
 //! Pure: no I/O and no clock.
 
@@ -19,22 +20,24 @@ use foldhash::{HashMap, HashSet};
 use super::fair_queue::{Load, Sender};
 use crate::transport::wire::RepeatedFrame;
 
-/// The maximum wait if no collector heartbeat arrives. Normally one arrives every 0.75 s.
+/// How long a frame waits at most if no collector heartbeat arrives. A heartbeat normally arrives every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// The maximum wait if more is queued than fits in one transaction. It leaves the rest of a second for that
-/// transaction.
+/// How long a frame waits at most if the queue holds more than fits in one transaction. This leaves half a second for
+/// the transaction, so that the total delay stays within one second.
 const SWEEP_PERIOD: Duration = Duration::from_millis(500);
 
-/// The number of readings that fills a range: 0.75 s of traffic from 2,000 typical hosts.
+/// The number of readings at which a range of hosts is complete. This is 0.75 s of traffic from 2,000 typical hosts.
 const BATCH_READINGS: usize = 16_000;
-/// Maximum number of readings in one transaction, including those of urgent hosts and of a range's last host.
+/// Maximum number of readings in one transaction. It exceeds `BATCH_READINGS` to allow for the readings of urgent hosts
+/// and for the remaining readings of the last host in a range.
 const BATCH_READINGS_MAX: usize = 2 * BATCH_READINGS;
 
-/// The queue length at which the writer counts as behind: one sweep period of readings from 10,000 hosts.
+/// The number of queued readings above which the writer is considered to be falling behind. This is what 10,000 hosts
+/// send in one `SWEEP_PERIOD`.
 const BACKED_UP_READINGS: usize = 60_000;
 
-/// Maximum number of queued readings: two seconds of traffic from 10,000 hosts. Further frames go to the ordinary
+/// Maximum number of queued readings: two seconds of traffic from 10,000 hosts. Additional frames go to the ordinary
 /// queue.
 const REPEATED_READINGS_MAX: usize = 220_000;
 /// Maximum size of the queued datagrams in bytes, twice what typical frames need.
@@ -44,7 +47,8 @@ const CAPACITY: Load = Load {
     bytes: REPEATED_BYTES_MAX,
 };
 
-/// Maximum number of queued heartbeats. Further ones are dropped, and the collector counts as not receiving.
+/// Maximum number of queued heartbeats. Additional heartbeats are dropped, so the collector is then considered unable
+/// to receive.
 const HEARTBEATS_MAX: usize = 64;
 
 /// A waiting frame.
@@ -74,7 +78,7 @@ pub(super) struct RepeatQueue {
     pushed: u64,
     load: Load,
     shares: HashMap<Sender, Load>,
-    /// Each heartbeat with the number of the last frame before it.
+    /// The queued heartbeats, each paired with the number of the last frame that was queued before it.
     heartbeats: VecDeque<(u64, u64)>,
     /// The number of queued frames of each host. `urgent` holds the hosts whose frames must not wait.
     hosts: HashMap<u64, usize>,
@@ -85,7 +89,7 @@ pub(super) struct RepeatQueue {
 }
 
 impl RepeatQueue {
-    /// Adds a frame, or gives it back if its sender has no room.
+    /// Adds a frame. Returns the frame to the caller if the queue or the sender's share of it is full.
     pub(super) fn push(&mut self, queued: QueuedFrame) -> Option<RepeatedFrame> {
         let size = size_of_frame(&queued.frame);
         let share = self.shares.get(&queued.sender).copied().unwrap_or_default();
@@ -121,7 +125,7 @@ impl RepeatQueue {
         }
     }
 
-    /// Takes the next heartbeat if no earlier frame waits.
+    /// Removes and returns the next heartbeat, unless an earlier frame is still queued.
     pub(super) fn pop_heartbeat(&mut self) -> Option<u64> {
         let first = self.frames.front().map(|(number, _)| *number);
         let (number, after) = *self.heartbeats.front()?;
@@ -131,7 +135,8 @@ impl RepeatQueue {
         self.heartbeats.pop_front().map(|_| number)
     }
 
-    /// When frames are to be stored next, given how long urgent ones may wait for others.
+    /// Returns when the next frames are due to be stored. `timeout` is how long urgent frames may wait to be batched
+    /// with other frames.
     pub(super) fn due_at(&self, timeout: Duration) -> Option<Instant> {
         let urgent_at = self.urgent_since.map(|since| since + timeout.min(WAIT_MAX));
         [self.all_due_at(), urgent_at].into_iter().flatten().min()
@@ -152,7 +157,8 @@ impl RepeatQueue {
         Some(first.at + wait)
     }
 
-    /// Takes the frames of urgent hosts, and those of the next range if it is due or `is_ending`.
+    /// Takes the frames of urgent hosts. Also takes the frames of the next range of hosts if that range is due or if
+    /// `is_ending` is true.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
         let is_due = is_ending || self.all_due_at().is_some_and(|at| at <= now);
         if !is_due && self.urgent.is_empty() {
@@ -182,8 +188,8 @@ impl RepeatQueue {
         })
     }
 
-    /// Selects the hosts matching `is_wanted` that fill one transaction, continuing after the previous range. Also
-    /// returns the last host's name.
+    /// Selects enough hosts to fill one transaction, starting after the previous range. Only hosts that match
+    /// `is_wanted` are selected. Also returns the name of the last selected host.
     fn next_hosts(&self, is_wanted: impl Fn(&QueuedFrame) -> bool) -> (HashSet<u64>, &str) {
         let waiting = self.frames.iter().map(|(_, queued)| queued);
         let mut waiting = Vec::from_iter(waiting.filter(|queued| is_wanted(queued)));
@@ -223,7 +229,7 @@ impl RepeatQueue {
         self.load.count
     }
 
-    /// Whether the writer is behind.
+    /// Whether the writer is falling behind, so that a backlog of repeated frames has built up.
     pub(super) fn is_backed_up(&self) -> bool {
         self.load.count > BACKED_UP_READINGS
     }
@@ -301,7 +307,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_heartbeat_releases_the_frames_before_it_and_never_overtakes_them() {
+    fn heartbeat_flushes_earlier_frames_and_is_returned_after_them() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
         queue.push(frame(1, 9, now));
         queue.push_heartbeat(7);
@@ -313,7 +319,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_large_fleet_is_swept_in_the_order_of_its_names() {
+    fn large_fleet_is_written_in_batches_ordered_by_host_name() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
         let push = |queue: &mut RepeatQueue, hosts: &[u64]| {
             for host in hosts {
@@ -337,7 +343,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn one_hosts_backlog_takes_several_transactions() {
+    fn large_backlog_of_one_host_is_split_into_several_transactions() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
         for _ in 0..7 {
             assert_eq!(queue.push(frame(1, BATCH_READINGS / 2, now)), None);

@@ -1,4 +1,5 @@
-//! Identifies a message's sender for fair queueing: the host if it used its own key, otherwise the source address.
+//! Identifies a message's sender for fair queueing. The sender is the host if the message was authenticated with that
+//! host's key, and otherwise the source address.
 //!
 //! Pure: no I/O and no clock.
 
@@ -14,8 +15,9 @@ use crate::model::{Proof, Received};
 pub(super) struct Senders(RandomState);
 
 impl Senders {
-    /// The sender whose sub-queue a message goes to. With the shared secret any host can claim any name, so such
-    /// messages are attributed to their source address, or to the observer if there is no address, as with RabbitMQ.
+    /// Returns the sender whose sub-queue a message goes to. With the shared secret any host can claim any name, so
+    /// such messages are attributed to their source address. Messages from RabbitMQ have no source address and are
+    /// attributed to their observer.
     pub(super) fn of(&self, message: &Received, from: Option<IpAddr>) -> Sender {
         let observer = message.identity.as_ref().map(|identity| &identity.observer);
         self.of_observer(observer.map(String::as_str), message.evidence.proof, from)
@@ -40,8 +42,8 @@ impl Senders {
         self.0.hash_one(observer)
     }
 
-    /// The sender of an unverified datagram. IPv6 addresses are grouped by /64 prefix, since one interface can use all
-    /// addresses in it.
+    /// The sender of an unverified datagram. IPv6 addresses are grouped by /64 prefix, because a single interface can
+    /// use every address in such a prefix.
     pub(super) fn of_address(&self, from: IpAddr) -> Sender {
         match from.to_canonical() {
             IpAddr::V4(address) => self.0.hash_one(address),

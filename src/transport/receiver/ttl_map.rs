@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// How long an entry lasts after its last update: four scrapes at a typical Prometheus interval. A dead node disappears
-/// from the counts within a minute.
+/// How long an entry is kept after its last update. This covers four scrapes at a typical Prometheus interval, and a
+/// dead node still disappears from the counts within a minute.
 pub const TTL: Duration = Duration::from_secs(60);
 
 /// Maps up to `MOST` names to their latest values.
@@ -14,8 +14,8 @@ pub const TTL: Duration = Duration::from_secs(60);
 pub struct TtlMap<T, const MOST: usize>(HashMap<String, (Instant, T)>);
 
 impl<T: PartialEq, const MOST: usize> TtlMap<T, MOST> {
-    /// Inserts or refreshes an entry. Returns true if it is new, had expired or has a different value, and false if it
-    /// is unchanged or the map is full.
+    /// Inserts or refreshes an entry. Returns true if the entry is new, had expired or now has a different value.
+    /// Returns false if the value is unchanged or the map is full.
     pub fn note(&mut self, name: &str, value: T, now: Instant) -> bool {
         let is_expired = |at: Instant| now.saturating_duration_since(at) >= TTL;
         if let Some((at, known)) = self.0.get_mut(name) {
@@ -59,7 +59,7 @@ mod tests {
     use crate::support::clock;
 
     #[test]
-    fn entries_are_new_once_and_expire_a_minute_after_the_last_update() {
+    fn entries_expire_a_minute_after_the_last_update_and_then_count_as_new() {
         let start = clock::now();
         let later = |seconds| start + Duration::from_secs(seconds);
         let mut map = TtlMap::<(), 9>::default();

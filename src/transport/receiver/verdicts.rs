@@ -32,8 +32,8 @@ pub fn refused_so_far() -> BTreeMap<String, u64> {
     some.map(|(why, count)| (why.to_owned(), count)).collect()
 }
 
-/// Counts the messages of one transport. The series are looked up once, because a lookup by label takes about 0.1 µs of
-/// the 3 µs that receiving a datagram costs.
+/// Counts the messages of one transport. The metric series are looked up once and cached. A lookup by label takes about
+/// 0.1 µs, and receiving a datagram takes about 3 µs in total.
 pub(super) struct Verdicts {
     bytes: Counter,
     accepted: Counter,
@@ -61,8 +61,8 @@ impl Verdicts {
         self.accepted.inc_by(messages as f64);
     }
 
-    /// Counts refused messages. Any sender can cause these at any rate, so logging is rate-limited: returns the number
-    /// of suppressed lines if a line should be logged now.
+    /// Counts refused messages. Any sender can cause refusals at any rate, so logging is rate-limited. If a line should
+    /// be logged now, returns the number of lines suppressed since the previous line.
     pub(super) fn refused(&self, refusal: Refusal, messages: usize, now: Instant) -> Option<u64> {
         if let Some(counter) = self.refused.get(refusal.index()) {
             counter.inc_by(messages as f64);

@@ -23,58 +23,62 @@ use super::latest_state::{Arrived, OverflowStates};
 use super::receipt::Receipt;
 use crate::model::{Received, ReceivedMeter, Value};
 
-/// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. Beyond it the history
-/// of new messages is lost, because UDP has no backpressure.
+/// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. At the limit, new
+/// messages are lost as history, because UDP has no backpressure.
 pub const WAITING_MAX: usize = 20_000;
 
-/// Maximum memory in bytes for the queued UDP messages. A typical message takes 2 kB, and one that fills a datagram up
-/// to a thousand times as much. Beyond it the history of new messages is lost.
+/// Maximum memory in bytes for the queued UDP messages. A typical message takes 2 kB. A message that fills a whole
+/// datagram can take up to a thousand times as much. At the limit, new messages are lost as history.
 pub const WAITING_BYTES_MAX: usize = 40 << 20;
 
-/// Maximum number of queued messages that RabbitMQ retains until they are stored; equal to the largest batch. Beyond it
-/// the consumer waits, so nothing is lost.
+/// Maximum number of queued messages from RabbitMQ, which retains them until they are stored. The limit equals the
+/// largest batch size. At the limit the consumer waits, so nothing is lost.
 pub const BACKLOG_MAX: usize = 10_000;
 
-/// Maximum memory in bytes for the queued RabbitMQ messages. Beyond it the consumer waits, so nothing is lost.
+/// Maximum memory in bytes for the queued RabbitMQ messages. At the limit the consumer waits, so nothing is lost.
 pub const BACKLOG_BYTES_MAX: usize = 32 << 20;
 
-/// The RabbitMQ backlog gets at least one in this many places of a batch, however many UDP messages are queued.
+/// The RabbitMQ backlog may fill at least `1 / BACKLOG_SHARE` of each batch, regardless of how many UDP messages are
+/// queued.
 const BACKLOG_SHARE: usize = 4;
 
-/// Maximum number of states queued without their history: 10,000 hosts with six each. Beyond it a new state is lost as
-/// well, until one of its later readings fits.
+/// Maximum number of overflow states, which are current-state updates queued without their history. This is enough for
+/// 10,000 hosts with six states each. At the limit, updates for additional states are lost until there is room for a
+/// later reading.
 pub const STATES_MAX: usize = 65_536;
 
-/// Maximum memory in bytes for the states queued without their history. Beyond it new states are lost.
+/// Maximum memory in bytes for the overflow states. At the limit, new states are lost.
 pub const STATES_BYTES_MAX: usize = 48 << 20;
 
-/// Maximum memory in bytes for the messages of one transaction: about 10,000 typical messages, whose rows take several
-/// times as much. The rest go into the next transaction.
+/// Maximum memory in bytes for the messages of one transaction. This is about 10,000 typical messages. Their database
+/// rows need several times as much memory. The remaining messages go into the next transaction.
 pub const BATCH_BYTES_MAX: usize = 16 << 20;
 
 /// How many messages of one sender are taken in a row, so that a typical polling round stays together.
 const TURN: usize = 64;
 
-/// How many states of each sender are handed out at once: enough for a host with 100 instances.
+/// Maximum number of states per sender that are passed to the writer at once. This is enough for a host with 100
+/// instances.
 const STATES_AT_ONCE: usize = 128;
 
-/// Maximum number of queued collector heartbeats. Further ones are dropped, and the collector counts as not receiving
-/// until the next one passes.
+/// Maximum number of queued collector heartbeats. Additional heartbeats are dropped. The collector is then considered
+/// unable to receive until the next heartbeat reaches the writer.
 const HEARTBEATS_MAX: usize = 64;
 
-/// How long a message may wait before its state is stored ahead of its history. That costs a second transaction, so
-/// this exceeds the normal wait, but it is short enough to report a storage loss in time.
+/// How long a message may wait before its current-state update is written ahead of its history. Writing ahead costs a
+/// second transaction, so this delay is longer than the normal wait. It is still short enough to report a storage loss
+/// in time.
 pub const STATE_AFTER: Duration = Duration::from_millis(500);
 
-/// The size and timeout of batches, and whether states may overtake them.
+/// The size and timeout of batches, and whether current state may be written ahead of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum number of messages in a batch.
     pub size: usize,
     /// Maximum wait after a batch's first message arrived.
     pub timeout: Duration,
-    /// Whether states are written ahead of delayed batches. This gains nothing with downsampled history, where a batch
-    /// costs as little as its states.
+    /// Whether current state is written ahead of delayed batches. This has no benefit with downsampled history, because
+    /// writing a batch then costs no more than writing only its current state.
     pub states_first: bool,
 }
 
@@ -87,7 +91,7 @@ pub struct Batch {
     pub receipts: Vec<Receipt>,
     /// When the first message arrived.
     pub since: Instant,
-    /// The number of the collector heartbeat that is complete once these messages are stored.
+    /// The number of the collector heartbeat, if any, to mark as completed once these messages are stored.
     pub sign: Option<u64>,
 }
 
@@ -98,7 +102,7 @@ pub struct States {
     pub waiting: Vec<Arc<Received>>,
     /// Readings whose history is not queued: it was dropped, or arrives separately.
     pub alone: Vec<Arrived>,
-    /// The number of the collector heartbeat that is complete once these states are stored.
+    /// The number of the collector heartbeat, if any, to mark as completed once these states are stored.
     pub sign: Option<u64>,
     /// The number of readings in `waiting` from each sender.
     counts: Vec<(Sender, usize)>,
@@ -137,9 +141,10 @@ pub(super) struct Waiting {
     /// Messages that RabbitMQ retains, with their sizes in bytes. They never update the current state.
     backlog: VecDeque<(usize, Arrived)>,
     backlog_bytes: usize,
-    /// How many messages batches may take before states have priority again.
+    /// The number of messages that must still be taken in batches before state updates have priority again.
     batches_first: usize,
-    /// Collector heartbeats, each with the turn count at which all senders queued before it have been served.
+    /// The queued collector heartbeats. Each is paired with the turn count at which all senders that were queued before
+    /// the heartbeat will have been served.
     heartbeats: VecDeque<(u64, u64)>,
 }
 
@@ -168,15 +173,17 @@ impl Waiting {
         }
     }
 
-    /// Queues a collector heartbeat until every sender has had one turn, so that a flooding sender can't delay it.
+    /// Queues a collector heartbeat. It waits only until every sender has had one turn, so that a flooding sender can't
+    /// delay it.
     pub(super) fn push_heartbeat(&mut self, number: u64) {
         if self.heartbeats.len() < HEARTBEATS_MAX {
             self.heartbeats.push_back((number, self.queued.last_turn()));
         }
     }
 
-    /// Removes the heartbeats whose preceding senders have all had a turn, and returns the newest. `is_overflow_done`
-    /// means that no overflow states remain apart from those being handed out.
+    /// Removes the completed heartbeats and returns the newest of them. A heartbeat is complete once all senders queued
+    /// before it have had a turn. `is_overflow_done` means that no overflow states remain, except those now being
+    /// passed to the writer.
     fn take_heartbeat(&mut self, is_overflow_done: bool) -> Option<u64> {
         let is_empty = self.queued.first_unpeeked().next().is_none();
         let ended = self.queued.turns_ended();
@@ -202,14 +209,15 @@ impl Waiting {
         Ok(())
     }
 
-    /// Keeps only the state of a message, unless a newer one is already held. Used if its history didn't fit or arrives
-    /// separately. Returns false if there is no room for the state either.
+    /// Keeps a message only as a current-state update, unless a newer update is already held. This is used if the
+    /// history queue had no room for the message, or if its history arrives separately. Returns false if there is no
+    /// room for the update either.
     pub(super) fn keep_state(&mut self, arrived: Arrived) -> bool {
         let bytes = bytes_of(&arrived.message);
         self.overflow.keep(arrived, bytes)
     }
 
-    /// Whether a batch of this size can be filled, by number or by bytes.
+    /// Whether the queued messages fill a batch, either by reaching `size` or by reaching the byte limit.
     pub(super) fn fills(&self, size: usize) -> bool {
         let Load { count, bytes } = self.queued.load();
         count + self.backlog.len() >= size || bytes + self.backlog_bytes >= self.bounds.batch_bytes
@@ -238,14 +246,14 @@ impl Waiting {
 
     /// Decides the writer's next action. `is_ending` means that no more messages will arrive.
     ///
-    /// States and batches alternate when both are due, so that neither starves. Overflow states are due with any batch,
-    /// so that the current state doesn't lag behind history.
+    /// When a state update and a batch are both due, they alternate, so that neither starves. Overflow states are due
+    /// whenever a batch is due, so that the current state doesn't lag behind history.
     pub(super) fn due(&self, limits: Limits, is_ending: bool, now: Instant) -> Due {
         let batch_at = self.oldest().map(|oldest| oldest + limits.timeout);
         let is_batch_due = self.fills(limits.size)
             || (is_ending && batch_at.is_some())
             || batch_at.is_some_and(|at| at <= now);
-        // A batch that empties the queue also stores all of its states.
+        // A batch that empties the queue also stores all pending states, so no separate state update is needed.
         let is_batch_enough = !self.has_states()
             && (!limits.states_first || self.queued.load().count <= self.room_in(limits.size));
         let pending_state_since = match limits.states_first {
@@ -296,7 +304,8 @@ impl Waiting {
             receipts.extend(arrived.receipt);
         }
         self.batches_first = match self.queued.load().count {
-            // Only backlog messages remain, which have no states that could go stale.
+            // Any remaining messages belong to the RabbitMQ backlog. They never update the current state, so delaying
+            // them cannot make a state stale.
             0 => 0,
             _ => self.batches_first.saturating_sub(messages.len()),
         };
@@ -308,8 +317,8 @@ impl Waiting {
         })
     }
 
-    /// Hands out a limited number of each sender's pending states. Readings whose history is queued stay in the queue,
-    /// and are included only with `limits.states_first`.
+    /// Returns a limited number of each sender's pending states. Readings whose history is queued are included only if
+    /// `limits.states_first` is set, and they also remain in the queue.
     pub(super) fn states(&mut self, limits: Limits) -> States {
         let (mut waiting, mut counts) = (Vec::new(), Vec::new());
         if limits.states_first {
@@ -317,13 +326,14 @@ impl Waiting {
             counts = self.queued.peek_new(STATES_AT_ONCE, collect);
         }
         let alone = self.overflow.take(STATES_AT_ONCE);
-        // If batches cost no more than states, let them take as many messages, or the queued ones would go stale.
+        // Without `states_first`, queued messages update the current state only through batches. Let the batches take
+        // as many messages as this update took states, so that the queued messages don't go stale.
         self.batches_first = match limits.states_first {
             true => 1,
             false => alone.len().max(1),
         };
         let sign = match limits.states_first {
-            // Every sender has just had a turn.
+            // Every sender has just had a turn, so all heartbeats are complete.
             true => self.heartbeats.drain(..).next_back().map(|(sign, _)| sign),
             false => self.take_heartbeat(true),
         };
@@ -358,7 +368,7 @@ impl Waiting {
         all.map(|arrived| arrived.at).min()
     }
 
-    /// The arrival time of the oldest reading whose state has not been handed out.
+    /// The arrival time of the oldest reading whose state has not been passed to the writer yet.
     fn pending_state_since(&self) -> Option<Instant> {
         let all = self
             .queued
@@ -367,7 +377,7 @@ impl Waiting {
         all.map(|arrived| arrived.at).min()
     }
 
-    /// The arrival time of the oldest overflow state, sampling one of each sender.
+    /// The approximate arrival time of the oldest overflow state. Only one state per sender is checked.
     fn overflow_since(&self) -> Option<Instant> {
         self.overflow
             .one_per_sender()
@@ -375,7 +385,7 @@ impl Waiting {
             .min()
     }
 
-    /// How many places in a batch of this size are available to UDP messages.
+    /// The number of UDP messages that a batch of this size may contain.
     fn room_in(&self, size: usize) -> usize {
         size - self.backlog.len().min(size / BACKLOG_SHARE)
     }
@@ -425,7 +435,7 @@ fn bytes_of(message: &Received) -> usize {
     size_of::<Received>() + texts.map(String::len).sum::<usize>() + bytes_of_value(metadata)
 }
 
-/// The decoder's nesting limit bounds the recursion.
+/// Estimates a value's size in memory. The recursion is bounded by the decoder's nesting limit.
 fn bytes_of_value(value: &Value) -> usize {
     let inner = match value {
         Value::Null | Value::Bool(_) | Value::Int(_) | Value::Float(_) => 0,
@@ -611,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeat_completes_after_each_senders_turn_and_is_not_counted() {
+    fn heartbeat_completes_after_each_sender_is_served_and_does_not_count_as_queued() {
         let now = clock::now();
         let mut waiting = small();
         waiting.push_heartbeat(1);
@@ -704,9 +714,9 @@ mod tests {
             prop_assert_eq!(given.newest, taken_in);
         }
 
-        /// Each state is handed out exactly once, unless it was requeued after a failure.
+        /// The state of each queued reading is returned exactly once, unless it was requeued after a failed write.
         #[test]
-        fn each_queued_reading_is_handed_out_once_as_a_state(
+        fn each_queued_reading_is_returned_once_as_a_state_update(
             steps in prop::collection::vec(step(), 0..120),
         ) {
             let now = clock::now();
@@ -776,7 +786,7 @@ mod tests {
     }
 
     #[test]
-    fn delayed_states_go_first_and_alternate_with_batches() {
+    fn delayed_state_updates_precede_batches_and_then_alternate_with_them() {
         let start = clock::now();
         let mut waiting = filled(12, start);
         let late = start + STATE_AFTER;
@@ -800,7 +810,7 @@ mod tests {
     }
 
     #[test]
-    fn downsampled_batches_carry_states_and_heartbeat_waits_for_senders() {
+    fn with_downsampling_states_are_not_written_ahead_and_heartbeat_waits_for_senders() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(6, start);
@@ -824,7 +834,7 @@ mod tests {
     }
 
     #[test]
-    fn downsampled_batches_take_as_many_messages_as_states_did() {
+    fn with_downsampling_batches_get_as_many_messages_as_the_last_state_update() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         let mut waiting = filled(8, start);
@@ -859,7 +869,7 @@ mod tests {
     }
 
     #[test]
-    fn states_do_not_overtake_a_batch_that_empties_the_queue() {
+    fn states_are_not_written_ahead_of_a_batch_that_empties_the_queue() {
         let start = clock::now();
         let late = start + STATE_AFTER;
         assert_eq!(filled(3, start).due(LIMITS, false, late), Due::Batch);
@@ -903,7 +913,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_batch_timeout_delays_no_state() {
+    fn long_batch_timeout_does_not_delay_state_updates() {
         let start = clock::now();
         let long_timeout = Limits {
             timeout: Duration::from_secs(5),

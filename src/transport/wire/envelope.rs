@@ -10,11 +10,12 @@ use super::msgpack::Message as Decoded;
 use super::{Refusal, json};
 use crate::model::{UtcTime, Value, uuid};
 
-/// Maximum size of an AMQP body. An agent's poll has a few hundred messages of 0.7 kB, and Ceilometer's poll of a whole
-/// region a few thousand. A larger body is rejected entirely.
+/// Maximum size of an AMQP body. One poll of an agent yields a few hundred messages of 0.7 kB each, and Ceilometer's
+/// poll of a whole region yields a few thousand. A larger body is rejected entirely.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// Maximum number of messages per body, more than a body of valid messages can hold. Messages beyond it are rejected.
+/// Maximum number of messages per body. A body within the size limit cannot hold this many valid messages. Additional
+/// messages are rejected.
 pub const BODY_MESSAGES_MAX: usize = 10_000;
 
 /// The header fields of a notification.
@@ -39,7 +40,7 @@ pub const DELIVERY_MODE: u8 = 2;
 
 /// Encodes messages as a notification body.
 ///
-/// Returns `None` if a message cannot be represented in JSON, which never applies to an agent's messages.
+/// Returns `None` if a message cannot be represented in JSON. This never happens with an agent's messages.
 pub fn encode<K: AsRef<str>>(
     notification: &Notification<'_>,
     messages: &[Vec<(K, Value)>],
@@ -90,8 +91,8 @@ pub(super) fn notification(body: &[u8]) -> Result<Cow<'_, str>, Refusal> {
 }
 
 impl Body<'_> {
-    /// Decodes the messages lazily, without verifying them. An invalid message does not affect the others, and only one
-    /// is in memory at a time unless the caller keeps them.
+    /// Decodes the messages lazily, without verifying them. An invalid message does not affect the others. Only one
+    /// decoded message is in memory at a time, unless the caller keeps them.
     pub fn messages(&self) -> impl Iterator<Item = Result<Decoded<'_>, Refusal>> {
         let messages = json::messages(&self.0)
             .take(BODY_MESSAGES_MAX + 1)
@@ -148,7 +149,8 @@ impl<K: AsRef<str>> Serialize for Message<'_, K> {
     }
 }
 
-/// Serialises a value as JSON that parses back to the same value, because the signature covers its Python text.
+/// Serialises a value as JSON that parses back to exactly the same value. This is necessary because the signature
+/// covers the value's Python string representation.
 struct Json<'a>(&'a Value);
 
 impl Serialize for Json<'_> {

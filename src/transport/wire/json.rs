@@ -244,7 +244,8 @@ impl<'a> Reader<'a> {
                     Err(_) if number.contains(['.', 'e', 'E']) => {
                         Value::Float(number.parse().map_err(|_| Refusal::NotJson)?)
                     }
-                    // An integer too large for any database is kept as text, which has the same signature.
+                    // An integer too large for any database is kept as text. The signature is the same for the text as
+                    // for the number.
                     Err(_) => Value::from(number),
                 }
             }

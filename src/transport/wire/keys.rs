@@ -1,8 +1,8 @@
 //! Parses and derives the host keys that authenticate readings.
 //!
-//! Keys are numbered so that several can be valid during a rotation. All keys with number N derive from
-//! one master secret. A node holds only its own key; a collector holds the master or individual host
-//! keys. Number 0 derives from the shared `telemetry_secret` and appears in no file.
+//! Keys are numbered so that several can be valid during a rotation. All keys with number N derive from one master
+//! secret. A node holds only its own key. A collector holds either the master secret or individual host keys. Keys with
+//! number 0 derive from the shared `telemetry_secret` and are not stored in any file.
 //!
 //! A collector's file has the lines `master N HEX`, `key HOST N HEX`, `retired N` and `retired N HOST`.
 //! A node's file has one line: `HOST N HEX`.
@@ -208,7 +208,7 @@ impl KeyRing {
         Some(HostKey::new(host, number, secret))
     }
 
-    /// Returns the host's key for the newest master that is not retired for that host.
+    /// Returns the host's key under the newest master secret whose number is not retired for that host.
     pub fn newest(&self, host: &str) -> Option<HostKey> {
         let mut numbers = self.masters.keys().rev();
         numbers.find_map(|number| self.find(host, *number))

@@ -19,8 +19,8 @@ use crate::model::Value;
 pub(crate) struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
 
 impl LegacyHosts {
-    /// Loads the hosts listed in the database. After the first call the set only shrinks, because the database records
-    /// an authentication later than the verifier sees it.
+    /// Loads the hosts listed in the database. Later calls can only remove hosts from the set. The database lags behind
+    /// the verifier, so it may still list a host that has just authenticated.
     pub(crate) fn load(&self, hosts: &[String]) {
         let mut current = self.0.write();
         let is_left = |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));

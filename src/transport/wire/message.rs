@@ -22,8 +22,9 @@ pub const VERSION: u64 = 1;
 /// Encodes a reading as a signed msgpack message for one path. The signature is computed last, in the same way as in
 /// current Ceilometer.
 ///
-/// Floats are rounded so that old and current verifiers format them identically (see [`portable_float`]). The verifiers then
-/// differ only on strings or maps inside lists, which no built-in meter uses.
+/// Floats are rounded so that Ceilometer's Python 2 and Python 3 verifiers format them identically (see
+/// [`portable_float`]). The two verifiers then differ only for strings or maps inside lists, and no built-in meter uses
+/// those.
 ///
 /// An empty secret yields an empty signature, as in Ceilometer. [`receive`] rejects such a message.
 pub fn encode(reading: &Reading, path: &str, signing: &Signing) -> Vec<u8> {
@@ -50,7 +51,8 @@ pub struct Signing {
     secret: Secret,
     /// The key issued to this host, if any.
     own: Option<HostKey>,
-    /// The key derived from the shared secret for the first observer. An agent has only one observer.
+    /// The cached key, derived from the shared secret, of the first observer that was signed for. An agent has only one
+    /// observer, so one cached key is enough.
     shared: OnceLock<Option<HostKey>>,
 }
 
@@ -71,7 +73,7 @@ impl Signing {
         Signing { own, ..self }
     }
 
-    /// Derives the shared key for `observer` in advance, so that clones do not have to.
+    /// Derives the shared key for `observer` in advance, so that clones of this signer do not each derive it again.
     pub fn ready_for(self, observer: &str) -> Self {
         let shared = HostKey::shared(&self.secret, observer).into();
         Signing { shared, ..self }
@@ -116,8 +118,9 @@ fn put<K: AsRef<str> + From<&'static str>>(
     }
 }
 
-/// Packs encoded messages into datagrams, in order: a single message as is, several as a list. Each datagram has at
-/// most `limit` bytes, except that an oversized message is sent alone and the network may drop it.
+/// Packs encoded messages into datagrams, in order. A single message is sent unchanged, and several messages are sent
+/// as a list. Each datagram has at most `limit` bytes. The exception is an oversized message, which is sent alone and
+/// may be dropped by the network.
 pub fn pack(messages: Vec<Vec<u8>>, limit: usize) -> Vec<Datagram> {
     let mut datagrams: Vec<Datagram> = Vec::new();
     for message in messages {
@@ -297,8 +300,9 @@ fn portable_value(value: &Value) -> Value {
     }
 }
 
-/// Rounds a float so that old and current verifiers format it identically: at most six decimal places and twelve
-/// digits. From 1e11, where the old one writes `1e+11` and the current one `100000000000.0`, it becomes an integer.
+/// Rounds a float so that Python 2 and Python 3 verifiers format it identically: at most six decimal places and twelve
+/// significant digits. A float from 1e11 up to 1e16 is converted to an integer, because Python 2 would write `1e+11`
+/// where Python 3 writes `100000000000.0`.
 pub(super) fn portable_float(number: f64) -> Value {
     if as_count(number).is_some() {
         return Value::Float(number);
@@ -325,8 +329,8 @@ pub(super) fn portable_float(number: f64) -> Value {
     }
 }
 
-/// The entries of a verified message. Unknown entries are ignored: newer senders add keys, and the signature covered
-/// them.
+/// The entries of a verified message. Unknown entries are ignored, because newer senders may add keys. The signature
+/// check has already covered those entries.
 struct Fields<K> {
     entries: Vec<(K, Value)>,
     /// The index where the next search starts. Senders sort their keys, and fields are requested in roughly that order.
@@ -374,8 +378,8 @@ impl<K: AsRef<str>> Fields<K> {
         self.take(name).ok_or(Refusal::MissingField(name))
     }
 
-    /// Reads the identity from `ha_v`, `ha_observer`, `ha_epoch` and `ha_seq`. A plain Ceilometer sender has none of
-    /// them; a message with only some is rejected.
+    /// Reads the identity from `ha_v`, `ha_observer`, `ha_epoch` and `ha_seq`. A plain Ceilometer message has none of
+    /// these fields. A message that has only some of them is rejected.
     fn identity(&mut self) -> Result<Option<Identity>, Refusal> {
         let names = ["ha_epoch", "ha_observer", "ha_seq", "ha_v"];
         let (epoch, observer, seq, version) = match names.map(|name| self.take(name)) {

@@ -1,8 +1,8 @@
 //! Decodes untrusted msgpack, and encodes it like Ceilometer's `msgpack.dumps(use_bin_type=True)`.
 //!
-//! The input size bounds the cost of decoding. Each value takes at least one byte, and memory is
-//! reserved only for values that fit in the remaining input, so a 64 KiB datagram yields at most 4 MiB
-//! of values (64 bytes each) plus its text. [`DEPTH_MAX`] bounds recursion.
+//! The input size bounds the cost of decoding. Each value takes at least one byte, and memory is reserved only for
+//! values that fit in the remaining input. A 64 KiB datagram therefore yields at most 4 MiB of values (64 bytes each),
+//! plus its text. [`DEPTH_MAX`] bounds recursion.
 //!
 //! Pure: no I/O and no clock.
 
@@ -64,7 +64,8 @@ pub fn messages(datagram: &[u8]) -> Vec<Result<Message<'_>, Refusal>> {
     messages
 }
 
-/// Appends one value. An integer beyond 64 bits is written as a string, which has the same signature.
+/// Appends one value. An integer that needs more than 64 bits is written as a string, which does not change the
+/// signature.
 pub fn write(out: &mut ByteBuf, value: &Value) {
     match value {
         Value::Null => {
@@ -154,8 +155,8 @@ impl<'a> Decoder<'a> {
         Ok(None)
     }
 
-    /// Decodes the next message. After an inner error the decoder is positioned at the following message. An outer
-    /// error means that the end of the message cannot be found.
+    /// Decodes the next message. `Ok(Err(_))` means that the message is invalid and the decoder is now positioned at
+    /// the following message. `Err(_)` means that the end of the message cannot be found.
     fn message(&mut self) -> Result<Result<Message<'a>, Refusal>, Refusal> {
         let start = self.rest;
         self.entries_left = ENTRIES_MAX;
@@ -326,7 +327,8 @@ fn text(bytes: &[u8]) -> Result<&str, Refusal> {
     std::str::from_utf8(bytes).map_err(|_| Refusal::BadText)
 }
 
-/// Whether two entries have the same key. Needs only one pass if the keys are sorted, as an agent's are.
+/// Whether two entries have the same key. Needs only one pass if the keys are sorted, as they are in an agent's
+/// messages.
 pub(super) fn has_duplicate_keys<K: Ord>(entries: &[(K, Value)]) -> bool {
     if entries.is_sorted_by(|left, right| left.0 < right.0) {
         return false;
@@ -482,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn length_beyond_the_input_is_rejected_before_allocating() {
+    fn length_field_larger_than_the_input_is_rejected_before_allocating() {
         for head in [b"\xdd\x00\x00\x10\x00", b"\xdf\x00\x00\x10\x00"] {
             let mut decoder = Decoder {
                 rest: head,

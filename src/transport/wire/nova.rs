@@ -7,7 +7,8 @@
 use super::{Refusal, entry, envelope, json};
 use crate::model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
 
-/// Maximum number of characters kept of a string, which is the column width. Nova sends no longer strings.
+/// Maximum number of characters kept of a string. This is the width of the database column, and Nova's strings never
+/// exceed it.
 const TEXT_CHARS_MAX: usize = 255;
 
 /// Parses the notification in an AMQP body. Returns `None` for irrelevant notifications, which are the majority.
@@ -54,7 +55,8 @@ fn relevant_event(
     let publisher = head("publisher_id")?;
     let publisher = publisher.split_once([':', '.']);
     let publisher = publisher.map(|(_, host)| host.to_owned());
-    // A move involves two hosts: the publisher is one, and the payload names the other.
+    // When an instance moves, the notification's publisher is one of the two hosts, and the payload names the other
+    // host.
     let (host, destination) = match event {
         // The payload of an offloaded instance has no host.
         Kind::Offloaded => (publisher, None),

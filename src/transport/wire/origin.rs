@@ -85,8 +85,8 @@ pub(super) fn path_matches(path: Option<&str>, via: Via<'_>, accepted: &BTreeSet
     }
 }
 
-/// Whether a path names the local address. A host name could resolve to any local address, so only its port is
-/// compared.
+/// Whether a path refers to the local address. If the path contains a host name, only the port is compared, because the
+/// name could resolve to any local address.
 fn names_address(path: &str, local: SocketAddr) -> bool {
     let authority = path.strip_prefix("udp://").unwrap_or_default();
     if let Ok(named) = authority.parse::<SocketAddr>() {

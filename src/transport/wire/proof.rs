@@ -1,8 +1,8 @@
 //! Computes and verifies `ha_proof`, the per-host message authentication code (MAC).
 //!
-//! The MAC is an HMAC-SHA256 under the host's key over all other entries except Ceilometer's signature, which is
+//! The MAC is an HMAC-SHA256 under the host's key. It covers all other entries except Ceilometer's signature, which is
 //! computed last and covers the MAC. The input is canonical msgpack: sorted keys, shortest encodings. Types and lengths
-//! are explicit, so bytes cannot move between entries, and 1, `"1"` and `true` all differ.
+//! are explicit, so moving bytes between entries changes the MAC, and 1, `"1"` and `true` have different MACs.
 //!
 //! Pure: no I/O and no clock.
 

@@ -146,8 +146,8 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
     write(out, format_args!("{mantissa}e{exponent:+03}"));
 }
 
-/// Appends `repr(float)` of both Python versions, which is also Python 3's `str(float)`. Rust's `{:?}` differs only in
-/// the exponent.
+/// Appends `repr(float)`, which is the same in both Python versions and equals Python 3's `str(float)`. Rust's `{:?}`
+/// differs only in the format of the exponent.
 fn write_shortest_float(out: &mut String, number: f64) {
     if number.is_nan() {
         return out.push_str("nan");
@@ -173,9 +173,9 @@ fn parts(scientific: &str) -> (&str, i32) {
     (mantissa, exponent.parse().unwrap_or(0))
 }
 
-/// Detects the one case in which CPython's `dtoa.c` keeps trailing zeros: a whole number of 13 to 15 digits that lies
-/// exactly halfway between two 12-digit values and is rounded down to the one that ends in zero. 1923030537105.0 prints
-/// as `1.92303053710e+12`.
+/// Detects the one case in which CPython's `dtoa.c` keeps trailing zeros. The number is whole, has 13 to 15 digits, and
+/// lies exactly halfway between two 12-digit values. The lower of those values ends in zero, and the number is rounded
+/// down to it. For example, 1923030537105.0 prints as `1.92303053710e+12`.
 fn keeps_zeros(number: f64, exponent: i32) -> bool {
     if !(12..15).contains(&exponent) || number.fract() != 0.0 {
         return false;

@@ -5,7 +5,7 @@
 use std::mem::discriminant;
 
 /// Generates the enum from a table of variant names, metric labels and messages. A variant that carries a field name
-/// also gives a placeholder for `ALL`.
+/// also specifies the placeholder name that is used in `ALL`.
 macro_rules! refusals {
     ($($(#[$doc:meta])* $name:ident $(($field:ty: $sample:literal))?, $label:literal, $words:tt;)*) => {
         /// The reason for rejecting a message. Each value stands for one lost message, or for one lost datagram if it
@@ -74,8 +74,8 @@ refusals! {
     /// The message names an observer but has no MAC.
     NoProof, "no_proof",
         "the message has no current MAC (ha_proof): upgrade the outdated agent that sent it, or set [collector] accept_legacy_agents = true";
-    /// The MAC uses the shared key, which any host can derive, although the observer has its own key. A collector with
-    /// keys also rejects shared-key MACs until it has loaded the list of hosts that have their own.
+    /// The MAC uses the shared key, which any host can derive, although the observer has its own key. A collector that
+    /// uses host keys also rejects all shared-key MACs until it has loaded the list of hosts with their own keys.
     SharedProof, "shared_proof",
         "the message is authenticated with the shared secret, but its sender must use a host key";
     /// The MAC's key number is unknown for this observer.
@@ -84,7 +84,7 @@ refusals! {
     ExpiredKey, "expired_key", "the message is authenticated with a retired host key";
     /// The message reports on another host, and its observer is not authorised to probe other hosts.
     WrongHost, "wrong_host", "the message reports on another host, but its sender is not in [collector] observers";
-    /// The message's path differs from the one on which it arrived.
+    /// The path named in the message differs from the path on which the message arrived.
     OtherPath, "other_path", "the message arrived at a different address or topic than it was published to: behind NAT or a virtual IP, set [collector] accept_paths";
 }
 

@@ -21,10 +21,13 @@ pub(super) type HmacSha256 = Hmac<Sha256>;
 /// The name of the message entry that holds the signature. It is the only entry that the signature does not cover.
 pub const KEY: &str = "message_signature";
 
-/// Maximum size of the signed text: this many bytes plus [`SIGNED_TIMES_MAX`] times the size of the message's keys and
-/// values. A nested key repeats its parents' names, and a byte inside a list can expand to four (`\xc5`), so a crafted
-/// 5 kB datagram could otherwise force a megabyte of hashing before its signature is found invalid. The signed text of
-/// a real Nova instance's message is twice the message's size. A message above the limit is rejected as too large.
+/// Base limit for the size of the signed text, in bytes. The full limit is this value plus [`SIGNED_TIMES_MAX`] times
+/// the size of the message's keys and values. A message above the limit is rejected as too large.
+///
+/// The limit is needed because the signed text can be much larger than the message. A nested key repeats its parents'
+/// names, and a byte inside a list can expand to four (`\xc5`). A crafted 5 kB datagram could otherwise force a
+/// megabyte of hashing before its signature is found invalid. For comparison, the signed text of a real Nova instance's
+/// message is twice the message's size.
 pub const SIGNED_BYTES_MAX: usize = 16 << 10;
 /// Maximum expansion factor of the signed text; see [`SIGNED_BYTES_MAX`].
 const SIGNED_TIMES_MAX: usize = 4;
@@ -34,8 +37,9 @@ const TYPICAL_BYTES: usize = 1024;
 /// The typical size of a key including its parents' names.
 const TYPICAL_PATH_BYTES: usize = 64;
 
-/// Returns a message's signature in hex, computed as current senders do. The result is empty for an empty secret, as in
-/// Ceilometer, and for a message beyond [`SIGNED_BYTES_MAX`], which no collector would accept.
+/// Returns a message's signature in hex, computed as current Ceilometer does. The result is empty if the secret is
+/// empty, as in Ceilometer. It is also empty if the signed text exceeds its limit (see [`SIGNED_BYTES_MAX`]), because
+/// no collector would accept that message.
 pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
     let text = signed_text(message, Dialect::Current).ok();
     let sum = text.and_then(|text| Some(keyed(secret)?.chain_update(text)));
@@ -43,8 +47,8 @@ pub fn sign<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> String {
         .unwrap_or_default()
 }
 
-/// Verifies a message's signature in the format of a current or an old sender. An empty secret rejects every message,
-/// so that unchecked messages never pass as verified.
+/// Verifies a message's signature, accepting the formats of both Python 3 and Python 2 senders. If the secret is empty,
+/// every message is rejected, so that unchecked messages never pass as verified.
 pub fn verify<K: AsRef<str>>(message: &[(K, Value)], secret: &Secret) -> Result<(), Refusal> {
     let claimed = claimed(message)?;
     let key = keyed(secret).ok_or(Refusal::BadSignature)?;
@@ -84,8 +88,8 @@ fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Resul
     Ok(text)
 }
 
-/// Appends entries in signing order, failing beyond `limit` bytes. `path` holds the parents' names with their colons.
-/// Sorting by UTF-8 bytes matches Python's order by code points.
+/// Appends entries in signing order, and fails if the text exceeds `limit` bytes. `path` holds the names of the parent
+/// keys, each followed by a colon. Sorting by UTF-8 bytes matches Python's order by code points.
 fn write<K: AsRef<str>>(
     text: &mut String,
     entries: &[(K, Value)],

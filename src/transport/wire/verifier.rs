@@ -16,18 +16,19 @@ use super::{Refusal, entry, signature};
 use crate::model::Authentication;
 use crate::model::{Proof, Received, Secret, Standing, UtcTime, Value};
 
-/// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after it has verified a MAC, so a
-/// sender without valid keys cannot fill the cache. A full cache is cleared, which costs one key derivation per host.
+/// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after a MAC has been verified with
+/// it, so a sender without valid keys cannot fill the cache. A full cache is cleared, which costs one key derivation
+/// per host.
 const KEY_CACHE_MAX: usize = 65_536;
 
-/// Maximum number of hosts remembered as having their own key, far more than any fleet has. Further hosts may still
-/// authenticate with the shared secret, unless host keys are required.
+/// Maximum number of hosts remembered as having their own key, far more than any fleet has. Hosts beyond this limit may
+/// still authenticate with the shared secret, unless host keys are required.
 const OWNERS_MAX: usize = 65_536;
 
 /// The checks that a message must pass besides the signature.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct VerifierRules {
-    /// The issued host keys. Without any, every host may report on every other host.
+    /// The issued host keys. If there are none, every host may report on every other host.
     pub keys: KeyRing,
     /// Whether every observer must authenticate with its own host key.
     pub require_proof: bool,
@@ -35,7 +36,8 @@ pub struct VerifierRules {
     pub observers: BTreeSet<String>,
     /// Paths that are accepted on any address or topic.
     pub accept_paths: BTreeSet<String>,
-    /// Maximum clock offset for a reading's timestamp, and for an epoch in the future. `None` disables the check.
+    /// How far a reading's timestamp may differ from the collector's clock, and how far its epoch may lie in the
+    /// future. `None` disables both checks.
     pub clock_tolerance: Option<Duration>,
 }
 
@@ -53,7 +55,8 @@ pub struct Verifier {
 /// Called with the observer, if any, of each message that is signed with the secondary secret.
 type OnUse = fn(Option<&str>);
 
-/// A secret with its own cache of host keys, so that a MAC derived from one secret is never valid with the other.
+/// A shared secret and the cache of host keys derived from it. The primary and secondary secrets have separate caches,
+/// so that a MAC derived from one secret is never valid with the other.
 #[derive(Debug, Clone)]
 struct SharedSecret {
     secret: Secret,
@@ -78,7 +81,8 @@ impl Verifier {
         }
     }
 
-    /// Accepts agents of release 0.1 on all hosts (`Some(true)`), on none (`Some(false)`) or on `hosts` (`None`).
+    /// Sets which hosts may run an agent of release 0.1. `Some(true)` allows all hosts, `Some(false)` allows none, and
+    /// `None` allows those in `hosts`.
     pub(crate) fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
         Verifier {
             accept_legacy: accept,
@@ -110,10 +114,13 @@ impl Verifier {
         }
     }
 
-    /// Authenticates a message and returns how it was authenticated. The signature is checked first, so that only
-    /// senders with the shared secret can trigger key derivation, and so that an outsider can be distinguished from a
-    /// host that impersonates another. The same signature can fit a message with different entry boundaries, so a
-    /// message that names an observer must also have a MAC.
+    /// Authenticates a message and returns how it was authenticated.
+    ///
+    /// The signature is checked first, for two reasons. Only senders with the shared secret can then trigger key
+    /// derivation. And a sender without the secret can be distinguished from a host that impersonates another host.
+    ///
+    /// A message that names an observer must also have a MAC, because a signature remains valid if the boundaries
+    /// between a message's entries are moved.
     pub(super) fn check<K: AsRef<str>>(&self, message: &[(K, Value)]) -> Result<Proof, Refusal> {
         let signer = self.signer(message)?;
         let Some(observer) = entry(message, "ha_observer") else {
@@ -136,8 +143,9 @@ impl Verifier {
         self.admit(observer, claimed.number)
     }
 
-    /// Authenticates a compact frame, given a check of its MAC under a key. A wrong MAC under the
-    /// shared key means a wrong secret, which Ceilometer's format reports as a bad signature.
+    /// Authenticates a compact frame. `is_valid_for` checks the frame's MAC against a key. A wrong MAC under the shared
+    /// key means that the sender has the wrong secret. That is reported as a bad signature, as it would be in
+    /// Ceilometer's format.
     pub(super) fn check_frame(
         &self,
         observer: &str,
@@ -158,7 +166,8 @@ impl Verifier {
         self.admit(observer, number)
     }
 
-    /// Accepts a valid MAC under the key of this number, unless the host must use its own key.
+    /// Accepts a host whose MAC was verified with the key of this number. The shared key is refused if the host must
+    /// use its own key.
     fn admit(&self, observer: &str, number: u32) -> Result<Proof, Refusal> {
         let proof = match number {
             keys::SHARED if self.has_own_key(observer) => return Err(Refusal::SharedProof),
@@ -231,8 +240,8 @@ impl Verifier {
         let Some(identity) = &received.identity else {
             return Ok(());
         };
-        // Allow only printable ASCII, because a database's collation could treat any other name as equal to a protected
-        // meter's.
+        // Allow only printable ASCII in meter names. With other characters, a database's collation could treat the name
+        // as equal to the name of a protected meter.
         let mut name = received.meter.name.bytes();
         if !name.all(|byte| byte.is_ascii_graphic()) {
             return Err(Refusal::BadField("counter_name"));
@@ -257,9 +266,9 @@ impl Verifier {
 
     /// Checks a reading's epoch and timestamp against the collector's clock, before anything is stored.
     ///
-    /// An epoch in the future is rejected, because the agent's later readings would be ordered before it once its clock
-    /// is corrected. A reading whose timestamp is outside the tolerance is marked as future or ancient and does not
-    /// count as current. A reading that is already not live keeps its standing.
+    /// An epoch in the future is rejected. Otherwise, after the agent's clock is corrected, its new readings would sort
+    /// before the readings of that epoch. A reading whose timestamp is outside the tolerance is marked as future or
+    /// ancient and does not update the current state. A reading whose standing is not live is left unchanged.
     pub fn judge(&self, received: &mut Received, now: UtcTime) -> Result<(), Refusal> {
         let Some(tolerance) = self.policy.clock_tolerance else {
             return Ok(());
@@ -320,15 +329,16 @@ fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
     }
 }
 
-/// The hosts that have authenticated with their own key and must therefore keep using one. Names are compared
-/// case-insensitively, like the least strict database collation.
+/// The hosts that have authenticated with their own key and must therefore keep using a host key. Names are compared
+/// case-insensitively, because some database collations also ignore case.
 #[derive(Debug, Clone, Default)]
 pub struct KeyOwners(Arc<Mutex<Owners>>);
 
 #[derive(Debug, Default)]
 struct Owners {
     hosts: HashSet<String>,
-    /// Whether the set includes the hosts that authenticated before this process started or with another collector.
+    /// Whether the key owners recorded in the database have been added. These include hosts that authenticated before
+    /// this process started, and hosts that authenticated with another collector.
     are_loaded: bool,
 }
 
@@ -430,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_legacy_host_needs_its_key_and_is_accepted_until_it_authenticates() {
+    fn legacy_host_must_use_its_key_and_is_refused_after_it_has_sent_a_current_mac() {
         let (hosts, listed) = (LegacyHosts::default(), ["a".to_owned()]);
         hosts.load(&listed);
         let verifier = verifier(&format!("key a 1 {}", hex(1))).accepting_legacy(None, &hosts);

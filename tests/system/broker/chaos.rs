@@ -115,7 +115,8 @@ impl Deployment {
         self.accepted().values().map(BTreeSet::len).sum()
     }
 
-    /// Waits until `more` further readings have been accepted, which randomizes the moment of the next kill.
+    /// Waits until `more` additional readings have been accepted. The test uses this to randomize the moment of the
+    /// next kill.
     fn wait_for_accepted(&self, more: usize) {
         let enough = self.count_accepted() + more;
         wait_until("readings to be accepted", || match self.count_accepted() {
@@ -130,7 +131,7 @@ impl Deployment {
         lines.join("\n")
     }
 
-    /// How often each reading is stored in history, by epoch and sequence number.
+    /// Returns the number of history rows for each reading, keyed by epoch and sequence number.
     fn stored(&self) -> BTreeMap<(u64, u64), u64> {
         let rows = self.database.sql(
             "SELECT m.value, CAST(s.volume AS UNSIGNED), count(*) FROM sample s \

@@ -1,4 +1,4 @@
-//! Sharing a broker with Ceilometer and with older releases, and RabbitMQ 4's defaults.
+//! Tests sharing a broker with Ceilometer and with older releases, and running with RabbitMQ 4's defaults.
 
 use std::io;
 use std::sync::Arc;
@@ -48,7 +48,7 @@ fn wait_until_consuming(site: &Site, collector: &Process) {
     });
 }
 
-/// Only readings from the live queue become current state.
+/// Whether the host has a current state, which proves that its readings arrived through the live queue.
 fn has_state(site: &Site, host: &str) -> bool {
     site.number(&format!(
         "SELECT count(*) FROM ha_present WHERE host = '{host}'"
@@ -73,7 +73,7 @@ fn reset(server: &Server) {
 }
 
 #[test]
-fn ceilometer_publishes_with_any_queue_type_after_we_declared_first() {
+fn ceilometer_can_publish_with_any_queue_type_if_the_collector_declared_first() {
     // oslo.messaging cannot parse a password that contains a slash.
     let server = Server::start_with(&[("default_pass", "plain")]);
     let url = format!("rabbit://{USER}:plain@127.0.0.1:{}/{VHOST}", server.port());
@@ -90,7 +90,7 @@ fn ceilometer_publishes_with_any_queue_type_after_we_declared_first() {
             "",
         );
         assert_eq!(sent, Ok(true.into()), "{our_options} {ceilometer_query}");
-        // This agent finds Ceilometer's exchange, which the collector didn't.
+        // Ceilometer's exchange now exists, so this agent uses it. It did not exist when the collector started.
         publish_one(&url, our_options).end();
         wait_for("the current state", || has_state(&site, "n").then_some(()));
         assert!(collector.terminate().success());
@@ -117,14 +117,14 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
     });
     assert!(collector.terminate().success());
 
-    // Like an older collector's, this queue is bound only to the shared exchange.
+    // Bind the queue only to the shared exchange, as an older collector does.
     server.delete_queue(QUEUE);
     client.declare(durable());
     early.push(1);
     early.wait("a confirmation", |events| events.confirmed == 2);
     assert_eq!(server.queue_length(QUEUE), Some(1));
 
-    // A user who may not declare the fallback keeps working.
+    // Publishing still works for a user who has no permission to declare the fallback exchange.
     early.end();
     reset(&server);
     server.eval(&format!(
@@ -137,7 +137,8 @@ fn the_fallback_exchange_interoperates_with_a_shared_exchange_created_later() {
     }
 }
 
-/// A listener for Nova's notifications whose first attempts to store fail. Dropping it aborts its connection.
+/// A listener for Nova's notifications. Its first attempts to store a notification fail. Dropping the listener aborts
+/// its connection.
 struct Listener {
     attempts: Arc<AtomicUsize>,
     _runtime: Runtime,
@@ -198,7 +199,7 @@ fn notify(server: &Server) {
 }
 
 #[test]
-fn a_database_outage_does_not_use_up_the_delivery_limit() {
+fn database_outage_does_not_exhaust_the_queues_delivery_limit() {
     let server = Server::start();
     server.eval(&format!(
         r#"ok = rabbit_policy:set(<<"{VHOST}">>, <<"limit">>, <<"{NOTIFICATIONS}">>,
@@ -267,7 +268,7 @@ mod long {
         path
     }
 
-    /// Finds a program of one version.
+    /// A function that returns the path of a program, by name, in one particular version.
     type Version = fn(&str) -> PathBuf;
 
     fn start_collector(site: &Site, version: Version, lines: &str) -> Process {
@@ -304,7 +305,8 @@ mod long {
             let lines = broker_lines(&server.url(), options);
             let with_nova = format!("notification_topics = notifications\n{lines}");
             let mut pairs = pairs;
-            // The notification queue is kept for the second collector, so alternate which one declares it.
+            // The second collector reuses the notification queue that the first collector declared. Alternate which
+            // version goes first.
             pairs.rotate_left(is_agent_first.into());
             for (agent_version, collector_version) in pairs {
                 let site = Site::new();

@@ -128,7 +128,7 @@ fn connect_fails_over_from_dead_and_hung_nodes() {
         let link = members.connect().await.unwrap();
         assert_eq!(link.member(), format!("127.0.0.1:{}", server.port()));
 
-        // The working node is tried first next time, so make it hang.
+        // The next attempt will use the working node again, so make that node hang.
         server.signal(Signal::SIGSTOP);
         let begun = clock::now();
         let (_, message) = refusal(&members).await;

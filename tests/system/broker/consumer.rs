@@ -76,8 +76,8 @@ fn bodies(observer: &str, count: u64, size: usize) -> Vec<Vec<u8>> {
     readings.chunks(size).map(body).collect()
 }
 
-/// The recorded bodies of old Ceilometer versions, and the names of those that contain a message that the collector
-/// refuses.
+/// Returns the message bodies recorded from old Ceilometer versions. Also returns the names of the bodies that contain
+/// a message that the collector refuses.
 fn goldens() -> (Vec<Vec<u8>>, BTreeSet<String>) {
     let (mut all, mut bad) = (Vec::new(), BTreeSet::new());
     for line in include_str!("../../fixtures/amqp.jsonl").lines() {
@@ -127,7 +127,7 @@ fn recorded_ceilometer_messages_are_stored_or_quarantined() {
     wait_until_acknowledged(&server);
     site.wait_for_samples("ours", 40);
     wait_until_acks_counted(&site);
-    // The state is reached whether the history copy or the live copy arrives first.
+    // The current state must reach the last reading, whether its history copy or its live copy arrives first.
     let state = "SELECT coalesce(max(seq), 0) FROM ha_observer WHERE observer = 'ours'";
     wait_for("the state", || (site.number(state) == 40).then_some(()));
 }

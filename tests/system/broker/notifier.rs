@@ -1,5 +1,5 @@
-//! `notifier://` publishers against a real RabbitMQ: the wire format, the order of readings, and their delivery when
-//! the broker is unavailable, hangs, rejects messages or has lost its queue.
+//! Tests `notifier://` publishers against a real RabbitMQ: the wire format, the order of readings, and delivery during
+//! broker failures. The broker may be unavailable, hang, reject messages or lose its queue.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -159,7 +159,8 @@ fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The frames recorded from current Ceilometer by method, adapted to our topic, and its message body.
+/// Returns the AMQP frames recorded from current Ceilometer, keyed by method and adapted to our topic. Also returns the
+/// recorded message body.
 fn golden_frames() -> (BTreeMap<String, String>, Json) {
     let (mut frames, mut body) = (BTreeMap::new(), Json::Null);
     for line in include_str!("../../fixtures/amqp-frames-current.jsonl").lines() {
@@ -252,7 +253,7 @@ fn declarations_properties_and_envelope_match_ceilometer() {
 // --- delivery during broker failures
 
 #[test]
-fn fresh_readings_precede_the_ordered_backlog_after_a_late_connect() {
+fn fresh_readings_precede_the_backlog_when_the_broker_starts_late() {
     let mut server = Server::start();
     server.stop();
     let mut publishing = Publishing::start(&server.url(), "", DeliveryPolicy::Queue(1024));
@@ -429,7 +430,7 @@ fn deleted_queue_is_redeclared_without_losing_later_readings() {
 }
 
 #[test]
-fn rejections_by_a_full_existing_queue_follow_the_policy() {
+fn readings_rejected_by_a_full_queue_are_retried_or_dropped_by_policy() {
     let server = Server::start();
     let full = [
         ("x-max-length", AMQPValue::LongLongInt(2)),
@@ -516,7 +517,7 @@ fn drop_retry_and_queue_policies_apply_during_a_broker_outage() {
 }
 
 #[test]
-fn shutdown_drains_the_queue_within_the_drain_limit() {
+fn shutdown_sends_queued_readings_and_ends_within_the_drain_limit() {
     let mut server = Server::start();
     let mut publishing = Publishing::start(&server.url(), DURABLE, DeliveryPolicy::Queue(1024));
     publishing.push(1);
@@ -583,7 +584,7 @@ fn heartbeats(site: &Site) -> u64 {
 }
 
 #[test]
-fn hung_broker_is_logged_and_delays_no_polls_udp_or_shutdown() {
+fn hung_broker_is_logged_and_does_not_delay_polling_udp_or_shutdown() {
     let (site, server) = (Site::new(), Server::start());
     let _collector = site.collector();
     let config = agent_files(&site, &server, &[&site.url(), "notifier://?policy=queue"]);
@@ -670,7 +671,7 @@ fn reload_adds_changes_and_removes_a_notifier_publisher() {
         .collect();
     let all: BTreeSet<u64> = sequence.iter().copied().collect();
     assert_eq!(all.len(), sequence.len(), "nothing twice");
-    // The two pollsters switch publishers at different moments, so ignore the first and last few numbers.
+    // The two pollsters switch publishers at different moments, so ignore the first and last few sequence numbers.
     let (first, last) = (all.first().unwrap() + 4, all.last().unwrap() - 4);
     let missing: Vec<u64> = (first..=last).filter(|seq| !all.contains(seq)).collect();
     assert!(missing.is_empty(), "{missing:?} are missing in {all:?}");

@@ -1,4 +1,4 @@
-//! Sequences of Nova notifications, from Nova's own virtual host to `compute-ha events`.
+//! Publishes sequences of Nova notifications on Nova's own virtual host, and checks the output of `compute-ha events`.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use crate::support::site::Site;
 use crate::support::{program, run, wait_for_value};
 
 #[test]
-fn events_describe_reverts_retries_and_service_changes() {
+fn events_describe_reverted_migrations_failed_attempts_and_service_changes() {
     let instance = |event: &str, name: &str, publisher: &str, host: Option<&str>| {
         let payload = json!({"uuid": name, "display_name": name, "host": host});
         json!({"event_type": event, "publisher_id": format!("nova-compute:{publisher}"), "payload": payload})

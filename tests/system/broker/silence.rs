@@ -1,4 +1,5 @@
-//! A failing broker or consumer makes no host silent, although the collectors' own heartbeats go over UDP.
+//! A failing broker or consumer must not cause any host to be reported as silent. Collector heartbeats cannot reveal
+//! these failures, because they are sent over UDP.
 
 use std::fs;
 use std::process::Command;
@@ -29,8 +30,8 @@ fn agent(site: &Site, server: &Server, host: &str) -> Process {
     Process::start(command.arg("--config-file").arg(config), &log)
 }
 
-/// Waits for the heartbeat verdicts of hosts `a` and `b`, for at least `seconds`. No host may be
-/// silent meanwhile unless that is expected.
+/// Waits until hosts `a` and `b` have the expected heartbeat verdicts and at least `seconds` have passed. Fails if a
+/// host is reported as silent in the meantime, unless that is its expected verdict.
 #[track_caller]
 fn wait_for(site: &Site, expected: [&str; 2], seconds: u64) {
     let until = clock::now() + Duration::from_secs(seconds);
@@ -48,7 +49,7 @@ fn wait_for(site: &Site, expected: [&str; 2], seconds: u64) {
 }
 
 #[test]
-fn a_hung_broker_or_consumer_makes_no_host_silent() {
+fn no_host_is_reported_silent_when_the_broker_or_a_consumer_hangs() {
     let (server, site, other) = (Server::start(), Site::new(), Site::new());
     let lines = format!(
         "[database]\nconnection = sqlite:///{}\n[DEFAULT]\ntransport_url = {}\n",
@@ -68,7 +69,7 @@ fn a_hung_broker_or_consumer_makes_no_host_silent() {
     wait_for(&site, ["up"; 2], 4);
 
     for collector in &collectors {
-        // Hold the database lock, so that the collector is not stopped while holding it.
+        // Take the database lock first, so that the collector cannot be holding the lock when it is stopped.
         let lock = Lock::hold(&site.database());
         collector.signal(Signal::SIGSTOP);
         lock.release();

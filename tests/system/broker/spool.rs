@@ -184,7 +184,7 @@ fn spooled_readings_survive_kills_and_arrive_once_in_order() {
         assert!(more as u64 >= written, "{written} written, {more} there");
     }
     assert!(accepted.is_sorted(), "{accepted:?}");
-    // There are no gaps within an epoch: only the readings of its last seconds may be missing.
+    // There are no gaps within an epoch. Only the readings from the last seconds before a kill may be missing.
     for two in accepted.windows(2).filter(|two| two[0].0 == two[1].0) {
         assert_eq!(two[0].1 + 1, two[1].1);
     }
@@ -235,7 +235,7 @@ fn shutdown_spools_pending_readings_without_waiting_for_the_broker() {
 }
 
 #[test]
-fn frozen_or_full_disk_delays_no_live_readings_and_recovers() {
+fn frozen_or_full_disk_does_not_delay_live_readings_and_the_spool_recovers() {
     let (site, mut server) = (Site::new(), Server::start());
     let mut disk = Disk::of(16 << 20, &site.path("agent"));
     let _collector = site.collector();
@@ -256,7 +256,8 @@ fn frozen_or_full_disk_delays_no_live_readings_and_recovers() {
     wait_for_udp(&site);
     let (code, _) = site.get(Daemon::Agent, "/healthz").unwrap();
     assert_eq!(code, 200, "a spool failure must not fail liveness");
-    // The broker is back while the disk is still frozen: live readings flow, followed by the backlog in memory.
+    // The broker returns while the disk is still frozen. Live readings are delivered first, and then the backlog that
+    // was kept in memory.
     server.start_again();
     wait_for_live(&server);
     disk.thaw();

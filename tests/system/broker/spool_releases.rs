@@ -13,7 +13,8 @@ use crate::support::rabbitmq::Server;
 use crate::support::site::Site;
 use crate::support::{program, run, wait_until};
 
-/// Starts an agent on a copy of the spool, with its clock at `time`: it would discard readings that are a day old.
+/// Starts an agent on a copy of the spool. The agent's clock is set to `time`, because it would otherwise discard the
+/// readings as more than a day old.
 fn start_agent(site: &Site, server: &Server, spool: &Path, time: &str) -> Process {
     let config = site.agent_config();
     let pipeline = site.path("pipeline_ha.yaml");
@@ -53,7 +54,7 @@ fn payload(body: &[u8]) -> Vec<Json> {
 }
 
 #[test]
-fn the_spool_of_each_release_is_delivered_whole() {
+fn spools_written_by_earlier_releases_are_delivered_completely() {
     let server = Server::start();
     let client = Client::of(&server);
     for release in ["f54a2a6", "3bc7489"] {

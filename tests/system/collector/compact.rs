@@ -50,7 +50,7 @@ fn an_agent_sends_its_polls_in_one_frame() {
 }
 
 #[test]
-fn an_unchanged_host_stays_current_across_a_collector_restart_until_it_is_silent() {
+fn unchanged_host_stays_current_after_collector_restart_and_silence_is_detected() {
     let site = Site::new();
     let collector = site.collector();
     let agent = agent(&site, &site.url());
@@ -93,7 +93,8 @@ fn repeated_frames_are_refused_once_the_secret_has_changed() {
     wait_for("the reason", || (site.number(doubted) == 1).then_some(()));
 }
 
-/// Simulates a small fleet with each kind of fault, and returns the command that verifies it.
+/// Simulates a small fleet with each kind of fault. Returns the collector and a function that builds the command to
+/// verify the stored data.
 fn simulate(site: &Site, lines: &str) -> (Process, impl Fn() -> Command + use<>) {
     let (config, manifest) = (site.collector_config(lines), site.path("sent.json"));
     let command = move |name: &str, arguments: &str| {

@@ -80,8 +80,8 @@ fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
         assert!(text.contains(expected), "{table}");
     }
 
-    // Stop the twin and restart the first agent, so that its epoch is the newest. The conflict expires a minute after
-    // it was last observed.
+    // Stop the second agent and restart the first agent, so that the first agent's epoch is the newest. The conflict
+    // expires a minute after it was last observed.
     drop(twin);
     drop(first);
     let _first = site.agent();
@@ -98,8 +98,8 @@ fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
     });
     assert_eq!(host["conflict"], Json::Null);
 
-    // A single reading from an epoch whose clock is ahead raises a conflict, instead of silently masking the real
-    // agent.
+    // A single reading with an epoch and timestamp in the future must raise a conflict. It must not silently hide the
+    // real agent's readings.
     let mut ahead = reading(HOST, 1);
     ahead.identity.epoch = host["heartbeat"]["epoch"].as_u64().unwrap() + 100_000;
     ahead.sample.timestamp = later(ahead.sample.timestamp, 100.0);
@@ -111,7 +111,8 @@ fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
 }
 
 fn later(at: UtcTime, seconds: f64) -> UtcTime {
-    #[allow(clippy::cast_possible_truncation)] // test durations are small
+    #[allow(clippy::cast_possible_truncation)]
+    // The cast cannot truncate, because test durations are small.
     let micros = (seconds * 1e6) as i64;
     UtcTime::from_unix_micros(at.unix_micros() + micros)
 }
@@ -196,7 +197,7 @@ fn kill_agent_during_stall(
         site.number(stored) > 3,
         "the agent's last readings were stored late"
     );
-    // The collector must receive for a while again before it may report the host as silent.
+    // After the stall, the collector must be able to receive for a while before it may report the host as silent.
     wait_until("a silent host", || {
         is_unknown();
         let row = read(&site, HOST);
@@ -226,12 +227,13 @@ fn agent_killed_while_the_database_is_locked_is_not_shown_as_up() {
 }
 
 #[test]
-fn delayed_readings_are_aged_by_their_transit_time() {
+fn age_of_a_delayed_reading_includes_its_transit_time() {
     let site = Site::new();
     let _collector = site.collector();
     let last = report_until_verdict(&site, "node-1", 1, 1, || {});
     let Identity { seq, .. } = last.identity;
-    // Before that, a missing reading could be the collector's fault.
+    // Wait until the collector has been receiving for 5 s after the last reading. Until then, a missing reading could
+    // be the collector's fault.
     let until = later(last.sample.timestamp, 5.0).unix_micros();
     let listened = format!("SELECT count(*) FROM ha_collector WHERE listened_until > {until}");
     wait_for("the collector to have been receiving for 5 s", || {
@@ -279,7 +281,7 @@ fn declared_interval_is_capped_at_one_minute() {
 }
 
 #[test]
-fn database_clock_step_back_keeps_dead_hosts_unknown_and_live_ones_up() {
+fn setting_the_database_clock_back_keeps_dead_hosts_unknown_and_live_hosts_up() {
     let site = Site::new();
     let _collector = site.collector();
     let _agent = site.agent();
@@ -440,7 +442,7 @@ fn quarantined(site: &Site) -> Vec<Json> {
 }
 
 #[test]
-fn quarantine_commands_list_show_purge_and_escape_control_characters() {
+fn quarantine_list_show_and_purge_work_and_escape_control_characters() {
     let site = Site::new();
     let _collector = site.collector();
     let (code, out, _) = outcome(&compute_ha(&site, &["quarantine", "list"]));

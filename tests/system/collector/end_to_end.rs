@@ -27,7 +27,7 @@ mod intake {
     const UNSTORABLE: &[&str] = &["md_ints", "md_list_long"];
 
     #[test]
-    fn every_golden_datagram_of_our_secret_is_stored_once() {
+    fn each_recorded_datagram_signed_with_the_configured_secret_is_stored_once() {
         let site = Site::new();
         let _collector = site.collector();
         let goldens = goldens();
@@ -103,7 +103,8 @@ mod intake {
         (0..length).map(|_| next()).collect()
     }
 
-    /// Datagrams that must not reach any table, with their expected verdicts. Those that name a host use `evil`.
+    /// Datagrams that must not reach any table, with their expected verdicts. Any host name in these datagrams is
+    /// `evil`.
     fn refused() -> Vec<(&'static str, Vec<u8>)> {
         let evil = reading("evil", 1);
         let authentic = signed(&evil);
@@ -292,7 +293,7 @@ mod intake {
     }
 
     #[test]
-    fn a_reading_is_stored_without_waiting_for_further_input() {
+    fn reading_is_stored_without_waiting_for_more_input() {
         let site = Site::new();
         let _collector = site.collector();
         for seq in 1..=3 {
@@ -369,8 +370,8 @@ mod intake {
     #[test]
     fn fuzzed_datagrams_are_refused_with_bounded_memory() {
         const DATAGRAMS: u64 = 4000;
-        /// Memory per datagram is bounded by its size, and few messages here are authentic and get queued, so the
-        /// collector should grow only slightly.
+        /// Maximum growth of the collector's memory. It should grow only slightly: the memory needed for a datagram is
+        /// bounded by the datagram's size, and only the few authentic messages are queued.
         const GROWTH_MAX_KB: u64 = 8 * 1024;
         let site = Site::new();
         let collector = site.collector();
@@ -421,7 +422,7 @@ mod intake {
     }
 
     #[test]
-    fn flood_is_stored_exactly_once_and_fully_counted() {
+    fn flood_is_stored_exactly_once_and_every_datagram_is_counted() {
         const OBSERVERS: u64 = 100;
         const EACH: u64 = 100;
         let site = Site::new();
@@ -576,7 +577,7 @@ mod lifecycle {
         }
         site.wait_for_samples("flood", READINGS);
         wait_for_value("duplicates", &stored, || site.readings("duplicate"));
-        // The agent keeps running in the same epoch; only its datagrams were refused for a while.
+        // The agent kept running in the same epoch. Only its datagrams were lost while the collector was down.
         let beat = |host: &serde_json::Value| host["heartbeat"]["seq"].as_u64();
         let before = site.host(HOST).as_ref().and_then(beat);
         site.wait_for_host(HOST, "a further heartbeat", |host| {
@@ -658,7 +659,7 @@ mod lifecycle {
     }
 
     #[test]
-    fn an_agent_without_a_collector_keeps_trying() {
+    fn agent_keeps_sending_until_a_collector_is_available() {
         let site = Site::new();
         let agent = site.agent();
         wait_for_rounds(&site, 4);
@@ -762,7 +763,8 @@ mod standalone {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
     }
 
-    /// Overrides that let the shipped configuration run beside other tests: a private directory and ports.
+    /// Environment overrides that give the shipped configuration a private directory and ports, so that it can run
+    /// concurrently with other tests.
     fn environment(site: &Site) -> Vec<(&'static str, String)> {
         let mut environment = site.environment();
         let state = site.path("collector").display().to_string();
@@ -790,7 +792,7 @@ mod standalone {
     }
 
     #[test]
-    fn the_shipped_files_show_both_gateways_answering() {
+    fn shipped_configuration_shows_both_gateways_as_reachable() {
         let site = Site::new();
         let standalone = Process::start(&mut command(&site), &site.path("standalone.out"));
         wait_until("a table", || {
@@ -968,7 +970,7 @@ mod command_line {
     }
 
     #[test]
-    fn missing_configuration_file_exits_with_2_and_is_named() {
+    fn missing_configuration_file_exits_with_2_and_the_error_names_the_file() {
         for (name, args) in calls() {
             let output = call(name, &args, "/nowhere/ceilometer_ha.conf".as_ref());
             assert_eq!(output.status.code(), Some(2), "{name} {args:?}");
@@ -1004,7 +1006,7 @@ mod command_line {
                 assert!(text.contains(&expected), "{expected} is not in {text}");
             }
         }
-        // Every program also fails on the options that it uses itself.
+        // Every program also fails if an option that it uses is invalid.
         for (name, args) in calls() {
             let output = call(name, &args, &config);
             assert_eq!(output.status.code(), Some(2), "{name} {args:?}");

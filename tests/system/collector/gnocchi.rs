@@ -14,7 +14,7 @@ fn samples_in(gnocchi: &Gnocchi) -> f64 {
     hours.map(|hour| hour["value"].as_f64().unwrap()).sum()
 }
 
-/// Without a `url`, the collector looks in Keystone's catalog.
+/// Starts a collector that exports to Gnocchi. If `url` is empty, the collector looks up Gnocchi in Keystone's catalog.
 fn collector(site: &Site, gnocchi: &Gnocchi, url: &str) -> Process {
     let [user, password] = USER;
     site.collector_with(&format!(
@@ -86,7 +86,8 @@ mod long {
         run_script("shared_gnocchi.py", &arguments, "").unwrap()
     }
 
-    /// Sends each meter that Ceilometer also has before Ceilometer does, and compares with its definitions.
+    /// The collector sends each shared meter before Ceilometer does. The resulting resource types and archive policies
+    /// must match Ceilometer's definitions.
     #[test]
     fn shared_meters_are_created_as_ceilometer_defines_them() {
         const UUID: &str = "b0000000-0000-4000-8000-000000000001";

@@ -133,7 +133,7 @@ fn reload_applies_a_new_retention_period() {
 }
 
 #[test]
-fn long_retention_pass_delays_neither_storing_nor_shutdown() {
+fn long_retention_pass_delays_neither_database_writes_nor_shutdown() {
     let site = Site::new();
     store(&site, &[]);
     add_old(&site, 200_000);

@@ -105,7 +105,7 @@ fn host_keys_can_be_issued_rotated_and_retired() {
     });
     wait_for("the use of key 1", || has_used(&site, 1).then_some(()));
 
-    // Another host with only the shared secret can't report for this one.
+    // A sender that has only the shared secret can't report on behalf of this host.
     let mut spoofed = reading(HOST, 1_000_000);
     spoofed.identity.epoch = clock::utc().unix_millis();
     spoofed.sample.volume = Volume::Int(0);
@@ -162,8 +162,8 @@ fn host_keys_can_be_issued_rotated_and_retired() {
     }
 }
 
-/// An attacker without the secret names a VM so that its signed sample can be rearranged into a reading of a node. Only
-/// the node's own agent may report its storage as lost.
+/// An attacker who lacks the secret chooses a VM's name so that the VM's signed sample can be rearranged into a node's
+/// reading. The forged reading must be refused, because only the node's own agent may report its storage as lost.
 #[test]
 fn rearranged_signed_sample_cannot_forge_a_hosts_reading() {
     const LOST: &str = "SELECT count(*) FROM sample JOIN resource ON resource.internal_id = sample.resource_id \

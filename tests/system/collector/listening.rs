@@ -1,5 +1,6 @@
-//! A collector that receives nothing must not make the fleet look dead. These end-to-end tests on loopback check that
-//! collector failures never make a host silent, and that a really silent host is reported.
+//! A collector that receives nothing must not make the fleet look dead. These end-to-end tests on loopback check that a
+//! collector failure never causes a host to be reported as silent. They also check that a host that really stops
+//! reporting is detected.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,14 +33,15 @@ impl Fleet {
         }
     }
 
-    /// Sends readings from `hosts` to collector `to`. Returns each host's verdict as a decider reads it, or the reason
-    /// that it is unknown.
+    /// Sends readings from `hosts` to collector `to`. Returns each host's verdict as a decider reads it. For an unknown
+    /// verdict, returns the reason instead.
     fn beat(&mut self, hosts: &[&str], to: usize) -> BTreeMap<String, String> {
         self.beats += 1;
         for host in hosts {
             for (offset, meter) in (1..).zip([meters::HEARTBEAT, meters::STORAGE_CONNECTIVITY]) {
                 let reading = self.reading(host, 2 * self.beats + offset, meter);
-                // The host `cut` uses the common path only for its first readings.
+                // The host `cut` sends only its first readings on the same path as the other hosts, and then switches
+                // to another path.
                 let path = match *host {
                     "cut" if self.beats > 1 => "udp://storage",
                     _ => "udp://test",
@@ -86,7 +88,8 @@ impl Fleet {
                     "{host} is alive: {seen:?}"
                 );
             }
-            // A host shown as `collector_deaf` could turn silent a little later, so the state must persist.
+            // A host shown as `collector_deaf` could become silent a little later, so require this state to persist for
+            // a while.
             let stable_for = match expected.values().any(|seen| seen == "collector_deaf") {
                 true => STABLE_FOR,
                 false => Duration::ZERO,
@@ -103,9 +106,9 @@ const STABLE_FOR: Duration = Duration::from_secs(4);
 
 const UP: [(&str, &str); 3] = [("a", "up"), ("b", "up"), ("c", "up")];
 
-/// With only two hosts, the collector heartbeat alone reveals the failure.
+/// With only two hosts, only the missing collector heartbeat can reveal that the collector has failed.
 #[test]
-fn paused_or_blocked_collector_makes_no_host_silent() {
+fn no_host_is_reported_silent_while_the_collector_is_paused_or_blocked() {
     let site = Site::new();
     let collector = site.collector();
     let mut fleet = Fleet::new(site);
@@ -139,7 +142,8 @@ fn simultaneous_silence_of_all_hosts_is_reported_as_collector_deaf() {
     let test = "send-sample@controller";
     let mut expected = unknown.to_vec();
     expected.push((test, "up"));
-    // The first test sample ends the gap, after which all hosts get a few seconds to report, so check twice.
+    // The first test sample ends the period without readings, and all hosts then get a few seconds to report. Check
+    // twice, so that the second check runs after that grace period.
     for _ in 0..2 {
         fleet.wait((&[test], 0), &expected, &[]);
     }
@@ -152,7 +156,7 @@ fn simultaneous_silence_of_all_hosts_is_reported_as_collector_deaf() {
     });
 }
 
-/// Starts two collectors on one database. The second has this host name.
+/// Starts two collectors on one database. `name` is the host name of the second collector.
 fn two_collectors(name: &str) -> (Fleet, Process, Process) {
     let (first, second) = (Site::new(), Site::new());
     let one = first.collector();
@@ -183,7 +187,7 @@ fn surviving_collector_detects_silent_hosts_after_address_failover() {
 
 /// The surviving collector has never received readings on the path that one of the hosts uses.
 #[test]
-fn host_that_reached_only_the_dead_collector_is_not_silent() {
+fn host_whose_only_path_led_to_the_dead_collector_is_not_reported_silent() {
     let (mut fleet, gone, _second) = two_collectors("second");
     let up = [("a", "up"), ("cut", "up")];
     fleet.wait((&["a", "cut"], 0), &up, &[]);
@@ -205,9 +209,9 @@ fn host_that_reached_only_the_dead_collector_is_not_silent() {
     });
 }
 
-/// This happens behind a load balancer, or with a DNS name that has several addresses.
+/// Several collectors share one URL if they are behind a load balancer, or if a DNS name has several addresses.
 #[test]
-fn hosts_of_a_dead_collector_behind_the_same_url_are_not_silent() {
+fn hosts_are_not_silent_if_one_of_two_collectors_with_the_same_url_dies() {
     let (mut fleet, gone, _second) = two_collectors("second");
     let began = clock::now();
     wait_until("both collectors to receive for a while", || {
@@ -221,9 +225,9 @@ fn hosts_of_a_dead_collector_behind_the_same_url_are_not_silent() {
     fleet.wait((&["c"], 1), &[a, b, ("c", "up"), ("d", "silent")], &["d"]);
 }
 
-/// This happens when a configuration file is copied.
+/// Two collectors get the same name if a configuration file is copied.
 #[test]
-fn hosts_of_a_dead_collector_with_a_duplicate_name_are_not_silent() {
+fn hosts_are_not_silent_if_one_of_two_collectors_with_the_same_name_dies() {
     let (mut fleet, gone, double) = two_collectors("controller");
     wait_until("the duplicate name to be logged", || {
         fleet.beat(&["a", "b"], 0);
@@ -242,7 +246,7 @@ fn hosts_of_a_dead_collector_with_a_duplicate_name_are_not_silent() {
 }
 
 #[test]
-fn wrong_collector_clock_is_reported_and_makes_no_host_silent() {
+fn wrong_collector_clock_is_reported_and_no_host_is_reported_silent() {
     let site = Site::new();
     let _collector = site.collector();
     let mut fleet = Fleet::new(site);
@@ -286,7 +290,8 @@ fn store(site: &Site, host: &str, numbers: std::ops::RangeInclusive<u64>) {
 
 fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
     let sql = format!("SELECT count(*) AS n FROM sample WHERE message_id = '{host}-{seq}'");
-    // Between the file's replacement and the next batch, a reader finds the old write-ahead log beside the new file.
+    // Retry, because a query can fail between the file's replacement and the collector's next batch. During that time,
+    // the old write-ahead log is still next to the new file.
     let answer = wait_until("an answer", || {
         let rows = query(&site.database(), &sql);
         rows.first().cloned().ok_or("none".to_owned())
@@ -296,7 +301,7 @@ fn is_stored(site: &Site, host: &str, seq: u64) -> bool {
 
 /// After a backup is restored, readings stored since the backup are gone, and new readings go into the restored file.
 #[test]
-fn a_database_that_is_replaced_is_written_into_from_then_on() {
+fn collector_writes_to_the_new_database_after_a_replacement() {
     let site = Site::new();
     let _collector = site.collector();
     let (file, backup) = (site.database(), site.path("collector/backup"));

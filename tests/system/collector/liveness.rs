@@ -1,4 +1,5 @@
-//! Refused hosts, clones, similar names, announced shutdowns and maintenance, on loopback.
+//! Tests host liveness on loopback: hosts whose messages are refused, cloned hosts, similar host names, announced
+//! shutdowns and maintenance.
 
 use std::fs;
 use std::process::Command;
@@ -124,7 +125,7 @@ fn a_host_whose_messages_are_refused_is_not_silent() {
 }
 
 #[test]
-fn a_changed_secret_is_urgent_and_names_the_refusals() {
+fn secret_mismatch_is_an_urgent_problem_that_reports_bad_signatures() {
     let mut fleet = Fleet::start(&["a", "b", "controller"]);
     fleet.reporting[0].1 = "another secret";
     fleet.reporting[1].1 = "another secret";
@@ -134,7 +135,7 @@ fn a_changed_secret_is_urgent_and_names_the_refusals() {
 }
 
 #[test]
-fn silence_after_a_restore_counts_from_the_restore() {
+fn after_a_database_restore_silence_is_measured_from_the_restore_time() {
     let mut fleet = Fleet::start(&["a", "b", "c"]);
     let (file, backup) = (fleet.site.database(), fleet.site.path("collector/backup"));
     run(sqlite3(&file).arg(format!(".backup {}", backup.display())));
@@ -142,11 +143,11 @@ fn silence_after_a_restore_counts_from_the_restore() {
     fleet.wait_for_problem("host_silent a");
     let restored_at = clock::utc();
     fs::rename(&backup, &file).unwrap();
-    // Until the collector notices, readers still find the old write-ahead log.
+    // Until the collector notices the restore, readers still find the old write-ahead log.
     let old_log = format!("{}-wal.replaced", file.display());
     wait_for("the old log to be renamed", || fs::metadata(&old_log).ok());
     let silent = fleet.wait_for_problem("host_silent a");
-    // The collector's heartbeat that follows the restore may have been sent just before it.
+    // Allow 2 s, because the first heartbeat stored after the restore may have been sent just before the restore.
     assert!(
         since(&silent) > restored_at.before(2.0),
         "{restored_at} {silent:#}"
@@ -154,7 +155,7 @@ fn silence_after_a_restore_counts_from_the_restore() {
 }
 
 #[test]
-fn dead_since_is_after_the_hosts_last_ping_reply() {
+fn host_counts_as_dead_only_from_after_its_last_ping_reply() {
     let mut fleet = Fleet::start(&["a", "b"]);
     fleet.kill("a");
     fleet.wait_for_problem("host_dead a");
@@ -163,13 +164,13 @@ fn dead_since_is_after_the_hosts_last_ping_reply() {
     reply.sample.resource_id = "a".to_owned();
     fleet.site.send(&signed(&reply));
     fleet.wait_for_problem("host_silent a");
-    // The second observer reports nothing more.
+    // The second observer sends no more probe results, so the host becomes dead again.
     let dead = fleet.wait_for_problem("host_dead a");
     assert!(since(&dead) > answered_at, "{answered_at} {dead:#}");
 }
 
 #[test]
-fn instance_conflict_dates_from_the_start_on_the_second_host() {
+fn instance_conflict_begins_when_the_instance_starts_on_the_second_host() {
     let mut fleet = Fleet::start(&["a", "b"]);
     let report = |fleet: &mut Fleet, host: &str| {
         let mut reading = fleet.reading(host, meters::INSTANCE_STATE, 1);
@@ -200,7 +201,7 @@ fn instance_conflict_dates_from_the_start_on_the_second_host() {
 }
 
 #[test]
-fn a_clone_without_storage_causes_no_storage_loss() {
+fn storage_loss_reported_by_a_cloned_host_is_not_attributed_to_the_original() {
     let mut fleet = Fleet::start(&["a", "b"]);
     let lose_storage = |fleet: &mut Fleet, host, epoch| {
         for (meter, volume) in [(meters::HEARTBEAT, 1), (meters::STORAGE_CONNECTIVITY, 0)] {
@@ -229,7 +230,7 @@ fn a_clone_without_storage_causes_no_storage_loss() {
 }
 
 #[test]
-fn similar_names_are_reported_and_never_guessed() {
+fn ambiguous_host_names_are_reported_instead_of_being_matched() {
     let mut fleet = Fleet::start(&["a", "A.example", "b.east", "b.west", "c"]);
     fleet.kill("b.east");
     fleet.unreachable = vec!["b"];
@@ -272,7 +273,7 @@ fn nova_events_are_found_by_the_agents_host_name() {
 }
 
 #[test]
-fn only_a_reboot_or_an_empty_power_off_excuses_a_host() {
+fn only_announced_reboot_or_power_off_without_instances_suppresses_host_dead() {
     let announcements = [
         ("stop", 1, 0),
         ("reboot", 2, 3),
@@ -315,7 +316,7 @@ fn only_a_reboot_or_an_empty_power_off_excuses_a_host() {
 }
 
 #[test]
-fn maintenance_mutes_a_host_everywhere_until_it_ends_or_expires() {
+fn maintenance_mutes_a_host_in_all_outputs_until_it_is_ended_or_expires() {
     let mut fleet = Fleet::start(&["a", "b", "c"]);
     let reason = "DIMM <b>'B2'</b>";
     let start = |fleet: &Fleet, until| {
@@ -382,7 +383,7 @@ fn maintenance_mutes_a_host_everywhere_until_it_ends_or_expires() {
         "{metrics}"
     );
 
-    // SQLite's clock counts milliseconds.
+    // Allow a small margin, because SQLite's clock has only millisecond resolution.
     let ended_at = clock::utc().before(0.01);
     assert_eq!(fleet.compute_ha(&["maintenance", "a", "--end"]).0, Some(0));
     let dead = fleet.wait_for_problem("host_dead a");
@@ -396,7 +397,7 @@ fn maintenance_mutes_a_host_everywhere_until_it_ends_or_expires() {
 }
 
 #[test]
-fn invalid_maintenance_changes_nothing() {
+fn invalid_maintenance_commands_change_nothing() {
     let fleet = Fleet::start(&["node-1"]);
     let long = "x".repeat(256);
     for (arguments, code, message) in [

@@ -34,8 +34,8 @@ fn send(site: &Site, readings: &[Reading]) {
             (site.messages("accepted") == before + sent).then_some(())
         });
     }
-    // A datagram counts as accepted before it is queued or dropped. Datagrams of one sender are handled in order, so once
-    // this invalid one is counted, so are all drops.
+    // A datagram counts as accepted before it is queued or dropped. Datagrams of one sender are handled in order. Once
+    // the invalid datagram sent here has been counted, all earlier drops have been counted too.
     let invalid = site.messages("not_msgpack");
     site.send(&[]);
     wait_for_value("the last datagram", &(invalid + 1), || {
@@ -97,7 +97,7 @@ fn overload_stores_newest_states_first_and_counts_lost_history() {
 }
 
 #[test]
-fn a_state_does_not_wait_for_its_batch() {
+fn current_state_is_updated_without_waiting_for_the_batch_timeout() {
     let site = Site::new();
     let _collector = site.collector_with("batch_timeout = 4");
     site.send(&signed(&reading("patient", 1)));
@@ -169,8 +169,8 @@ fn floods_do_not_make_other_hosts_silent() {
 fn large_messages_stay_within_the_memory_limit() {
     const COUNT: u64 = 8000;
     const BYTES: usize = 60_000;
-    /// Covers two queue budgets of 64 MiB, one 16 MiB batch being stored and another that is ready, their rows, and the
-    /// datagrams in flight.
+    /// Maximum growth of the collector's memory. It allows for two queue budgets of 64 MiB, two batches of 16 MiB (one
+    /// being stored, one ready), their database rows, and the datagrams in flight.
     const GROWTH_MAX_KB: u64 = 280_000;
     let site = Site::new();
     let collector = site.collector();

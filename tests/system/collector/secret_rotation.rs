@@ -20,7 +20,7 @@ fn reload(site: &Site, daemon: Daemon, process: &Process) {
 }
 
 #[test]
-fn no_reading_is_refused_during_a_rotation_and_the_old_secret_is_refused_afterwards() {
+fn rotation_refuses_no_readings_and_the_old_secret_is_refused_afterwards() {
     let site = Site::new();
     let (collector, agent) = (site.collector(), site.agent());
     let secondary_uses = || site.metric(Daemon::Collector, "secondary_secret_messages_total");
@@ -73,7 +73,7 @@ fn no_reading_is_refused_during_a_rotation_and_the_old_secret_is_refused_afterwa
 }
 
 #[test]
-fn listen_accepts_the_secondary_secret() {
+fn listen_command_accepts_the_secondary_secret() {
     let site = Site::new();
     let config = site.collector_config(&format!("secondary_secret = {NEW}"));
     let address = site.url().replace("udp://", "");
@@ -86,7 +86,7 @@ fn listen_accepts_the_secondary_secret() {
 }
 
 #[test]
-fn the_secondary_secret_is_checked_and_never_shown() {
+fn secondary_secret_is_validated_and_never_printed() {
     let site = Site::new();
     for (secret, code, expected) in [
         ("changeme123", 2, "publicly known"),

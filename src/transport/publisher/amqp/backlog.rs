@@ -18,18 +18,19 @@ pub struct Undelivered {
     pub tries: u32,
 }
 
-/// Rounds waiting to be retried, oldest first. No method may block on disk I/O: a disk-backed implementation uses its
-/// own thread, and returns only the rounds that this thread has already read.
+/// Rounds waiting to be retried, oldest first. No method may block on disk I/O. A disk-backed implementation must read
+/// on a separate thread, and return only the rounds that have already been read.
 pub trait Backlog: Send {
-    /// Appends a round. Returns the number of readings dropped, either from the oldest rounds to make room or from this
-    /// one.
+    /// Appends a round. Returns the number of readings dropped. These come from the oldest rounds, to make room, or
+    /// from the new round if it cannot be kept.
     fn put(&mut self, round: Undelivered, now: Instant) -> usize;
 
-    /// Returns up to `most` of the oldest rounds with their increasing numbers, without removing them. It may return
-    /// fewer if the rest are not available immediately; the caller polls again soon.
+    /// Returns up to `most` of the oldest rounds without removing them, each with its round number. Round numbers
+    /// increase. Fewer rounds may be returned if the rest are not available immediately; the caller polls again soon.
     fn peek(&mut self, most: usize, now: Instant) -> Vec<(u64, Undelivered)>;
 
-    /// Removes all rounds up to this number, which have been delivered or appended again.
+    /// Removes all rounds up to and including this round number. The caller has either delivered them or appended them
+    /// to the backlog again.
     fn sent(&mut self, number: u64);
 
     /// Counts another failed connection attempt. Returns the number of readings dropped for reaching the retry limit.

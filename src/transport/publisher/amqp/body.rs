@@ -12,7 +12,8 @@ use crate::transport::wire::{self, Message, Signing};
 
 /// Maximum number of readings in one body. A lost body is resent in full.
 const READINGS_MAX: usize = 128;
-/// Maximum size of a body in bytes. A single reading that exceeds it is refused; ours are far smaller.
+/// Maximum size of a body in bytes. A single reading that exceeds this size is refused, but the agent's readings are
+/// far smaller.
 const BODY_BYTES_MAX: usize = 128 << 10;
 /// The field that messages are grouped by when each meter gets its own notification.
 const METER: &str = "counter_name";
@@ -31,7 +32,8 @@ pub(super) struct BodyEncoder<'a> {
 #[derive(Debug, Clone)]
 pub(super) struct EncodedBatch {
     pub(super) batch: Batch,
-    /// The message bodies that carry the batch. Empty if its one reading is too large for a body.
+    /// The message bodies that carry the batch. Empty if the batch consists of a single reading that is too large for a
+    /// body.
     pub(super) bodies: Vec<Vec<u8>>,
 }
 

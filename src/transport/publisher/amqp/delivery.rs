@@ -158,7 +158,7 @@ fn was_connected(publisher: &str, is_connected: bool) -> Option<bool> {
     states.insert(publisher.to_owned(), is_connected)
 }
 
-/// Logs the range of readings that RabbitMQ or the spool has accepted, and that an agent crash can no longer lose. This
+/// Logs the range of readings that RabbitMQ or the spool has accepted. These readings survive an agent crash. This log
 /// line is the starting point for tracing a missing reading.
 pub(in crate::transport::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
     if let (Some(first), Some(last)) = (readings.first(), readings.last()) {

@@ -2,7 +2,7 @@
 //!
 //! Each publisher runs on its own thread ([`NotifierPublisher::run`]). Each connection gets a new tokio runtime, so an
 //! abandoned connection leaks no tasks. Fresh readings are sent first, to the exchange. Delayed and retried readings
-//! follow, directly to the history queue, so that no collector mistakes them for current state.
+//! are sent afterwards. They go directly to the history queue, so that no collector mistakes them for current state.
 
 pub mod backlog;
 mod body;
@@ -29,14 +29,15 @@ use crate::support::log::Chain;
 use crate::transport::broker::{self, Backoff, Broker, BrokerError, Link};
 use crate::transport::wire::Signing;
 
-/// How long a round may wait and still be sent as current state. A collector that received it later would mistake an
-/// old state for the current one.
+/// How long a round may wait and still be sent as current state. If an older round were sent that way, the collector
+/// would mistake outdated readings for the current state.
 pub const LIVE_LIMIT: Duration = Duration::from_secs(3);
-/// How long a publisher keeps sending queued rounds during shutdown. Its policy decides what happens to the rest.
+/// How long a publisher keeps sending queued rounds during shutdown. The publisher's policy decides what happens to the
+/// rounds that remain unsent.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(4);
 /// Timeout for closing the connection gracefully.
 const CLOSE_LIMIT: Duration = Duration::from_millis(500);
-/// The maximum pause between connection attempts, which bounds how late a recovered broker is noticed.
+/// The maximum pause between connection attempts. It limits how long it takes to notice that a broker has recovered.
 const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 /// How often to check for rounds older than [`LIVE_LIMIT`].
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -195,7 +196,8 @@ impl NotifierPublisher {
         self.closed
     }
 
-    /// Whether shutdown is complete: the queue is closed, and nothing is left to send or the time is up.
+    /// Whether shutdown is complete: the queue is closed, and either nothing is left to send or [`DRAIN_LIMIT`] has
+    /// expired.
     fn is_over(&mut self) -> bool {
         let has_nothing =
             self.queue.is_empty() && (self.backlog.is_empty() || self.backlog.is_kept());

@@ -20,10 +20,11 @@ use crate::support::clock;
 use crate::transport::broker::{Link, Queue};
 use crate::transport::wire::envelope;
 
-/// The number of encoded batches at which a group is full; the round that fills it is still added completely. Larger
-/// groups add no throughput, and must be resent in full if the connection is lost.
+/// The number of encoded batches at which a group is full. The last round added is never split, so a group may exceed
+/// this number. Larger groups would not improve throughput, and a group must be resent in full if the connection is
+/// lost.
 const GROUP_MAX: usize = 128;
-/// Timeout for the broker to confirm a group. After it, the cluster node is considered hung.
+/// Timeout for the broker to confirm a group. When the timeout expires, the cluster node is considered hung.
 const CONFIRM_LIMIT: Duration = Duration::from_secs(5);
 /// The pause before the backlog is retried after a rejection, because a full queue stays full for a while.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
@@ -144,7 +145,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Sends a group until the broker has confirmed or rejected all of it. After an error, `group` holds the remainder.
+    /// Sends a group until the broker has confirmed or rejected every batch. After an error, `group` holds the batches
+    /// that were neither confirmed nor rejected.
     async fn deliver(
         &mut self,
         group: &mut Vec<InFlight>,
@@ -154,7 +156,7 @@ impl<'a> Session<'a> {
         if group.is_empty() {
             return Ok(());
         }
-        // The queue was deleted, so declare it again.
+        // The remaining batches were unroutable, which means that the queue was deleted. Declare it again.
         let topic = &self.publisher.target.topic;
         declare(&self.publisher.broker, self.link, topic).await?;
         self.send(group, events).await?;
@@ -177,7 +179,8 @@ impl<'a> Session<'a> {
         events: &mut (impl Stream<Item = Event> + Unpin),
     ) -> Result<(), ConnectionLost> {
         let Unconfirmed { returned, refused } = self.await_confirms(group, events).await?;
-        // RabbitMQ 3.10 keeps rejecting messages on a channel that was opened while a quorum queue had no leader.
+        // Open a new channel if everything was rejected. RabbitMQ 3.10 keeps rejecting messages on a channel that was
+        // opened while a quorum queue had no leader.
         let is_all_refused =
             !refused.is_empty() && group.iter().all(|flight| flight.is_among(&refused));
         if is_all_refused {
@@ -279,8 +282,9 @@ impl<'a> Session<'a> {
     }
 }
 
-/// Publishes a group and waits for all confirms. lapin attaches a returned message to whichever confirm arrives next,
-/// so returned messages can only be identified by their bodies, once all confirms have arrived.
+/// Publishes a group and waits for all confirms. lapin attaches a returned message to the next confirm that arrives,
+/// which may belong to another message. Returned messages are therefore identified by their bodies, after all confirms
+/// have arrived.
 async fn publish(
     channel: &Channel,
     exchange: &str,
@@ -293,7 +297,8 @@ async fn publish(
     };
     let mut sent = Vec::new();
     for flight in group {
-        // The default exchange routes only to the history queue, bypassing the queues for current state.
+        // Backlog rounds use the default exchange. It routes them only to the history queue, bypassing the queues for
+        // current state.
         let exchange = if flight.is_live { exchange } else { "" };
         for body in &flight.encoded.bodies {
             let (exchange, key) = (exchange.into(), queue.into());

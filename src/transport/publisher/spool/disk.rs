@@ -15,11 +15,11 @@ use super::record::Position;
 use super::store::Folder;
 use super::version;
 
-/// Maximum number of damaged segments kept for inspection, in addition to the spool's size limit. The oldest are
-/// deleted.
+/// Maximum number of damaged segments kept for inspection. They do not count towards the spool's size limit. If there
+/// are more, the oldest are deleted.
 const SET_ASIDE_MAX: usize = 4;
 
-/// Maximum length of the readable part of a spool directory's name. A digest follows it.
+/// Maximum length of the readable part of a spool directory's name. The rest of the name is a digest.
 const NAME_CHARS_MAX: usize = 64;
 
 /// The file extension of a segment.
@@ -46,7 +46,7 @@ pub fn folder_of(state_path: &Path, publisher: &str) -> PathBuf {
 /// The disk usage of a spool.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Used {
-    /// The total size of the segments in bytes, including records in them that were already sent.
+    /// The total size of the segments in bytes, including records that were already sent but not yet deleted.
     pub bytes: u64,
     /// The number of quarantined, damaged segments.
     pub damaged: usize,
@@ -87,8 +87,8 @@ pub struct DiskFolder {
 }
 
 impl DiskFolder {
-    /// Creates the directory if necessary, and locks it. Fails for a spool in a newer format, and leaves its data
-    /// untouched.
+    /// Creates the directory if necessary, and locks it. If the spool has a newer format, this fails and leaves the
+    /// data untouched.
     pub fn open(path: &Path) -> io::Result<Self> {
         DirBuilder::new().recursive(true).mode(0o700).create(path)?;
         // Sync the directories too, or a power failure could lose the files in them.
@@ -104,7 +104,8 @@ impl DiskFolder {
             other => other.into(),
         })?;
         if !version::check(path)? {
-            // A spool on a full disk must still be delivered, and it is readable without the version.
+            // Only log a failure to write the version file. Readings must still be delivered when the disk is full, and
+            // the spool can be read without that file.
             if let Err(error) = version::record(path) {
                 tracing::debug!(%error, "failed to record the spool's format version");
             }
@@ -208,7 +209,7 @@ impl Folder for DiskFolder {
         Ok(bytes)
     }
 
-    /// The text has a fixed length, so it overwrites the previous one completely.
+    /// The progress text has a fixed length, so each write completely overwrites the previous text.
     fn set_progress(&mut self, text: &str) -> io::Result<()> {
         self.progress.write_all_at(text.as_bytes(), 0)
     }

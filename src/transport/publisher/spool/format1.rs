@@ -1,4 +1,5 @@
-//! Reads spool format 1, so that readings spooled before an upgrade are still delivered. It is never written.
+//! Reads spool format 1, so that readings spooled before an upgrade are still delivered. This format is no longer
+//! written.
 //!
 //! A record is a 28-byte header and a msgpack list of readings. The header holds, in little-endian order: magic, body
 //! length (u32), reading count (u32), time in microseconds (i64), body checksum and header checksum. Each checksum is
@@ -14,14 +15,14 @@ use super::record::{Decoded, Position};
 use crate::model::{Identity, Meter, MeterType, Reading, Sample, UtcTime, Value, Volume};
 use crate::transport::wire::msgpack;
 
-/// The first byte never occurs in UTF-8, and so never in format 2.
+/// Marks the start of a record. Its first byte is invalid in UTF-8, so it never occurs in format 2, which is text.
 const RECORD_MAGIC: &[u8] = b"\xf5HR\x01";
 const PROGRESS_MAGIC: &[u8] = b"HAPROGR\x01";
 const HEADER_BYTES: usize = 28;
 
 static CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
-/// The records in `bytes`, which begin at `from`, with one None for each corrupt stretch.
+/// Decodes the records in `bytes`, which were read from position `from`. Each corrupt range of bytes yields one `None`.
 pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     let (mut records, mut offset) = (Vec::new(), 0);
     while let Some(rest @ [_, ..]) = bytes.get(offset..) {
@@ -40,7 +41,8 @@ pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     records
 }
 
-/// The position in a progress file: magic, segment (u64), offset (u64), checksum. None if it is corrupt.
+/// Decodes the position in a progress file, whose layout is: magic, segment (u64), offset (u64), checksum. Returns
+/// `None` if the file is corrupt.
 pub(super) fn read_progress(bytes: &[u8]) -> Option<Position> {
     let (content, sum) = bytes.split_last_chunk()?;
     let mut fields = content.strip_prefix(PROGRESS_MAGIC)?;

@@ -66,7 +66,7 @@ struct State {
     given: VecDeque<Given>,
     /// The number assigned to the last round in `given`. Numbering starts at 1.
     last_given: u64,
-    /// The position before which all records were sent, until the worker picks it up.
+    /// All records before this position have been sent. The worker resets this field to `None` when it takes the value.
     sent: Option<Position>,
     stats: Stats,
     /// When the worker last accessed the disk, and the age of the oldest record at that time.
@@ -92,7 +92,7 @@ struct Given {
 struct Task {
     /// The rounds to write.
     group: Vec<Batch>,
-    /// The position before which all records were sent.
+    /// All records before this position have been sent and may be deleted.
     sent: Option<Position>,
     /// The number of rounds to read ahead.
     wanted: usize,
@@ -127,8 +127,8 @@ impl Spool {
         }
     }
 
-    /// Blocks until there is work or until `due`, when failed operations are retried. `has_unread` indicates that the
-    /// disk has more records to read.
+    /// Blocks until there is work or until `due`, the time at which failed operations are retried. `has_unread`
+    /// indicates that the disk has more records to read.
     fn next_task(&self, due: Instant, has_unread: bool) -> Task {
         let mut state = self.state.lock();
         loop {
@@ -242,7 +242,8 @@ impl Backlog for Arc<Spool> {
     /// Always returns 0: the worker writes the remaining rounds and reports any losses itself.
     fn close(&mut self) -> usize {
         let mut state = self.state.lock();
-        // Memory-only rounds in `given` are older than those in `waiting`, so they go back in front.
+        // Rounds in `given` that are not on disk are older than the rounds in `waiting`, so insert them at the front of
+        // `waiting`.
         let first = state.writing;
         for given in std::mem::take(&mut state.given).into_iter().rev() {
             if given.end.is_none() {
@@ -261,8 +262,8 @@ impl State {
         self.waiting.len() + given.count()
     }
 
-    /// The next round for the publisher and its end position on disk. Rounds come from memory only while the disk is
-    /// unusable.
+    /// Returns the next round for the publisher, with its end position on disk. A round that is not on disk yet is
+    /// returned only while the disk is unusable.
     fn next_round(&mut self, now: Instant) -> Option<(Option<Position>, Batch)> {
         if let Some((end, batch)) = self.ready.pop_front() {
             return Some((Some(end), batch));
@@ -273,8 +274,9 @@ impl State {
         Some((None, self.waiting.remove(self.writing)?))
     }
 
-    /// The position up to which records may be deleted. A round in memory may be the copy of a record whose delivery
-    /// failed, so nothing is deleted until all rounds in memory are on disk.
+    /// Returns the position up to which records may be deleted. Nothing may be deleted until all rounds in memory have
+    /// been written to disk. The reason is that a record whose delivery failed is marked as sent and queued again in
+    /// memory.
     fn deletable_until(&self) -> Option<Position> {
         self.sent.filter(|_| self.in_memory() == 0)
     }

@@ -12,8 +12,8 @@ use sha2::{Digest, Sha256};
 
 use crate::model::{Reading, UtcTime};
 
-/// Maximum size of a record's readings as JSON, in bytes; equal to the maximum datagram size. A single reading that
-/// exceeds it is not spooled, and no collector would accept it either.
+/// Maximum size of a record's readings as JSON, in bytes. This equals the maximum datagram size. A single reading that
+/// exceeds this size is not spooled, and no collector would accept such a reading anyway.
 pub const READINGS_BYTES_MAX: usize = 65_535;
 
 /// Maximum number of readings in one record. A larger round is split into several records.
@@ -100,7 +100,7 @@ pub(super) struct Decoded {
     pub(super) readings: Vec<Reading>,
 }
 
-/// The records in `bytes`, which begin at `from`, with None for each corrupt line.
+/// Decodes the records in `bytes`, which were read from position `from`. Each corrupt line yields `None`.
 pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     let records = lines(bytes, from).map(|(begin, line)| {
         let (at, readings) = read_line(line, begin)?;
@@ -114,7 +114,8 @@ pub(super) fn decode(bytes: &[u8], from: Position) -> Vec<Option<Decoded>> {
     records.collect()
 }
 
-/// Splits `bytes`, which begin at `from`, into non-empty lines with their positions. The lines are not validated.
+/// Splits `bytes`, which were read from position `from`, into non-empty lines with their positions. The lines are not
+/// validated.
 pub fn lines(bytes: &[u8], from: Position) -> impl Iterator<Item = (Position, &[u8])> {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let mut next = from;

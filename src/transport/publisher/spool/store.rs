@@ -2,8 +2,9 @@
 //!
 //! File access goes through [`Folder`], so tests can simulate disk faults and power loss.
 //!
-//! Only the process that created a segment appends to it, and never after a failed write, so no record follows a torn
-//! one. A segment is deleted once it has no pending records.
+//! Only the process that created a segment appends to it, and it stops doing so after a failed write. A partially
+//! written record is therefore always the last record in its segment. A segment is deleted once it has no pending
+//! records.
 //!
 //! Pure: no I/O and no clock.
 
@@ -18,16 +19,16 @@ use crate::model::{Reading, UtcTime};
 /// Maximum size of a segment file in bytes. Disk space is freed one whole segment at a time.
 pub const SEGMENT_BYTES_MAX: usize = 1 << 20;
 
-/// Maximum number of segments; each agent restart may add one. Beyond it the oldest is deleted, and its readings are
-/// counted as lost.
+/// Maximum number of segments. Each agent restart may add a segment. At the limit, the oldest segment is deleted and
+/// its readings are counted as lost.
 pub const SEGMENTS_MAX: usize = 4096;
 
-/// The minimum number of segments that the spool's capacity is divided into. A full spool discards one segment at a
-/// time.
+/// The minimum number of segments that the spool's capacity is divided into. This limits the loss when the spool is
+/// full, because a whole segment is then discarded.
 const SEGMENTS_MIN: u64 = 16;
 
-/// Maximum age of a record. A collector can detect duplicates for one day after it last saw an agent's epoch, so older
-/// records are dropped and counted rather than possibly stored twice.
+/// Maximum age of a record. A collector can detect duplicates for one day after it last saw an agent's epoch. Older
+/// records could be stored twice, so they are dropped and counted as lost.
 pub const AGE_MAX: Duration = Duration::from_secs(23 * 3600);
 
 /// The storage for segments and the progress file.
@@ -39,7 +40,7 @@ pub trait Folder {
     fn read(&mut self, from: Position, most: usize) -> io::Result<Vec<u8>>;
 
     /// Appends durably to a segment whose current end is `at`. Offset 0 creates or truncates the segment. After an
-    /// error its contents are undefined.
+    /// error the segment's contents are undefined.
     fn append(&mut self, at: Position, bytes: &[u8]) -> io::Result<()>;
 
     /// Deletes a segment. A missing segment is not an error.
@@ -51,7 +52,7 @@ pub trait Folder {
     /// Reads the saved progress, which is empty if none was saved.
     fn progress(&mut self) -> io::Result<Vec<u8>>;
 
-    /// Saves the progress. It need not survive a power failure.
+    /// Saves the progress. The saved value does not have to survive a power failure.
     fn set_progress(&mut self, text: &str) -> io::Result<()>;
 }
 
@@ -154,14 +155,14 @@ impl<F: Folder> Store<F> {
         Ok(store)
     }
 
-    /// Resumes after an earlier store on the same directory, which had read everything before `read`.
+    /// Restores the read position after the store has been reopened. All records before `read` count as already read.
     pub fn resume(&mut self, read: Position) {
         self.read = self.records.partition_point(|record| record.end <= read);
         self.next = self.next.max(read.segment.saturating_add(1));
     }
 
-    /// Appends and syncs records, and returns how many are durable. That may be fewer than given if the segment fills
-    /// up. After an error, none count as appended.
+    /// Appends and syncs records, and returns how many were written. If the segment fills up, only some of the records
+    /// are written. After an error, no record counts as appended.
     pub fn append(&mut self, records: &[Record], at: UtcTime) -> io::Result<usize> {
         let first_bytes = records.first().map_or(0, Record::bytes);
         self.make_room(first_bytes);
@@ -252,8 +253,8 @@ impl<F: Folder> Store<F> {
         self.read < self.records.len()
     }
 
-    /// Marks everything before `end`, the end of a record that was read, as sent. After an error, the next run may send
-    /// those records again.
+    /// Marks all records before `end` as sent. `end` is the end position of a record that was read. After an error, the
+    /// next run may send those records again.
     pub fn sent(&mut self, end: Position) -> io::Result<()> {
         let sent = self.records.partition_point(|record| record.end <= end);
         self.records.drain(..sent);
@@ -273,7 +274,7 @@ impl<F: Folder> Store<F> {
         Ok(())
     }
 
-    /// Drops expired records, except those already read, which will still be sent.
+    /// Drops expired records. Records that have already been read are kept and will still be sent.
     pub fn expire(&mut self, now: UtcTime) {
         while let Some(record) = self.records.get(self.read)
             && is_too_old(record, now)

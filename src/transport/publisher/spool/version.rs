@@ -12,8 +12,8 @@ const CURRENT: u32 = 2;
 
 const FILE: &str = "version";
 
-/// Returns whether the current version is recorded. Fails with [`io::ErrorKind::Unsupported`] for an unknown one,
-/// whose records this build would discard as corrupt.
+/// Returns whether the version file contains the current version. Fails with [`io::ErrorKind::Unsupported`] if the
+/// version is unknown, because this build would discard such a spool's records as corrupt.
 pub(super) fn check(dir: &Path) -> io::Result<bool> {
     let bytes = match fs::read(dir.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),

@@ -19,8 +19,8 @@ const PAUSE_LIMIT: Duration = Duration::from_secs(5);
 /// How often to check for expired records.
 const EXPIRE_PERIOD: Duration = Duration::from_secs(30);
 
-/// Runs a spool's I/O until it is closed and its pending rounds are written or can't be. Uses at most `bytes_max` bytes
-/// of disk space.
+/// Runs a spool's disk I/O. Returns once the spool is closed and its pending rounds have been written, or writing them
+/// has failed. Uses at most `bytes_max` bytes of disk space.
 pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Result<F>) {
     let mut worker = Worker {
         spool,
@@ -40,7 +40,7 @@ pub fn work<F: Folder>(spool: &Spool, bytes_max: u64, open: impl Fn() -> io::Res
         let result = worker.attempt(&task);
         spool.state.lock().finish_task();
         match result {
-            // A task that could not write doesn't show whether the disk has recovered.
+            // This task was not allowed to write, so its success doesn't prove that the disk has recovered.
             Ok(()) if !task.may_write => {}
             Ok(()) => {
                 spool.report(None);
@@ -71,12 +71,13 @@ struct Worker<'a, F, O> {
     open: O,
     /// `None` until the store has been opened successfully.
     store: Option<Store<F>>,
-    /// The position before which this run has read all records. It survives reopening the store.
+    /// This run has read all records before this position. The position is kept here so that it survives reopening the
+    /// store.
     read: Position,
     /// Everything before this position was sent.
     sent: Position,
-    /// The wall-clock and monotonic times at startup. Record ages derive from them, so a step of the wall clock expires
-    /// nothing.
+    /// The wall-clock and monotonic times at startup. Record ages are computed from these times, so that a jump of the
+    /// wall clock does not expire any record.
     began: (UtcTime, Instant),
 }
 
@@ -147,7 +148,8 @@ impl<F: Folder, O: Fn() -> io::Result<F>> Worker<'_, F, O> {
         Ok(())
     }
 
-    /// Closes the store so that it is reopened, unless the error (disk full or read-only) left the files unchanged.
+    /// Closes the store after an error, so that the next task reopens it. The store stays open if the disk is full or
+    /// read-only, because those errors leave the files unchanged.
     fn reset_after_error(&mut self, error: &io::Error) {
         let is_intact = matches!(
             error.kind(),

@@ -1,4 +1,5 @@
-//! Combines AMQP acknowledgements into as few frames as possible, since each costs a wake-up on both sides.
+//! Combines AMQP acknowledgements into as few frames as possible, because each frame wakes up both the client and the
+//! broker.
 //!
 //! Pure: no I/O and no clock.
 
@@ -9,7 +10,7 @@ use super::super::receipt::Settled;
 /// An acknowledgement or rejection, with its delivery tag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Ack {
-    /// Rejects a delivery of which a part is permanently lost.
+    /// Rejects a delivery because an invalid part of it could not be quarantined and is permanently lost.
     Reject(u64),
     /// Acknowledges one delivery.
     Acknowledge(u64),

@@ -62,7 +62,8 @@ impl ConsumerEvents {
         );
     }
 
-    /// Records a lost connection or a failed attempt. Warns once per outage; `/readyz` shows the latest error.
+    /// Records a lost connection or a failed connection attempt. Logs one warning per outage. `/readyz` shows the
+    /// latest error.
     pub fn away(&self, error: &dyn Error, now: Instant) {
         let why = Chain(error).to_string();
         self.disconnected();
@@ -103,7 +104,8 @@ impl ConsumerEvents {
         }
     }
 
-    /// Counts a delivery as acknowledged, or with `is_lost` as rejected because a part of it is permanently lost.
+    /// Counts a delivery as finished. It was acknowledged, unless `is_lost` is true: then it was rejected because part
+    /// of its content is permanently lost.
     pub fn answered(&self, is_lost: bool) {
         ACKNOWLEDGED.add(&[&self.topic], !is_lost);
         UNACKNOWLEDGED.one(&[&self.topic]).dec();

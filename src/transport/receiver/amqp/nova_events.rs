@@ -24,7 +24,7 @@ use crate::transport::wire::nova;
 /// Maximum number of unacknowledged notifications. It is low because each may be large.
 const PREFETCH: u16 = 20;
 
-/// The longest pause between attempts on a virtual host that has no `nova` exchange.
+/// The maximum pause between connection attempts to a virtual host that has no `nova` exchange.
 const NO_EXCHANGE_PAUSE_LIMIT: Duration = Duration::from_secs(60);
 
 /// AMQP's reply code for a missing exchange.
@@ -48,11 +48,12 @@ pub struct NotificationListener {
     pub name: String,
 }
 
-/// Why listening ended unexpectedly. It is only logged.
+/// An error that ended listening unexpectedly. The error is only logged.
 type Interrupted = Box<dyn Error + Send + Sync>;
 
 impl NotificationListener {
-    /// Listens until `stop` is set. Notifications stay in RabbitMQ, and are retried, until `store` succeeds.
+    /// Listens until `stop` is set. A failed call to `store` is retried, and the notifications stay in RabbitMQ until
+    /// it succeeds.
     pub async fn run<E, F>(
         self,
         store: impl Fn(Vec<NovaNotification>) -> F,
@@ -93,7 +94,8 @@ impl NotificationListener {
                 ended = listening => ended,
             };
             let Err(error) = ended;
-            // A copied ceilometer.conf also lists the virtual hosts of other services, so this is logged only once.
+            // Log a missing exchange only once. It can be permanent, because a copied ceilometer.conf also lists the
+            // virtual hosts of services other than Nova.
             if is_missing_exchange(&error) {
                 if waiting_for_nova.is_none() {
                     tracing::warn!(
@@ -168,8 +170,8 @@ fn is_missing_exchange(error: &Interrupted) -> bool {
         if reply.get_id() == NOT_FOUND && reply.get_message().as_str().contains("no exchange"))
 }
 
-/// Retries until the notifications are stored. They stay unacknowledged meanwhile: returning them to the broker after
-/// each failure would use up a quorum queue's delivery limit, and RabbitMQ would drop them.
+/// Retries until the notifications are stored, and leaves them unacknowledged in the meantime. Returning them to the
+/// broker after each failure would exhaust a quorum queue's delivery limit, and RabbitMQ would then drop them.
 async fn store_with_retries<E, F>(
     store: &impl Fn(Vec<NovaNotification>) -> F,
     notifications: Vec<NovaNotification>,

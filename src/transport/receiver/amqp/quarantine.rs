@@ -1,9 +1,10 @@
 //! Moves messages that fail decoding or authentication to a bounded quarantine queue.
 //!
-//! The reason goes into a header. The original is acknowledged once RabbitMQ has confirmed the copy.
+//! The reason for the refusal is stored in a header of the copy. The original message is acknowledged once RabbitMQ has
+//! confirmed the copy.
 //!
-//! It uses a separate connection: during a memory or disk alarm RabbitMQ blocks every connection that publishes, which
-//! would also block acknowledgements.
+//! The quarantine uses a separate connection. During a memory or disk alarm, RabbitMQ blocks every connection that
+//! publishes. On a shared connection, this would also block the consumer's acknowledgements.
 
 use std::sync::Arc;
 

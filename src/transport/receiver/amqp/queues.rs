@@ -10,28 +10,30 @@ use lapin::types::{AMQPValue, FieldTable};
 use crate::config::Declared;
 use crate::transport::broker::Queue;
 
-/// The message TTL of the live queue. An older message is stored only as history, from the history queue.
+/// The message TTL of the live queue. A message that expires there is still delivered through the history queue, and is
+/// stored only as history.
 const LIVE_AGE_MAX: Duration = Duration::from_secs(30);
-/// How long the live queue outlives the last collector.
+/// How long RabbitMQ keeps the live queue after the last collector has disconnected.
 const LIVE_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Maximum number of messages in the live queue: 1,000 hosts at one per second for about half the TTL. Beyond it
-/// RabbitMQ drops the oldest, which newer ones have superseded.
+/// Maximum number of messages in the live queue. With 1,000 hosts that each send one message per second, this covers
+/// about half the TTL. At the limit, RabbitMQ drops the oldest messages, which newer messages have superseded.
 const LIVE_LENGTH_MAX: u32 = 20_000;
-/// Maximum size of the live queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+/// Maximum size of the live queue in bytes. At the limit, RabbitMQ drops the oldest messages.
 const LIVE_BYTES_MAX: u32 = 64 << 20;
 
-/// Maximum number of messages in the quarantine queue. Beyond it RabbitMQ drops the oldest.
+/// Maximum number of messages in the quarantine queue. At the limit, RabbitMQ drops the oldest messages.
 const QUARANTINE_LENGTH_MAX: u32 = 1000;
-/// Maximum size of the quarantine queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+/// Maximum size of the quarantine queue in bytes. At the limit, RabbitMQ drops the oldest messages.
 const QUARANTINE_BYTES_MAX: u32 = 64 << 20;
 
 /// The queue for Nova's notifications. All collectors share it, so each notification is delivered once.
 pub(super) const NOTIFICATIONS: &str = "ceilometer_ha.notifications";
-/// How long the queue of Nova's notifications outlives the last collector.
+/// How long RabbitMQ keeps the queue of Nova's notifications after the last collector has disconnected.
 const NOTIFICATIONS_IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Maximum number of queued notifications, enough for a few thousand instances. Beyond it RabbitMQ drops the oldest.
+/// Maximum number of queued notifications, enough for a few thousand instances. At the limit, RabbitMQ drops the oldest
+/// notifications.
 const NOTIFICATIONS_LENGTH_MAX: u32 = 50_000;
-/// Maximum size of the notification queue in bytes. Beyond it RabbitMQ drops the oldest messages.
+/// Maximum size of the notification queue in bytes. At the limit, RabbitMQ drops the oldest messages.
 const NOTIFICATIONS_BYTES_MAX: u32 = 256 << 20;
 
 /// The history queue and the live queue of a topic.
@@ -69,7 +71,8 @@ pub(super) fn quarantine(topic: &str, declared: &Declared) -> Queue {
     }
 }
 
-/// The declaration of Nova's exchange, and one entry of the notification queue for each routing key to bind.
+/// Returns the settings for Nova's exchange and the bindings of the notification queue. There is one [`Queue`] value
+/// per routing key, and all of them name the same queue.
 pub(super) fn notifications(
     exchange: &str,
     topics: &[String],

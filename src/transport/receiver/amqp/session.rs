@@ -27,11 +27,11 @@ use crate::support::clock;
 use crate::transport::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
 use crate::transport::wire::{self, Refusal, Via, envelope};
 
-/// The prefetch count of the live queue. Its deliveries are acknowledged immediately, so a small value keeps the
-/// connection busy.
+/// The prefetch count of the live queue. Live deliveries are acknowledged immediately, so a small value is enough to
+/// keep the connection busy.
 const LIVE_PREFETCH: u16 = 100;
-/// Maximum number of bytes read from the live queue before yielding. The history queue yields after each message, so
-/// current state has priority under load.
+/// Maximum number of bytes read from the live queue before yielding to other tasks. The history consumer yields after
+/// each message, so current state has priority under load.
 const LIVE_TURN_BYTES_MAX: usize = 1 << 20;
 /// Maximum number of messages of one body that are processed before yielding to other tasks.
 const CHUNK_MAX: usize = 256;
@@ -39,7 +39,8 @@ const CHUNK_MAX: usize = 256;
 /// heartbeats may be disabled.
 const IDLE_CHECK_EVERY: Duration = Duration::from_secs(15);
 
-/// The minimum time between two checks for the shared exchange. A backlog may name an exchange that no longer exists.
+/// The minimum time between two checks for the shared exchange. The checks are rate-limited because old messages in a
+/// backlog may name an exchange that no longer exists.
 const REBIND_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A topic consumer and its current connection.
@@ -68,8 +69,9 @@ impl Subscription {
 
     /// Starts consuming from the live queue, with a priority that no other collector is likely to have.
     ///
-    /// One collector then receives all hosts until it falls behind. With round-robin delivery, a hung
-    /// collector could hold every message of one host while another, receiving the rest, called it silent.
+    /// With distinct priorities, one collector receives the messages of all hosts until it falls behind. With
+    /// round-robin delivery, all messages of one host could go to a hung collector. A working collector would then
+    /// receive only the other hosts and wrongly report that host as silent.
     async fn begin_live(link: &Link, queue: &str) -> Result<Self, BrokerError> {
         let priority = clock::utc().unix_micros() % i64::from(i32::MAX);
         let mut arguments = FieldTable::default();
@@ -165,7 +167,8 @@ impl Session<'_> {
         let result = match ended {
             Some(ended) => Err(ended),
             None => {
-                // Dropping these signals to the writer and to the acknowledging task that no more messages will arrive.
+                // Dropping the inlet and the tickets tells the writer and the acknowledging task that no more messages
+                // will arrive.
                 *inlet = None;
                 drop(tickets);
                 cancel(&live).await?;
@@ -183,8 +186,8 @@ impl Session<'_> {
         } = self.consumer;
         let [history, live] = queues::of_topic(topic);
         if delays.is_empty() {
-            // Without known clock offsets, the age of queued messages is unknown, and a dead host would look alive. The
-            // history queue has copies of all of them.
+            // Purge the live queue. Without known clock offsets, the age of its messages is unknown, and a dead host
+            // would look alive. Nothing is lost, because the history queue has a copy of each message.
             self.link.purge(&live.name).await?;
         }
         // Subscribe to the live queue first, so that no new reading arrives only as history.
@@ -222,8 +225,9 @@ impl Session<'_> {
         }
     }
 
-    /// Binds the queues to the shared exchange once a delivery shows that it has been created. Older agents bind
-    /// only the history queue to it, so their readings would never update the current state.
+    /// Binds the queues to the shared exchange once a delivery shows that this exchange has been created. Older agents
+    /// bind only the history queue to that exchange. Without this binding, their readings would never update the
+    /// current state.
     async fn rebind(
         &self,
         delivery: &Delivery,

@@ -1,4 +1,4 @@
-//! Remembers the frames that were accepted, to recognise their repeats without decoding them.
+//! Remembers accepted frames, so that later frames with the same states can be recognised without decoding them.
 //!
 //! Pure: no I/O and no clock.
 
@@ -15,22 +15,22 @@ use crate::model::{
 use crate::transport::receiver::delay;
 use crate::transport::wire::{Frame, Measurement, entry};
 
-/// How long after a change or a gap a host's frames remain urgent. This covers the three polls that
-/// confirm a storage loss.
+/// How long a host's frames remain urgent after a state change or a gap between frames. This covers the three polls
+/// that confirm a storage loss.
 const SETTLED_AFTER: Duration = Duration::from_secs(3);
 
-/// Maximum number of intervals between two frames that doesn't count as a gap. After a lost frame the stored state is
-/// close to expiring, so the next one must not wait.
+/// Two frames count as having a gap if they arrive more than this many polling intervals apart. After a lost frame the
+/// stored state is close to expiring, so the next frame must be stored without delay.
 const INTERVALS_APART_MAX: f64 = 1.5;
 
-/// Maximum number of frame kinds remembered, at about 150 bytes each. A host has up to ten on each path. Frames of
-/// further kinds are decoded in full.
+/// Maximum number of frame kinds remembered, at about 150 bytes each. A host sends up to ten kinds on each path. Frames
+/// of additional kinds are decoded in full.
 const KINDS_MAX: usize = 262_144;
 
 /// The minimum time for which a frame kind is remembered after it stops arriving.
 const KEPT_FOR: Duration = Duration::from_secs(60);
 
-/// Identifies frames with one layout that came by one path to one address.
+/// Identifies a kind of frame: all frames with the same layout, publisher path and destination address.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct FrameKind {
     pub(super) layout: u64,
@@ -49,17 +49,17 @@ pub(super) struct Role {
 #[derive(Debug)]
 pub(super) struct KnownFrame {
     pub(super) roles: Box<[Role]>,
-    /// A hash of the volumes that are states.
+    /// A hash of the volumes of those readings that report a state.
     states: u64,
     first_seq: u64,
     observed_at: UtcTime,
-    /// The reload count of the configuration under which the sender's permissions were checked.
+    /// The configuration's reload count at the time when the sender's permissions were last checked.
     pub(super) checked_in: u64,
     gap_max: Duration,
     /// How long the frame's readings are valid.
     timeout_seconds: f64,
     last_at: Instant,
-    /// Since when the frame has repeated without a gap.
+    /// The start of the current series of repeated frames that has no gap.
     regular_since: Instant,
 }
 
@@ -121,10 +121,12 @@ impl KnownFrames {
         Some(())
     }
 
-    /// The earlier frame, if these measurements are newer and report the same states.
+    /// Returns the known frame of this kind if the measurements repeat it, which means that they are newer and report
+    /// the same states.
     ///
-    /// A frame after a timeout is no repeat, because its states must be rewritten. Under overload such
-    /// frames would crowd out the cheap ones, whose hosts would then time out as well.
+    /// A frame that arrives after the previous readings have expired does not count as a repeat, because its states
+    /// must be rewritten. Under overload, these expensive frames would displace the cheap repeats, and the readings of
+    /// those hosts would then expire as well.
     pub(super) fn repeated_by(
         &mut self,
         kind: FrameKind,
@@ -211,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn only_regular_repeats_of_the_same_states_wait() {
+    fn frames_are_deferred_only_if_they_repeat_the_same_states_without_gaps() {
         let mut host = Host {
             emitter: Emitter::new("node-1", 1, Metadata::new()),
             known: KnownFrames::default(),

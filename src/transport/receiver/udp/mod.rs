@@ -43,16 +43,17 @@ metrics! {
 
 /// The maximum size of a UDP datagram in bytes.
 const DATAGRAM_MAX: usize = 65_536;
-/// How long the socket buffer is still read during shutdown. A full buffer takes half a second; anything beyond that
-/// comes from senders that are still active, and is lost.
+/// How long the receiver keeps reading the socket buffer during shutdown. Draining a full buffer takes half a second.
+/// Datagrams that remain after this limit come from senders that are still active, and are lost.
 const DRAIN_MAX: Duration = Duration::from_secs(2);
-/// How many datagrams are read before some are verified, so that the kernel drops none when they arrive faster than
-/// they can be verified.
+/// Maximum number of datagrams read in a row before verification continues. Reading ahead prevents kernel drops when
+/// datagrams arrive faster than they can be verified.
 const READ_AHEAD: usize = 256;
 /// How many datagrams are verified before more are read.
 const VERIFIED_AT_ONCE: usize = 16;
 
-/// The pause after reading nothing but repeated frames. Waking up for each would cost more than verifying it.
+/// The pause after a read pass that returned only repeated frames. Waking up for each such frame would cost more than
+/// verifying it.
 const PAUSE_AFTER_REPEATS: Duration = Duration::from_millis(5);
 
 /// The UDP receiver of a collector.
@@ -113,8 +114,9 @@ impl UdpReceiver {
                     break;
                 };
                 let datagram = buffer.get(..arrived.length).unwrap_or_default();
-                // Repeats are cheap to store, but only without gaps. Under overload they therefore
-                // overtake the other datagrams, and the hosts become cheap one after another.
+                // Repeated frames are cheap to store, but only if the host's frames have no gaps. Under overload,
+                // repeated frames therefore bypass the buffered datagrams. More and more hosts then stay on this cheap
+                // path.
                 let may_pass = is_congested || !pending.holds_sender_of(&arrived);
                 match accepts_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
                     true => repeats += 1,
@@ -124,7 +126,7 @@ impl UdpReceiver {
             }
             if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
                 #[allow(clippy::disallowed_methods)]
-                // the kernel timestamps datagrams that arrive during the pause
+                // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
                 std::thread::sleep(PAUSE_AFTER_REPEATS);
             }
             if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {

@@ -1,7 +1,7 @@
 //! Buffers unverified datagrams per sender and sheds load fairly when too many arrive.
 //!
-//! A full kernel buffer drops datagrams of all hosts alike. Here a flooding sender loses only its own, and under
-//! general overload the hosts take turns losing theirs.
+//! A full kernel buffer drops datagrams from all hosts indiscriminately. With this buffer, a flooding sender loses only
+//! its own datagrams. Under general overload, the losses rotate among the hosts.
 
 use std::time::{Duration, Instant};
 
@@ -23,14 +23,14 @@ const LATE_AFTER: Duration = Duration::from_secs(1);
 const UNREAD_MAX: usize = 65_536;
 /// Maximum total size of the unverified datagrams in bytes.
 const UNREAD_BYTES_MAX: usize = 16 << 20;
-/// How many datagrams of one address are verified in a row. This keeps one second of a host's traffic in one batch;
-/// spread over several, it would cost several times as much.
+/// How many datagrams from one address are verified in a row. This keeps one second of a host's traffic in one batch.
+/// Storing that traffic would cost several times as much if it were spread over several batches.
 const TURN: usize = 8;
-/// A sender with more queued datagrams than this is flooding: no agent sends as many in several seconds. It delays only
-/// itself, and no other sender's datagrams are dropped for it.
+/// A sender with more queued datagrams than this counts as flooding. An agent sends fewer even in several seconds. A
+/// flooding sender delays only itself, and never causes the datagrams of other senders to be dropped.
 const FLOOD: usize = 256;
-/// The minimum number of queued addresses for a delay to count as overload. A backlog from fewer is a burst, and is
-/// processed in full.
+/// The minimum number of addresses with queued datagrams at which a delay counts as overload. A backlog from fewer
+/// addresses is treated as a burst and is processed in full.
 const OVERLOAD_SENDERS_MIN: usize = 16;
 
 /// The datagrams that were read from the socket and are not verified yet.
@@ -78,7 +78,8 @@ impl<'a> LoadShedder<'a> {
     pub(super) fn push(&mut self, datagram: &[u8], arrived: DatagramInfo) {
         let sender = self.sender(&arrived);
         let free = self.unread.free();
-        // Shed even for a small datagram: if only small ones fit, every host would lose its storage readings.
+        // Shed load even if this datagram is small enough to fit. If there were only ever room for small datagrams,
+        // every host would lose its larger storage readings.
         if (free.count == 0 || free.bytes < USUAL_MAX) && !self.is_flooded_by(sender) {
             self.shed(arrived.read_at);
         }
@@ -108,8 +109,8 @@ impl<'a> LoadShedder<'a> {
         self.unread.count_of(sender) > FLOOD
     }
 
-    /// Drops all queued datagrams of one address, rotating through the addresses. A host that loses one second of
-    /// readings causes no load, and is seen again in the next second.
+    /// Drops all queued datagrams of one address. Successive calls rotate through the addresses. The affected host
+    /// loses one second of readings, which removes its load, and is seen again in the next second.
     fn shed(&mut self, now: Instant) {
         let datagrams = self.unread.drop_one();
         self.dropped(datagrams, now);
@@ -147,7 +148,7 @@ mod tests {
 
     /// Each case varies the age and number of the first host's datagrams, and the number of other hosts.
     #[test]
-    fn load_is_shed_only_for_late_datagrams_among_many_normal_senders() {
+    fn load_is_shed_only_if_datagrams_are_late_and_many_normal_senders_are_queued() {
         let (inlet, _outlet) = intake();
         let now = clock::now();
         let long_ago = now.checked_sub(LATE_AFTER * 2).unwrap();
@@ -203,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn flooding_sender_is_limited_to_its_share_and_turn() {
+    fn flooding_sender_gets_limited_space_and_does_not_delay_other_senders() {
         let mut unread = unread();
         let kept = (0..2 * UNREAD_MAX).filter(|_| unread.push(1, 100, 1).is_ok());
         assert_eq!(kept.count(), UNREAD_MAX * 4 / 5 + 1);

@@ -18,7 +18,7 @@ use crate::support::clock;
 use crate::support::log::now_and_then;
 use crate::transport::receiver::health::ReceiverHealth;
 
-/// The read timeout, which bounds how late a stop request is noticed on an idle socket.
+/// The read timeout. It limits how long it takes to notice a stop request while the socket is idle.
 const STOP_CHECK: Duration = Duration::from_millis(100);
 
 /// An open socket.
@@ -38,7 +38,8 @@ impl Socket {
             setsockopt(&socket, sockopt::RcvBuf, &RECEIVE_BUFFER)?;
         }
         setsockopt(&socket, sockopt::RxqOvfl, &1)?;
-        // Kernel timestamps keep the true age of datagrams that wait in the buffer while this process is stalled.
+        // Kernel timestamps preserve the true arrival time of datagrams that wait in the buffer while this process is
+        // stalled.
         setsockopt(&socket, sockopt::ReceiveTimestampns, &true)?;
         // A socket bound to a wildcard address needs this to learn each datagram's destination address.
         match local.ip() {

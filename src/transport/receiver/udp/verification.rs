@@ -96,8 +96,8 @@ impl<'a> DatagramVerifier<'a> {
         }
     }
 
-    /// Accepts a frame that repeats an accepted one, and returns it and whether it is
-    /// urgent. Anything else, including any reason for a refusal, is left to [`Self::decode`].
+    /// Accepts a datagram if it repeats a previously accepted frame. Returns the frame and whether it is urgent.
+    /// Returns `None` for all other datagrams, including those that must be refused. [`Self::decode`] handles these.
     fn as_repeat(
         &mut self,
         datagram: &[u8],
@@ -112,8 +112,8 @@ impl<'a> DatagramVerifier<'a> {
             let (_, refusals) = frame.receive(&self.verifier, Via::Udp(arrived.to));
             known.checked_in = refusals.is_empty().then_some(self.reloads)?;
         }
-        // Read the wall clock first: a stall between the two reads then only ages a reading, and doesn't distort a
-        // clock offset.
+        // Read the wall clock before the monotonic clock. A stall between the two reads then only makes a reading
+        // appear older, and doesn't distort a clock offset.
         let wall = clock::utc();
         let now = clock::now();
         let mut times = measurements.iter().map(|it| it.observed_at);

@@ -21,7 +21,7 @@ pub(crate) struct Frame<'a> {
     key_number: u32,
     layout: &'a [u8],
     measurements: &'a [u8],
-    /// The bytes that the MAC covers: everything before it.
+    /// The bytes that the MAC covers: the whole frame up to the MAC.
     covered: &'a [u8],
     mac: &'a [u8; MAC_BYTES],
 }
@@ -143,7 +143,7 @@ impl<'a> Frame<'a> {
         self.first_readings(proof, READINGS_MAX)
     }
 
-    /// Like [`Self::readings`], but ignores all after the first `count`.
+    /// Like [`Self::readings`], but decodes only the first `count` readings.
     pub(super) fn first_readings(
         &self,
         proof: Proof,

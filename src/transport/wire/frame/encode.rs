@@ -18,8 +18,8 @@ const FITS_64_BITS: RangeInclusive<i128> = i64::MIN as i128..=u64::MAX as i128;
 /// Maximum encoded size of a layout's length field.
 const LENGTH_BYTES_MAX: usize = 3;
 
-/// Maximum encoded size of the first measurement. The actual size varies with the timestamp, so budgeting the maximum
-/// makes an unchanged poll split into the same frames every time.
+/// Maximum encoded size of the first measurement. The actual size varies with the timestamp. Always reserving the
+/// maximum ensures that an unchanged poll is split into the same frames every time.
 const FIRST_STEP_BYTES_MAX: usize = 30;
 
 /// Packs readings, in order, into frames of at most `limit` bytes. A reading that exceeds the limit gets a frame to
@@ -109,7 +109,8 @@ impl<'a> FrameWriter<'a> {
         frame
     }
 
-    /// Adds a reading if it fits. After returning false, the frame can only be sealed.
+    /// Adds a reading if it fits. Once this has returned false, no more readings may be added and the frame must be
+    /// sealed.
     fn try_add(&mut self, reading: &'a Reading, limit: usize) -> bool {
         let identity = &reading.identity;
         let is_same_run =
@@ -224,8 +225,9 @@ impl<'a> FrameWriter<'a> {
             Value::Bool(false) => self.layout.head(tags::SPECIAL, special::FALSE),
             Value::Bool(true) => self.layout.head(tags::SPECIAL, special::TRUE),
             Value::Int(number) if FITS_64_BITS.contains(number) => self.layout.integer(*number),
-            // An integer beyond 64 bits is sent as text, as in msgpack. The empty placeholder keeps the string indexes
-            // in step with the receiver's and never matches a lookup.
+            // An integer that needs more than 64 bits is sent as text, as in msgpack. The receiver adds that text to
+            // its string table, so an empty placeholder is added here to keep the indexes aligned. The placeholder
+            // never matches a lookup.
             Value::Int(number) => {
                 self.layout.literal(&number.to_string());
                 self.texts.push("");

@@ -1,6 +1,7 @@
 //! Decodes a frame's layout: the meter, resource, owner and metadata of each reading.
 //!
-//! Back-references let a small layout expand into much data, so everything decoded is charged to a memory budget.
+//! Back-references let a small layout expand into a large amount of data, so everything decoded is charged to a memory
+//! budget.
 //!
 //! Pure: no I/O and no clock.
 
@@ -37,7 +38,8 @@ pub(super) struct LayoutReader<'a> {
     entries: Vec<((String, Value), usize)>,
     /// The previous reading's fields, which the next reading inherits unless it overrides them.
     previous: Series,
-    /// Bytes charged in total, for the current metadata, and for the header's strings.
+    /// The bytes charged to the memory budget so far. The next two fields hold the sizes of the current metadata and of
+    /// the header's strings.
     charged: usize,
     metadata_bytes: usize,
     header_bytes: usize,
@@ -104,7 +106,8 @@ impl<'a> LayoutReader<'a> {
             self.metadata_bytes = self.charged - before;
         }
         let message_id = has(field::MESSAGE_ID).then(|| self.text()).transpose()?;
-        // Each reading gets its own copy of the strings, and its metadata is processed again.
+        // Charge inherited fields again for each reading, because each reading gets its own copy of the strings and its
+        // metadata is processed separately.
         let (series, meter) = (&self.previous, &self.previous.meter);
         let optional = [
             &meter.kind,

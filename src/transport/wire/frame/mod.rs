@@ -47,7 +47,8 @@ const READINGS_MAX: usize = 256;
 /// The rejection reason for a malformed frame.
 const MALFORMED: Refusal = Refusal::BadField("compact frame");
 
-/// The bits of a reading's first byte in the layout. Each announces a field that differs from the previous reading.
+/// The flags in the first byte of a reading's layout entry. Each flag indicates that a field is present because it
+/// differs from the previous reading.
 mod field {
     pub(super) const METER: u8 = 1;
     pub(super) const RESOURCE: u8 = 1 << 1;
@@ -60,7 +61,7 @@ mod field {
 
 /// The bits of a measurement's first byte.
 mod step {
-    /// An explicit sequence number follows, because it is not the previous one plus one.
+    /// An explicit sequence number follows. Without this flag, the sequence number is the previous number plus one.
     pub(super) const SEQ: u8 = 1;
     /// A timestamp delta follows.
     pub(super) const TIMESTAMP: u8 = 1 << 1;
@@ -76,7 +77,8 @@ fn mac(key: &HostKey, covered: &[u8]) -> HmacSha256 {
     key.mac().chain_update(covered)
 }
 
-/// Returns the base in microseconds for the first timestamp's delta. An epoch is close to the agent's start time.
+/// Returns the time, in microseconds, relative to which the first timestamp is encoded. It is derived from the epoch,
+/// which is close to the agent's start time.
 fn time_base(epoch: u64) -> i64 {
     epoch.cast_signed().wrapping_mul(1000)
 }

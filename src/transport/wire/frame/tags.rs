@@ -14,13 +14,14 @@ pub(super) const INTEGER: u64 = 1;
 pub(super) const WHOLE_FLOAT: u64 = 2;
 /// The argument is the length of the UTF-8 string that follows.
 pub(super) const TEXT: u64 = 3;
-/// The argument is an index into [`WORDS`] followed by the frame's earlier literal strings.
+/// The argument is an index into the string table. That table consists of [`WORDS`] and then the frame's earlier
+/// literal strings.
 pub(super) const KNOWN_TEXT: u64 = 4;
 /// The argument is the number of values that follow.
 pub(super) const LIST: u64 = 5;
 /// The argument is the number of key-value pairs that follow.
 pub(super) const MAP: u64 = 6;
-/// Replaces a metadata key and value. The argument is the index of an earlier entry in the frame.
+/// Stands for a metadata key and value. The argument is the index of an earlier metadata entry in the frame.
 pub(super) const KNOWN_ENTRY: u64 = 7;
 
 /// The arguments of [`SPECIAL`].
