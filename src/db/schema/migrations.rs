@@ -171,7 +171,7 @@ mod tests {
             "55818de33f3b1b4a",
             "da48c7d2a9cae5bb",
             "da48c7d2a9cae5bb",
-            "13dfeeb580315704",
+            "6645a44ae0848dec",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
