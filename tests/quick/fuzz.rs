@@ -140,6 +140,16 @@ fn mutated_datagrams_are_handled() {
 }
 
 #[test]
+fn mutated_frames_are_handled() {
+    check_mutated("frame");
+}
+
+#[test]
+fn mutated_clouds_files_are_handled() {
+    check_mutated("clouds");
+}
+
+#[test]
 fn mutated_amqp_bodies_are_handled() {
     check_mutated("amqp_body");
 }
