@@ -87,18 +87,18 @@ impl FleetView {
     }
 
     /// Returns the advice for a problem group, based on one of its problems.
-    pub(crate) fn incident_advice(&self, language: Language, incident: &ProblemGroup) -> String {
-        let same_kind = self.problems.iter().filter(|one| one.kind == incident.kind);
-        let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == incident.hosts.first());
+    pub(crate) fn group_advice(&self, language: Language, group: &ProblemGroup) -> String {
+        let same_kind = self.problems.iter().filter(|one| one.kind == group.kind);
+        let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == group.hosts.first());
         let is_subject =
-            |one: &&Problem| (one.subject.as_ref()).is_some_and(|it| incident.words.contains(it));
+            |one: &&Problem| (one.subject.as_ref()).is_some_and(|it| group.words.contains(it));
         match of_first_host
             .clone()
             .find(is_subject)
             .or_else(|| of_first_host.next())
         {
             Some(problem) => self.advice(language, problem),
-            None => (language).code("advice", &code_name(incident.kind), incident.kind.advice()),
+            None => (language).code("advice", &code_name(group.kind), group.kind.advice()),
         }
     }
 

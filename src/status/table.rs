@@ -123,15 +123,15 @@ fn print_problems(
         printer.line(&more);
     }
     let problems = unexplained(&view.problems, shown.iter().map(|it| &*it.host));
-    let incidents = problem_groups_in(English, view, &problems, details);
-    for incident in &incidents {
-        let tone = match incident.is_urgent(&problems) {
+    let groups = problem_groups_in(English, view, &problems, details);
+    for group in &groups {
+        let tone = match group.is_urgent(&problems) {
             true => Tone::Bad,
             false => Tone::Doubtful,
         };
-        printer.hanging("", 2, &incident.words, Some(tone));
+        printer.hanging("", 2, &group.words, Some(tone));
     }
-    if !incidents.is_empty() || !open.is_empty() {
+    if !groups.is_empty() || !open.is_empty() {
         printer.line("");
     }
     if view.hosts.is_empty() {

@@ -387,7 +387,7 @@ fn reading_forged_through_a_vm_name_is_rejected() {
     ]);
     assert_eq!(accept(forged), Err(Refusal::NoProof));
     // If the forgery has no identity fields, the wire layer accepts it as a plain Ceilometer sample. See
-    // `storage::transaction` for how plain samples are stored.
+    // `db::write::transaction` for how plain samples are stored.
     let plain = reading(&[("ha", "_epoch7ha_observernode-1ha_seq9ha_v1".into())]);
     assert_eq!(accept(plain).unwrap().identity, None);
 }

@@ -1,7 +1,7 @@
 //! Runs the decider: reads evidence, calls the pure core, journals its decisions and executes them.
 //!
 //! ```text
-//! lease ─► commands ─► evidence ─► decider::step ─► journal commit ─► executor
+//! lease ─► commands ─► evidence ─► core::step ────► journal commit ─► executor
 //!                                        ▲                               │
 //!                                        └─────────── replies ───────────┘
 //! ```

@@ -61,7 +61,10 @@ pub(super) fn page(
     let open = open_incidents(failover).len();
     let (view, all) = (&snapshot.view, snapshot.problems(cx.language));
     let (problems, grouped) = match open {
-        0 => (Cow::from(all), Cow::from(snapshot.incidents(cx.language))),
+        0 => (
+            Cow::from(all),
+            Cow::from(snapshot.problem_groups(cx.language)),
+        ),
         _ => {
             let others = unexplained(all, hosts_with_cards(failover));
             let grouped = problem_groups_in(cx.language, view, &others, &view.host_details);
@@ -74,7 +77,7 @@ pub(super) fn page(
         h1 { (heading(cx, snapshot, failover, urgent)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
         (overview(cx, failover, all, None))
-        (incidents(cx, view, &grouped, &problems))
+        (problem_groups(cx, view, &grouped, &problems))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
@@ -120,19 +123,19 @@ fn heading(
     tr!(cx.language, key, hosts = hosts, count = count)
 }
 
-fn incidents(
+fn problem_groups(
     cx: Context,
     view: &FleetView,
-    incidents: &[ProblemGroup],
+    groups: &[ProblemGroup],
     problems: &[Problem],
 ) -> Markup {
     html! {
-        @if !incidents.is_empty() {
+        @if !groups.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
-                @for incident in incidents {
-                    li .urgent[incident.is_urgent(problems)] {
-                        (incident_link(cx, incident))
-                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.incident_advice(cx.language, incident))) } }
+                @for group in groups {
+                    li .urgent[group.is_urgent(problems)] {
+                        (group_link(cx, group))
+                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.group_advice(cx.language, group))) } }
                     }
                 }
             }
@@ -141,13 +144,13 @@ fn incidents(
 }
 
 /// Renders a problem group's description as a link to the affected host or hosts.
-fn incident_link(cx: Context, incident: &ProblemGroup) -> Markup {
-    let path = match &incident.hosts[..] {
-        [] => return html! { span { (incident.words) } },
+fn group_link(cx: Context, group: &ProblemGroup) -> Markup {
+    let path = match &group.hosts[..] {
+        [] => return html! { span { (group.words) } },
         [host] => host_path(host),
-        _ => format!("?problem={}", code_name(incident.kind)),
+        _ => format!("?problem={}", code_name(group.kind)),
     };
-    html! { a href=(cx.url(&path)) { (incident.words) } }
+    html! { a href=(cx.url(&path)) { (group.words) } }
 }
 
 fn counts(cx: Context, hosts: &[HostView]) -> Markup {

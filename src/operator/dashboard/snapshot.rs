@@ -55,7 +55,7 @@ pub(super) struct FleetSnapshot {
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
     /// The problem groups, described in English.
-    incidents: Arc<[ProblemGroup]>,
+    problem_groups: Arc<[ProblemGroup]>,
     /// Problems and problem groups in Chinese, formatted on first use.
     chinese: Arc<OnceLock<(Vec<Problem>, Vec<ProblemGroup>)>>,
     /// A hash of the problems and of the host, gateway and collector states.
@@ -368,7 +368,7 @@ impl FleetSnapshot {
         index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,
-            incidents: status::problem_groups_in(
+            problem_groups: status::problem_groups_in(
                 Language::English,
                 &view,
                 &view.problems,
@@ -397,22 +397,22 @@ impl FleetSnapshot {
         self.localized(language).0
     }
 
-    pub(super) fn incidents(&self, language: Language) -> &[ProblemGroup] {
+    pub(super) fn problem_groups(&self, language: Language) -> &[ProblemGroup] {
         self.localized(language).1
     }
 
     fn localized(&self, language: Language) -> (&[Problem], &[ProblemGroup]) {
         let cached = match language {
-            Language::English => return (&self.view.problems, &self.incidents),
+            Language::English => return (&self.view.problems, &self.problem_groups),
             Language::Chinese => &self.chinese,
         };
-        let (problems, incidents) = cached.get_or_init(|| {
+        let (problems, problem_groups) = cached.get_or_init(|| {
             let problems = status::problems_in(language, &self.view);
-            let incidents =
+            let problem_groups =
                 status::problem_groups_in(language, &self.view, &problems, &self.view.host_details);
-            (problems, incidents)
+            (problems, problem_groups)
         });
-        (problems, incidents)
+        (problems, problem_groups)
     }
 
     /// Finds a host by any unambiguous spelling of its name.

@@ -45,11 +45,8 @@ pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
         .clone()
         .filter(|host| host.paths.iter().any(|path| path.fresh));
     let reporting: Vec<&HostView> = reporting.collect();
-    let incidents = problem_groups(view);
-    let mut findings: Vec<Finding> = incidents
-        .iter()
-        .filter_map(|it| problem(it, view))
-        .collect();
+    let groups = problem_groups(view);
+    let mut findings: Vec<Finding> = groups.iter().filter_map(|it| problem(it, view)).collect();
     let is_reported = |check| findings.iter().any(|finding| finding.check == check);
     let (has_host_finding, has_conflict_finding) =
         (is_reported(Check::Host), is_reported(Check::Identity));
@@ -106,8 +103,8 @@ fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
 
 /// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
 /// no readings, because [`publishers`] reports them for the whole fleet.
-fn problem(incident: &ProblemGroup, view: &FleetView) -> Option<Finding> {
-    let check = match incident.kind {
+fn problem(group: &ProblemGroup, view: &FleetView) -> Option<Finding> {
+    let check = match group.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
         }
@@ -115,15 +112,12 @@ fn problem(incident: &ProblemGroup, view: &FleetView) -> Option<Finding> {
         ProblemKind::PublisherQuiet => return None,
         _ => Check::Host,
     };
-    let (about, advice) = (
-        check.itself(),
-        view.incident_advice(Language::English, incident),
-    );
-    let finding = match incident.is_urgent(&view.problems) {
-        true => about.fail(&incident.words, advice),
-        false => about.warn(&incident.words, advice),
+    let (about, advice) = (check.itself(), view.group_advice(Language::English, group));
+    let finding = match group.is_urgent(&view.problems) {
+        true => about.fail(&group.words, advice),
+        false => about.warn(&group.words, advice),
     };
-    Some(finding.of_hosts(&incident.hosts))
+    Some(finding.of_hosts(&group.hosts))
 }
 
 /// Groups the entries by publisher or gateway name. For each name, returns the number of hosts that use it and the list
