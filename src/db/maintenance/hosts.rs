@@ -58,7 +58,7 @@ pub enum Forgetting {
 /// The number of rows that were removed, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct Forgotten {
-    /// States that the host reported.
+    /// The number of states that the host reported.
     pub states: u64,
     /// States that other hosts reported about the host.
     pub states_of_others: u64,

@@ -23,7 +23,7 @@ pub(crate) struct InstanceList {
     paths: ReceivePaths,
     /// The sequence number in the `instance.round` row.
     stored_seq: i64,
-    /// How often the poll was repeated since the rows were written.
+    /// How many times the poll was repeated since the rows were written.
     repeats: i64,
     /// The newest `instance.round` reading.
     order: ReadingOrder,

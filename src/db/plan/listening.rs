@@ -1,6 +1,6 @@
 //! Computes how long a collector has been able to receive on each path without interruption.
 //!
-//! A path is a publisher URL. Two things prove that it works:
+//! A path is a publisher URL. Two things prove that a path works:
 //!
 //! 1. The collector's heartbeats pass through its socket, queue and database.
 //! 2. Readings keep arriving on the path. Heartbeats cross neither the network nor the broker, so

@@ -348,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_split_into_power_of_two_statements() {
+    fn each_statement_has_a_power_of_two_of_the_rows() {
         for count in [0, 1, 7, 8, 63, 64, 255, 256, 1000, 1537] {
             let sizes = sizes(rows(vec![""; count]), NO_PADDING);
             assert!(sizes.iter().all(|size| size.is_power_of_two()));

@@ -253,7 +253,7 @@ impl Host {
         matches!(self.heartbeat, Heartbeat::Silent { .. })
     }
 
-    /// Whether the host reports and, if it is a compute node, reaches its storage.
+    /// Whether the host sends heartbeats and, if it is a compute node, reaches its storage.
     pub(super) fn is_healthy(&self) -> bool {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
     }

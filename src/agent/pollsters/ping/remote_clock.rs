@@ -12,8 +12,8 @@ use crate::support::clock;
 /// Maximum reply size: an IP header with all options, plus three timestamps.
 const ANSWER_MAX: usize = 128;
 
-/// Returns how many milliseconds the local clock is behind that of `host`; `None` on timeout. Many firewalls drop these
-/// requests.
+/// Returns how many milliseconds the local clock is behind that of `host`; `None` on timeout. Many firewalls drop ICMP
+/// timestamp requests.
 pub fn behind_ms(host: Ipv4Addr, limit: Duration) -> io::Result<Option<i64>> {
     let mut socket = Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4))?;
     socket.connect(&SocketAddr::new(host.into(), 0).into())?;

@@ -211,7 +211,7 @@ fn add(total: &mut Stakes, part: Stakes) {
         without_rights,
         is_unchecked,
         stopped,
-        // The rehearsal simulates its own failure, so no external evacuation counts as approval.
+        // The host failure is only simulated, so no external evacuation counts as approval.
         duplicates: _,
     } = part;
     total.instances += instances;
