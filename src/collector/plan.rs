@@ -16,7 +16,7 @@ pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), Da
 pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError> {
     match settings.udp_address {
         Some(ip) => {
-            output::print_line!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?
+            output::print_line!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?;
         }
         None if settings.topics.is_empty() => output::print_line!(
             "receives nothing: [collector] udp_address is empty, and no topic is consumed"

@@ -247,7 +247,7 @@ mod tests {
         let (health, stop) = (Arc::clone(&daemon) as Arc<dyn Health>, Stop::default());
         let stopping = stop.clone();
         let watching = std::thread::spawn(move || {
-            watch(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping)
+            watch(&notifier, &[health], Some(PING_INTERVAL_MIN), &stopping);
         });
         assert_eq!(receive(), "WATCHDOG=1");
         daemon.is_stuck.store(true, Ordering::SeqCst);
