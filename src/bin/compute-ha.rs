@@ -5,8 +5,8 @@ use std::process::ExitCode;
 use ceilometer_ha::app::{self, ConfigArgs, Format};
 use ceilometer_ha::failover::daemon;
 use ceilometer_ha::operator::cli::{
-    events, failover, forget, history, init, key, listen, maintenance, migrate_from_original,
-    quarantine, reset_identity, send_sample, simulate_fleet, status,
+    events, failover, forget, history, import_devices, init, key, listen, maintenance,
+    migrate_from_original, quarantine, reset_identity, send_sample, simulate_fleet, status,
 };
 use ceilometer_ha::operator::dashboard;
 use ceilometer_ha::operator::doctor::controller;
@@ -33,6 +33,9 @@ struct Args {
 enum Command {
     /// Write starter ceilometer_ha.conf and pipeline_ha.yaml files with a new secret; never overwrites
     Init(init::InitArgs),
+
+    /// Write the fence devices file from another tool's list of BMCs, or from their addresses; switches nothing
+    ImportDevices(import_devices::ImportArgs),
 
     /// Show current problems, and each host's storage and gateway status
     Status(status::StatusArgs),
@@ -137,7 +140,13 @@ enum Command {
 const TASKS: [(&str, &[&str]); 7] = [
     (
         "Set up",
-        &["init", "key", "doctor", "migrate-from-original"],
+        &[
+            "init",
+            "import-devices",
+            "key",
+            "doctor",
+            "migrate-from-original",
+        ],
     ),
     ("Run a service", &["decide", "serve"]),
     ("Monitor", &["status", "events", "coverage", "explain"]),
@@ -203,6 +212,7 @@ fn main() -> ExitCode {
     }
     app::exit(match command {
         Command::Init(args) => init::run(&config, &args),
+        Command::ImportDevices(args) => import_devices::run(&config, &args),
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),
         Command::Serve => dashboard::run(&config),

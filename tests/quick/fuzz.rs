@@ -150,6 +150,11 @@ fn mutated_clouds_files_are_handled() {
 }
 
 #[test]
+fn mutated_lists_of_bmcs_are_handled() {
+    check_mutated("devices");
+}
+
+#[test]
 fn mutated_amqp_bodies_are_handled() {
     check_mutated("amqp_body");
 }

@@ -122,6 +122,10 @@ impl SimulatedBmc {
         )
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     pub fn behave(&self, behaviour: Behaviour) {
         self.write("behaviour", &format!("{behaviour:?}"));
         self.process.signal(match behaviour {

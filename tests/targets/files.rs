@@ -7,6 +7,7 @@ use ceilometer_ha::agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, L
 use ceilometer_ha::agent::pollsters::known_meters;
 use ceilometer_ha::config::pipeline::{self, Against, Pipeline};
 use ceilometer_ha::config::{self, ConfigText, Problem, Problems, Purpose, Severity};
+use ceilometer_ha::failover::fence::{DevicesFile, Import};
 use ceilometer_ha::failover::nova::Nova;
 
 /// A secret value that must not appear in any error message.
@@ -228,4 +229,37 @@ pub(super) fn clouds(bytes: &[u8]) {
             result.map_or_else(|error| error.to_string(), |nova| nova.warnings().concat());
         assert!(!messages.contains(SECRET), "{messages}");
     }
+}
+
+/// Imports a list of BMCs. No message may reveal the password, and the decider must accept any resulting file.
+pub(super) fn devices(bytes: &[u8]) {
+    use std::io::Write;
+    use std::os::unix::fs::OpenOptionsExt;
+
+    let defaults =
+        [("username", "u"), ("password", SECRET)].map(|(a, b)| (a.to_owned(), b.to_owned()));
+    let text = String::from_utf8_lossy(bytes).replace(SECRET, "");
+    let (problems, file) = match Import::parse(&text, &defaults).and_then(Import::finish) {
+        Ok(it) => (it.skipped, (!it.devices.is_empty()).then_some(it.text)),
+        Err(problems) => (problems, None),
+    };
+    assert!(problems.iter().all(|it| !it.to_string().contains(SECRET)));
+    let Some(text) = file else { return };
+    let name = format!(
+        "devices-{}-{:?}",
+        std::process::id(),
+        std::thread::current().id()
+    );
+    let path = std::env::temp_dir().join(name);
+    let mut options = std::fs::File::options();
+    let mut file = options
+        .create_new(true)
+        .write(true)
+        .mode(0o600)
+        .open(&path)
+        .unwrap();
+    file.write_all(text.as_bytes()).unwrap();
+    let loaded = DevicesFile::load(&path);
+    std::fs::remove_file(&path).unwrap();
+    loaded.unwrap();
 }

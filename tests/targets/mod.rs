@@ -58,6 +58,10 @@ pub const TARGETS: &[Target] = &[
         run: files::clouds,
     },
     Target {
+        name: "devices",
+        run: files::devices,
+    },
+    Target {
         name: "nova_xml",
         run: readings::nova_xml,
     },

@@ -1,4 +1,4 @@
-//! Writes the host key files, accessible only to their owner.
+//! Writes host key files and other private files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -33,11 +33,21 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
     check_version(&text)
         .and_then(|()| KeyRing::parse(&text))
         .map_err(io::Error::other)?;
+    replace(path, &text, mode, owner)
+}
+
+/// Replaces or creates a file atomically, with this mode and, if given, this user and group.
+pub(crate) fn replace(
+    path: &Path,
+    text: &str,
+    mode: u32,
+    owner: Option<(u32, u32)>,
+) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let temporary = path.with_file_name(name);
     let written =
-        write_new(&temporary, &text, mode, owner).and_then(|()| fs::rename(&temporary, path));
+        write_new(&temporary, text, mode, owner).and_then(|()| fs::rename(&temporary, path));
     if written.is_err() {
         let _ = fs::remove_file(&temporary);
     }

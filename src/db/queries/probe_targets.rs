@@ -1,4 +1,4 @@
-//! Reads what external probing needs: the hosts' reported addresses, and which hosts run a collector.
+//! Reads what the hosts report about themselves, and which hosts run a collector.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,8 +9,10 @@ use crate::db::error::StoreError;
 use crate::db::session::DbSession;
 
 #[derive(Default, Deserialize)]
+#[serde(default)]
 struct HostMetadata {
     addresses: Vec<String>,
+    system_uuid: Option<String>,
 }
 
 impl Database {
@@ -18,7 +20,17 @@ impl Database {
     pub(crate) async fn reported_addresses(
         &self,
     ) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
-        with_reader!(self, |session| reported_addresses(session))
+        let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
+        Ok(hosts.map(|(host, it)| (host, it.addresses)).collect())
+    }
+
+    /// The system UUID that each host last reported.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
+        let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
+        Ok(hosts
+            .filter_map(|(host, it)| Some((host, it.system_uuid?)))
+            .collect())
     }
 
     /// The hosts that run a collector and whose agent has authenticated with a host key.
@@ -27,9 +39,7 @@ impl Database {
     }
 }
 
-async fn reported_addresses(
-    session: &mut DbSession,
-) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
+async fn host_metadata(session: &mut DbSession) -> Result<Vec<(String, HostMetadata)>, StoreError> {
     // Starting from ha_observer makes this one primary key lookup per host.
     let text = "SELECT agent.observer, state.metadata FROM ha_observer AS agent CROSS JOIN ha_state AS state \
          WHERE state.observer = agent.observer AND state.meter = 'compute.host' \
@@ -38,7 +48,7 @@ async fn reported_addresses(
     let rows: Vec<(String, String)> = fetch.await?;
     let hosts = rows.into_iter().map(|(host, metadata)| {
         let metadata: HostMetadata = serde_json::from_str(&metadata).unwrap_or_default();
-        (host, metadata.addresses)
+        (host, metadata)
     });
     Ok(hosts.collect())
 }

@@ -260,6 +260,12 @@ fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
     Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&host_uuid))
 }
 
+/// Whether a BMC's UUID is a host's system UUID, in any byte order.
+pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> bool {
+    let both = byte_orders(of_bmc).zip(bytes(of_host));
+    both.is_some_and(|(orders, host)| orders.contains(&host))
+}
+
 /// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,
 /// and IPMI reverses all 16 bytes.
 fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {

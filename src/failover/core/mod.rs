@@ -91,6 +91,7 @@ pub use self::commands::*;
 pub use self::eligibility::Stakes;
 pub use self::explanation::*;
 pub use self::facts::*;
+pub(crate) use self::identity::is_same_uuid;
 pub use self::policy::{Mode, Policy};
 pub use self::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::records::*;

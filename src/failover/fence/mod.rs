@@ -11,6 +11,7 @@ mod conflicts;
 mod device;
 mod fencer;
 mod file;
+mod import;
 mod kdump;
 mod options;
 mod parse;
@@ -22,5 +23,6 @@ mod yaml;
 
 pub use self::fencer::Fencer;
 pub use self::file::DevicesFile;
+pub use self::import::{Import, Imported};
 pub use self::problem::{LoadError, Problem};
 pub(crate) use self::secret_file::DECIDER;

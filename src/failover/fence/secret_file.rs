@@ -1,11 +1,13 @@
-//! Reads files that hold credentials, and checks that other users have no access to them.
+//! Reads and writes files that hold credentials, and checks that other users have no access to them.
 
-use std::fs::{File, Metadata};
+use std::fs::{self, File, Metadata};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-use nix::unistd::{Group, Uid, User};
+use nix::unistd::{AccessFlags, Group, Uid, User, access};
+
+use crate::app::key_files;
 
 /// The user and group of the packaged decider.
 pub(crate) const DECIDER: &str = "compute-ha-decider";
@@ -45,6 +47,26 @@ pub(crate) fn read(path: &Path) -> io::Result<Contents> {
         text: text.trim_start_matches('\u{feff}').to_owned(),
         exposure: exposure(&metadata),
     })
+}
+
+/// Checks that [`write`] could create the file and any missing directory.
+pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
+    let path = std::path::absolute(path)?;
+    let existing = path.ancestors().skip(1).find(|it| it.exists());
+    let directory = existing
+        .filter(|it| it.is_dir())
+        .ok_or(io::ErrorKind::NotADirectory)?;
+    Ok(access(directory, AccessFlags::W_OK)?)
+}
+
+/// Replaces a file atomically. Only its owner can read it and, if root writes it, the packaged decider's group.
+pub(crate) fn write(path: &Path, text: &str) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(path))?;
+    let group = Group::from_name(DECIDER).ok().flatten();
+    match group.filter(|_| Uid::effective().is_root()) {
+        Some(group) => key_files::replace(path, text, 0o640, Some((0, group.gid.as_raw()))),
+        None => key_files::replace(path, text, 0o600, None),
+    }
 }
 
 fn exposure(metadata: &Metadata) -> Option<String> {

@@ -54,22 +54,38 @@ pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<Strin
 /// Reads the system UUID, in the byte order that the device uses. Returns None if the device has no UUID, reports a
 /// placeholder or fails.
 pub(super) async fn read(device: &Device, deadline: Deadline) -> Option<String> {
-    let bits = if device.is_ipmi() {
-        over_ipmi(device, deadline).await
-    } else if device.is_redfish() {
-        let bits = timeout_at(deadline.at, over_redfish(device)).await;
-        let bits = bits.map(|it| it.map_err(|error| error.to_string()));
-        bits.unwrap_or_else(|_| Err("timed out".to_owned()))
-    } else {
+    if !device.is_ipmi() && !device.is_redfish() {
         return None;
-    };
-    let bits = bits.inspect_err(|error| {
-        let (name, error) = (device.describe(), device.redact(error));
-        tracing::info!(device = name, error, "failed to read the system UUID");
+    }
+    let bits = query(device, deadline).await.inspect_err(|error| {
+        tracing::info!(
+            device = device.describe(),
+            error,
+            "failed to read the system UUID"
+        );
     });
     bits.ok()
         .filter(|bits| !is_placeholder(*bits))
         .map(hyphenated)
+}
+
+/// Like [`read`] for an IPMI or Redfish device, but returns the reason why there is no UUID.
+pub(super) async fn try_read(device: &Device, deadline: Deadline) -> Result<String, String> {
+    match query(device, deadline).await? {
+        bits if is_placeholder(bits) => Err("its system UUID is a placeholder".to_owned()),
+        bits => Ok(hyphenated(bits)),
+    }
+}
+
+async fn query(device: &Device, deadline: Deadline) -> Result<u128, String> {
+    let bits = if device.is_ipmi() {
+        over_ipmi(device, deadline).await
+    } else {
+        let bits = timeout_at(deadline.at, over_redfish(device)).await;
+        let bits = bits.map(|it| it.map_err(|error| error.to_string()));
+        bits.unwrap_or_else(|_| Err("timed out".to_owned()))
+    };
+    bits.map_err(|error| device.redact(&error))
 }
 
 /// Sends the IPMI command Get System GUID as a raw request. `ipmitool mc guid` sends the same command, but it guesses

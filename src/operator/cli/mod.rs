@@ -6,6 +6,7 @@ pub mod events;
 pub mod failover;
 pub mod forget;
 pub mod history;
+pub mod import_devices;
 pub mod init;
 pub mod key;
 pub mod listen;
@@ -25,7 +26,7 @@ use crate::app::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
 use crate::config::pipeline::Publisher;
-use crate::config::{Loaded, Scope, Settings};
+use crate::config::{AllSettings, Loaded, Scope, Settings};
 use crate::db::{Database, StoreError};
 use crate::support::text::printable;
 use crate::transport::wire::Signing;
@@ -39,6 +40,12 @@ fn run(
         Some(loaded) => signals::runtime()?.block_on(command(&loaded.settings)),
         None => Ok(()),
     }
+}
+
+/// Loads the settings of a command that also needs `[decider]`.
+fn all_settings(config: &ConfigArgs) -> Result<AllSettings, DaemonError> {
+    let loaded = files::load_settings(config, Scope::Decider)?;
+    Ok(AllSettings::new(loaded.settings, &loaded.texts))
 }
 
 /// Opens the database, runs `query` and closes it. `what` names the operation in errors.

@@ -6,6 +6,7 @@ mod ceph;
 mod ceph_file;
 mod doctor;
 mod file;
+mod import;
 mod kdump;
 mod power;
 

@@ -1,0 +1,151 @@
+//! `compute-ha import-devices`: writes the fence devices file from another tool's list of BMCs.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::app::output::print_line;
+use crate::app::{ConfigArgs, DaemonError, check_config, signals};
+use crate::config::Scope;
+use crate::db::Database;
+use crate::failover::fence::{Import, LoadError, secret_file};
+use crate::support::text::{counted, printable};
+
+/// The arguments of `compute-ha import-devices`.
+#[derive(Debug, Args)]
+pub struct ImportArgs {
+    /// InstanceHA's or TripleO's fencing.yaml, a Pacemaker CIB (cibadmin --query), an Ansible inventory in YAML or
+    /// JSON, a CSV file with a header, or one BMC address per line
+    file: PathBuf,
+
+    /// The user for BMCs that the file gives none
+    #[arg(long, value_name = "NAME")]
+    username: Option<String>,
+
+    /// A file with the password for BMCs that the file gives none
+    #[arg(long, value_name = "FILE")]
+    password_file: Option<PathBuf>,
+
+    /// A further default for each BMC, such as cipher=17, agent=fence_redfish or ssl_insecure=true; repeatable
+    #[arg(long, value_name = "NAME=VALUE", value_parser = option)]
+    option: Vec<(String, String)>,
+
+    /// The file to write [default: [decider] fence_devices_file]
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+
+    /// Replace an existing file that differs
+    #[arg(long)]
+    replace: bool,
+
+    /// Show the result, and write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+fn option(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Runs the command.
+pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
+    if config.check_config {
+        return check_config::load(config, Scope::Operator).map(drop);
+    }
+    let output = match &args.output {
+        Some(path) => Some(path.clone()),
+        None => super::all_settings(config)?.decider.fence_devices_file,
+    };
+    let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
+    let output = output.ok_or_else(unset)?;
+    let invalid = |problems| {
+        failed(LoadError::Invalid {
+            path: args.file.clone(),
+            problems,
+        })
+    };
+    let mut import = Import::parse(&read(&args.file)?, &defaults(args)?).map_err(invalid)?;
+    if import.needs_matching() {
+        let settings = super::all_settings(config)?;
+        signals::runtime()?.block_on(async {
+            let database = Database::open_read_only(&settings.database.connection);
+            let what = "reading the hosts' system UUIDs";
+            let uuids =
+                super::with_database(what, database, async |it| it.system_uuids().await).await?;
+            import.match_hosts(&uuids).await;
+            Ok::<(), DaemonError>(())
+        })?;
+    }
+    let imported = import.finish().map_err(invalid)?;
+    for line in &imported.devices {
+        print_line!("{}", printable(line))?;
+    }
+    for problem in &imported.skipped {
+        print_line!("skipped {}", printable(&problem.to_string()))?;
+    }
+    if imported.devices.is_empty() {
+        return Err(failed("no BMC could be imported"));
+    }
+    let outcome = save(args, &output, &imported.text)?;
+    let (count, skipped) = (
+        counted(imported.devices.len(), "BMC"),
+        imported.skipped.len(),
+    );
+    print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("importing the fence devices", cause)
+}
+
+fn read(path: &Path) -> Result<String, DaemonError> {
+    let unreadable = |source| DaemonError::Read {
+        path: path.to_owned(),
+        source,
+    };
+    Ok(secret_file::read(path).map_err(unreadable)?.text)
+}
+
+fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
+    let mut defaults = args.option.clone();
+    if defaults.iter().any(|(name, _)| Import::is_secret(name)) {
+        return Err(failed(
+            "--option takes no secret, since other users can see arguments; use --password-file",
+        ));
+    }
+    defaults.extend(
+        args.username
+            .clone()
+            .map(|name| ("username".to_owned(), name)),
+    );
+    if let Some(path) = &args.password_file {
+        let password = read(path)?.trim_end_matches(['\r', '\n']).to_owned();
+        defaults.push(("password".to_owned(), password));
+    }
+    Ok(defaults)
+}
+
+/// Writes the file unless that would lose other contents. Returns a word for what happened.
+fn save(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, DaemonError> {
+    let shown = output.display();
+    match secret_file::read(output) {
+        Ok(existing) if existing.text == text && existing.exposure.is_none() => {
+            return Ok("unchanged");
+        }
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        _ if args.replace => {}
+        _ => {
+            return Err(failed(format!(
+                "{shown} exists and differs; use --replace or --output"
+            )));
+        }
+    }
+    let (outcome, result) = match args.dry_run {
+        true => ("would write", secret_file::check_writable(output)),
+        false => ("wrote", secret_file::write(output, text)),
+    };
+    result.map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
+    Ok(outcome)
+}
