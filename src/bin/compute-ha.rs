@@ -6,7 +6,7 @@ use ceilometer_ha::app::{self, ConfigArgs, Format};
 use ceilometer_ha::failover::daemon;
 use ceilometer_ha::operator::cli::{
     events, failover, forget, history, import_devices, init, key, listen, maintenance,
-    migrate_from_original, quarantine, reset_identity, send_sample, simulate_fleet, status,
+    migrate_from_original, quarantine, reset_identity, send_sample, setup, simulate_fleet, status,
 };
 use ceilometer_ha::operator::dashboard;
 use ceilometer_ha::operator::doctor::controller;
@@ -33,6 +33,9 @@ struct Args {
 enum Command {
     /// Write starter ceilometer_ha.conf and pipeline_ha.yaml files with a new secret; never overwrites
     Init(init::InitArgs),
+
+    /// Create the decider's OpenStack user and restricted credential, and test its rights; safe to repeat
+    Setup(setup::SetupArgs),
 
     /// Write the fence devices file from another tool's list of BMCs, or from their addresses; switches nothing
     ImportDevices(import_devices::ImportArgs),
@@ -142,6 +145,7 @@ const TASKS: [(&str, &[&str]); 7] = [
         "Set up",
         &[
             "init",
+            "setup",
             "import-devices",
             "key",
             "doctor",
@@ -212,6 +216,7 @@ fn main() -> ExitCode {
     }
     app::exit(match command {
         Command::Init(args) => init::run(&config, &args),
+        Command::Setup(args) => setup::run(&config, &args),
         Command::ImportDevices(args) => import_devices::run(&config, &args),
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),

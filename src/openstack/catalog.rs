@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -56,9 +56,16 @@ pub(super) fn find<'a>(token: &'a Value, wanted: &Endpoint) -> Result<&'a str, C
     }
 }
 
-pub(super) fn service_types(token: &Value) -> BTreeSet<String> {
-    let services = list(token.pointer("/token/catalog"));
-    services.map(|it| text(it, "type").to_owned()).collect()
+/// The endpoint URLs by service type.
+pub(super) fn urls(token: &Value) -> BTreeMap<String, BTreeSet<String>> {
+    let mut urls: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+    for service in list(token.pointer("/token/catalog")) {
+        let endpoints = list(service.get("endpoints")).map(|it| text(it, "url").to_owned());
+        urls.entry(text(service, "type").to_owned())
+            .or_default()
+            .extend(endpoints);
+    }
+    urls
 }
 
 fn list(value: Option<&Value>) -> std::slice::Iter<'_, Value> {

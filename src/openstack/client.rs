@@ -1,6 +1,6 @@
 //! Calls one OpenStack service with a Keystone token, which it obtains and renews.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -54,7 +54,7 @@ struct Session {
     service: Api,
     token: HeaderValue,
     project: Option<Project>,
-    service_types: BTreeSet<String>,
+    catalog: BTreeMap<String, BTreeSet<String>>,
     started_at: Instant,
     usable_for: Duration,
 }
@@ -172,7 +172,16 @@ impl Client {
     /// The service types in the token's catalog.
     #[cfg(feature = "decider")]
     pub(crate) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        Ok(self.session(deadline).await?.service_types.clone())
+        Ok(self.catalog(deadline).await?.into_keys().collect())
+    }
+
+    /// The endpoint URLs in the token's catalog, by service type.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn catalog(
+        &self,
+        deadline: Instant,
+    ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+        Ok(self.session(deadline).await?.catalog.clone())
     }
 
     /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
@@ -268,7 +277,7 @@ impl Client {
             service: Api::open(root, tls, connect_timeout).await?,
             token,
             project: auth::project(&response.body),
-            service_types: catalog::service_types(&response.body),
+            catalog: catalog::urls(&response.body),
             started_at,
             usable_for: auth::usable_for(&response.body),
         })

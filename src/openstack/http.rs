@@ -46,7 +46,7 @@ pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
 
 /// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
 /// removed first.
-pub(super) fn with_version(mut url: Url, version: &str) -> Url {
+pub(crate) fn with_version(mut url: Url, version: &str) -> Url {
     let is_version = |segment: &&str| {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')

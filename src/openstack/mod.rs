@@ -13,6 +13,8 @@ mod trust;
 pub(crate) use reqwest::{Method, StatusCode};
 
 pub(crate) use self::auth::Project;
+#[cfg(feature = "decider")]
+pub(crate) use self::auth::{Credentials, Reference};
 pub(crate) use self::catalog::Endpoint;
 pub(crate) use self::client::{Call, Client, Settings};
 #[cfg(feature = "decider")]

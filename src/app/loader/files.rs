@@ -213,7 +213,7 @@ fn sorted(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     Ok(paths)
 }
 
-fn host_name() -> String {
+pub(crate) fn host_name() -> String {
     nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok())

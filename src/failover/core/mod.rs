@@ -96,6 +96,7 @@ pub use self::policy::{Mode, Policy};
 pub use self::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::records::*;
 pub use self::report::*;
+pub(crate) use self::sampling::all_samples;
 pub use self::selection::MARK_KEY;
 pub use self::services::{History, Listing, ServiceReport};
 pub use self::state::State;

@@ -56,6 +56,11 @@ pub(super) fn samples<'a>(
     samples
 }
 
+/// Chooses instances for each right that can be tested without the agents' reports of their disks.
+pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server>) -> Samples {
+    samples(servers.map(|it| (it, None)), &Policy::default(), true)
+}
+
 /// Adds a sample. If the list is full, an instance from a new project replaces a sample whose project occurs more than
 /// once.
 fn add(samples: &mut Vec<Sample>, server: &Server) {

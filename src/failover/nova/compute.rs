@@ -15,7 +15,7 @@ use super::records::{self, RecordError};
 use crate::failover::core::{
     CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service,
 };
-use crate::openstack::client::{Call, Client};
+use crate::openstack::client::{Call, Client, Settings};
 use crate::openstack::clouds::{self, CloudsError};
 use crate::openstack::error::Error;
 use crate::support::clock;
@@ -65,11 +65,18 @@ impl Nova {
     ) -> Result<Nova, CloudsError> {
         let (settings, warnings) = clouds::load(path, cloud)?;
         Ok(Nova {
+            warnings,
+            ..Nova::new(settings, timeout)
+        })
+    }
+
+    pub(crate) fn new(settings: Settings, timeout: Duration) -> Nova {
+        Nova {
             client: Client::new(settings, timeout).with_microversion(MICROVERSION),
             is_slow: AtomicBool::new(false),
             marks: Arc::default(),
-            warnings,
-        })
+            warnings: Vec::new(),
+        }
     }
 
     /// Returns warnings about the file's settings that have no effect.

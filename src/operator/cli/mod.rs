@@ -15,6 +15,7 @@ pub mod migrate_from_original;
 pub mod quarantine;
 pub mod reset_identity;
 pub mod send_sample;
+pub mod setup;
 pub mod simulate_fleet;
 pub mod status;
 mod upstart_job;

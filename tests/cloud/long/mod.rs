@@ -7,3 +7,4 @@ mod operations;
 mod outlets;
 mod rights;
 mod runbooks;
+mod setup;

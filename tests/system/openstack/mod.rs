@@ -4,6 +4,7 @@ mod clouds;
 mod contract;
 mod failover;
 mod faults;
+mod setup;
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -1,0 +1,270 @@
+//! Reads and creates the decider's project, user and application credentials in Keystone.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::access_rules::Rules;
+use crate::app::secret;
+use crate::model::Secret;
+use crate::openstack::{self, Call, Client, Credentials, Endpoint, Method, Reference, Settings};
+use crate::support::clock;
+
+/// The value of the attribute `managed_by` on a user that setup created. Setup resets only such a user's password.
+const MANAGER: &str = "compute-ha";
+
+/// A new password revokes the user's tokens, including those issued later in the same second. The second half allows
+/// for the clocks of several Keystone servers.
+const REVOCATION_PRECISION: Duration = Duration::from_secs(2);
+
+/// A failed step.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error(transparent)]
+    Request(#[from] openstack::Error),
+    #[error("unexpected response from Keystone: {0} is missing or invalid")]
+    Response(String),
+    #[error("Keystone has no role named admin")]
+    NoRole,
+    #[error("the user {0:?} exists and was not created by setup; choose another name with --user")]
+    ForeignUser(String),
+    #[error("cannot generate a password")]
+    Random(#[from] std::io::Error),
+}
+
+/// What exists of the decider's account.
+pub(super) struct Account {
+    pub(super) project: Option<String>,
+    pub(super) user: Option<String>,
+    /// The ID of the role `admin`.
+    role: String,
+    pub(super) has_role: bool,
+    pub(super) credentials: Vec<Credential>,
+}
+
+/// An application credential, without its secret.
+#[derive(Deserialize)]
+pub(super) struct Credential {
+    pub(super) id: String,
+    user_id: String,
+    /// The host on which setup created the credential.
+    #[serde(rename = "description")]
+    pub(super) host: Option<String>,
+    #[serde(rename = "access_rules", default)]
+    pub(super) rules: Rules,
+}
+
+/// A project, user or role.
+#[derive(Deserialize)]
+struct Record {
+    id: String,
+    managed_by: Option<String>,
+}
+
+/// The administrator's session.
+pub(super) struct Keystone<'a> {
+    client: Client,
+    settings: &'a Settings,
+    /// The name of both the user and its project.
+    name: &'a str,
+    domain: &'a str,
+    timeout: Duration,
+}
+
+/// A session of the decider's user. Keystone lets only the owner create an application credential.
+pub(super) struct Owner {
+    client: Client,
+    user: String,
+}
+
+impl<'a> Keystone<'a> {
+    pub(super) fn new(
+        settings: &'a Settings,
+        name: &'a str,
+        domain: &'a str,
+        timeout: Duration,
+    ) -> Self {
+        let client = identity_client(settings.clone(), timeout);
+        Keystone {
+            client,
+            settings,
+            name,
+            domain,
+            timeout,
+        }
+    }
+
+    /// The endpoint URLs by service type.
+    pub(super) async fn catalog(&self) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
+        Ok(self.client.catalog(self.client.deadline()).await?)
+    }
+
+    /// Reads the account without changing anything.
+    pub(super) async fn account(&self) -> Result<Account, Error> {
+        self.get::<Record>(&["domains", self.domain], &[], "domain")
+            .await?;
+        let named = [("name", self.name), ("domain_id", self.domain)];
+        let role = self.find("roles", &[("name", "admin")]).await?;
+        let (project, user) = (
+            self.find("projects", &named).await?,
+            self.find("users", &named).await?,
+        );
+        if user
+            .as_ref()
+            .is_some_and(|it| it.managed_by.as_deref() != Some(MANAGER))
+        {
+            return Err(Error::ForeignUser(self.name.to_owned()));
+        }
+        let mut account = Account {
+            project: project.map(|it| it.id),
+            user: user.map(|it| it.id),
+            role: role.ok_or(Error::NoRole)?.id,
+            has_role: false,
+            credentials: Vec::new(),
+        };
+        if let (Some(project), Some(user)) = (&account.project, &account.user) {
+            let roles: Vec<Record> = self
+                .get(&["projects", project, "users", user, "roles"], &[], "roles")
+                .await?;
+            account.has_role = roles.iter().any(|it| it.id == account.role);
+            let key = "application_credentials";
+            account.credentials = self.get(&["users", user, key], &[], key).await?;
+        }
+        Ok(account)
+    }
+
+    /// Creates what is missing, and logs in as the user with a new password that is never stored.
+    pub(super) async fn prepare(&self, account: &Account) -> Result<Owner, Error> {
+        // The prefix satisfies the usual rules on character classes.
+        let password = format!("Aa1-{}", secret::generate()?);
+        let (name, domain) = (self.name, self.domain);
+        let project = match &account.project {
+            Some(id) => id.clone(),
+            None => {
+                self.create("project", json!({"name": name, "domain_id": domain}))
+                    .await?
+            }
+        };
+        let user = match &account.user {
+            Some(id) => {
+                let body = json!({"user": {"password": password}});
+                send(&self.client, Method::PATCH, &["users", id], Some(&body)).await?;
+                tokio::time::sleep(REVOCATION_PRECISION).await;
+                id.clone()
+            }
+            None => {
+                let options = json!({"ignore_change_password_upon_first_use": true, "ignore_user_inactivity": true});
+                let user = json!({
+                    "name": name, "domain_id": domain, "password": password, "managed_by": MANAGER, "options": options,
+                });
+                self.create("user", user).await?
+            }
+        };
+        let path = ["projects", &project, "users", &user, "roles", &account.role];
+        send(&self.client, Method::PUT, &path, None).await?;
+        let credentials = Credentials::Password {
+            user: Reference::Id(user.clone()),
+            password: Secret::new(password),
+            project: Reference::Id(project),
+        };
+        let settings = Settings {
+            credentials,
+            ..self.settings.clone()
+        };
+        Ok(Owner {
+            client: identity_client(settings, self.timeout),
+            user,
+        })
+    }
+
+    pub(super) async fn delete_credential(&self, credential: &Credential) -> Result<(), Error> {
+        delete_credential(&self.client, &credential.user_id, &credential.id).await
+    }
+
+    async fn get<T: DeserializeOwned>(
+        &self,
+        path: &[&str],
+        query: &[(&str, &str)],
+        key: &str,
+    ) -> Result<T, Error> {
+        let call = Call::get(path, query);
+        field(self.client.call(&call, self.client.deadline()).await?, key)
+    }
+
+    async fn find(&self, kind: &str, query: &[(&str, &str)]) -> Result<Option<Record>, Error> {
+        let found: Vec<Record> = self.get(&[kind], query, kind).await?;
+        Ok(found.into_iter().next())
+    }
+
+    /// Returns the ID of the new project or user.
+    async fn create(&self, kind: &str, fields: Value) -> Result<String, Error> {
+        let (collection, body) = (format!("{kind}s"), json!({kind: fields}));
+        let created = send(&self.client, Method::POST, &[&collection], Some(&body)).await?;
+        Ok(field::<Record>(created, kind)?.id)
+    }
+}
+
+impl Owner {
+    /// Returns the new credential's ID and secret.
+    pub(super) async fn create_credential(
+        &self,
+        host: &str,
+        rules: &Rules,
+    ) -> Result<(String, Secret), Error> {
+        #[derive(Deserialize)]
+        struct Created {
+            id: String,
+            secret: String,
+        }
+        let name = format!("compute-ha-{}", clock::utc().unix_micros());
+        let body = json!({"application_credential": {"name": name, "description": host, "access_rules": rules}});
+        let path = ["users", &self.user, "application_credentials"];
+        let response = send(&self.client, Method::POST, &path, Some(&body)).await?;
+        let Created { id, secret } = field(response, "application_credential")?;
+        Ok((id, Secret::new(secret)))
+    }
+
+    pub(super) async fn delete_credential(&self, id: &str) -> Result<(), Error> {
+        delete_credential(&self.client, &self.user, id).await
+    }
+}
+
+/// A client for Keystone itself, at the address of the login.
+fn identity_client(mut settings: Settings, timeout: Duration) -> Client {
+    settings.endpoint = Endpoint {
+        service: "identity",
+        version: "v3",
+        url: Some(settings.auth_url.clone()),
+        url_option: "auth_url",
+        ..settings.endpoint
+    };
+    Client::new(settings, timeout)
+}
+
+async fn delete_credential(client: &Client, user: &str, id: &str) -> Result<(), Error> {
+    let path = ["users", user, "application_credentials", id];
+    send(client, Method::DELETE, &path, None).await.map(drop)
+}
+
+async fn send(
+    client: &Client,
+    method: Method,
+    path: &[&str],
+    body: Option<&Value>,
+) -> Result<Value, Error> {
+    let call = Call {
+        method,
+        body,
+        ..Call::get(path, &[])
+    };
+    Ok(client.call(&call, client.deadline()).await?)
+}
+
+/// The error does not quote the response, which may hold a secret.
+fn field<T: DeserializeOwned>(mut response: Value, key: &str) -> Result<T, Error> {
+    let value = response.get_mut(key).map(Value::take).unwrap_or_default();
+    serde_json::from_value(value).map_err(|_| Error::Response(key.to_owned()))
+}

@@ -1,0 +1,287 @@
+//! `compute-ha setup`: creates the decider's OpenStack user and credential, and tests its rights.
+//!
+//! Everything that can be checked is checked before the first change. The administrator's login is only read.
+
+mod access_rules;
+mod keystone;
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use self::keystone::{Account, Credential, Keystone};
+use crate::app::output::print_line;
+use crate::app::{ConfigArgs, DaemonError, check_config, files, signals};
+use crate::config::Scope;
+use crate::failover::core::{Access, Right, all_samples};
+use crate::failover::fence::secret_file;
+use crate::failover::nova::Nova;
+use crate::openstack::{Credentials, Settings, TlsFiles, clouds};
+use crate::support::text::printable;
+
+/// The timeout of each OpenStack request.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The name of the cloud in the written file, unless `[decider] cloud` names another.
+const CLOUD: &str = "compute-ha";
+
+/// The arguments of `compute-ha setup`.
+#[derive(Debug, Args)]
+pub struct SetupArgs {
+    /// An administrator's clouds.yaml or openrc file; nothing secret is copied from it
+    #[arg(value_name = "ADMIN_FILE")]
+    admin_file: PathBuf,
+
+    /// The entry of ADMIN_FILE to use, if it has several
+    #[arg(long, value_name = "NAME")]
+    cloud: Option<String>,
+
+    /// The name of the decider's user and of its project
+    #[arg(long, value_name = "NAME", default_value = "compute-ha")]
+    user: String,
+
+    /// The Keystone domain of that user and project
+    #[arg(long, value_name = "ID", default_value = "default")]
+    domain: String,
+
+    /// The file to write [default: [decider] clouds_file]
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+
+    /// Create a new credential; the old one works until --prune. This revokes the decider's tokens, so do not use it
+    /// during an evacuation
+    #[arg(long)]
+    rotate: bool,
+
+    /// Delete the earlier credentials that were created on this host; use it once every decider has reloaded
+    #[arg(long, conflicts_with = "rotate")]
+    prune: bool,
+
+    /// Do not restrict the credential, for clouds whose services lack [keystone_authtoken] service_type
+    #[arg(long)]
+    no_access_rules: bool,
+
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Runs the command.
+pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
+    if config.check_config {
+        return check_config::load(config, Scope::Operator).map(drop);
+    }
+    let (output, name) = match &args.output {
+        Some(path) => (path.clone(), None),
+        None => {
+            let decider = super::all_settings(config)?.decider;
+            let unset = || failed("[decider] clouds_file is empty; set it or use --output");
+            (decider.clouds_file.ok_or_else(unset)?, decider.cloud)
+        }
+    };
+    let (admin, _) = clouds::load(&args.admin_file, args.cloud.as_deref()).map_err(failed)?;
+    let name = name.as_deref().unwrap_or(CLOUD);
+    signals::runtime()?.block_on(set_up(args, &admin, &output, name))
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("setup", cause)
+}
+
+async fn set_up(
+    args: &SetupArgs,
+    admin: &Settings,
+    output: &Path,
+    name: &str,
+) -> Result<(), DaemonError> {
+    let services = Nova::new(admin.clone(), TIMEOUT).services().await;
+    services.map_err(|it| DaemonError::failed("checking the administrator's login", it.message))?;
+    let keystone = Keystone::new(admin, &args.user, &args.domain, TIMEOUT);
+    let catalog = keystone.catalog().await.map_err(failed)?;
+    let rules = match args.no_access_rules {
+        true => access_rules::Rules::new(),
+        false => access_rules::for_catalog(&catalog).map_err(failed)?,
+    };
+    let account = keystone.account().await.map_err(failed)?;
+    let installed = installed(output, name, &account)?;
+    if catalog.contains_key("instance-ha") {
+        print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
+    }
+    let shown = printable(&output.to_string_lossy());
+    let is_current = |it: &(Settings, &Credential)| it.1.rules == rules && account.has_role;
+    if let Some((settings, credential)) = installed.filter(|it| is_current(it) && !args.rotate) {
+        print_line!("unchanged: the credential in {shown} is current")?;
+        test_rights(settings).await?;
+        return match args.prune {
+            true => prune(&keystone, &account, credential, args.dry_run).await,
+            false => Ok(()),
+        };
+    }
+    if args.prune {
+        return Err(failed(format!(
+            "{shown} holds no current credential; run setup without --prune first"
+        )));
+    }
+    secret_file::check_writable(output)
+        .map_err(|it| failed(format!("cannot write {shown}: {it}")))?;
+    let user = printable(&args.user);
+    let steps = [
+        (
+            account.project.is_none(),
+            format!("create the project {user}"),
+        ),
+        (account.user.is_none(), format!("create the user {user}")),
+        (
+            !account.has_role,
+            "grant it the role admin in its project".to_owned(),
+        ),
+        (
+            true,
+            format!("create a credential with {} access rules", rules.len()),
+        ),
+        (true, format!("write it to {shown}")),
+    ];
+    let prefix = if args.dry_run { "would" } else { "will" };
+    for (_, step) in steps.iter().filter(|(is_needed, _)| *is_needed) {
+        print_line!("{prefix} {step}")?;
+    }
+    if args.dry_run {
+        return Ok(());
+    }
+    let owner = keystone.prepare(&account).await.map_err(failed)?;
+    let created = owner.create_credential(&files::host_name(), &rules).await;
+    let (id, secret) = created.map_err(failed)?;
+    let text = clouds_yaml(name, admin, &id, secret.expose());
+    let settings = Settings {
+        credentials: Credentials::Application {
+            id: id.clone(),
+            secret,
+        },
+        tls: TlsFiles {
+            ca: admin.tls.ca.clone(),
+            identity: None,
+        },
+        ..admin.clone()
+    };
+    let write = || {
+        secret_file::write(output, &text)
+            .map_err(|it| failed(format!("cannot write {shown}: {it}")))
+    };
+    if let Err(error) = test_rights(settings).await.and_then(|()| write()) {
+        // The first error matters more. A credential that cannot be deleted here is removed by `--prune`.
+        let _ = owner.delete_credential(&id).await;
+        return Err(error);
+    }
+    print_line!("changed: copy {shown} to each decider's host, and reload the deciders")
+}
+
+/// The credential in the output file. A file with any other login is an error, so that it is never overwritten.
+fn installed<'a>(
+    output: &Path,
+    name: &str,
+    account: &'a Account,
+) -> Result<Option<(Settings, &'a Credential)>, DaemonError> {
+    if output.symlink_metadata().is_err() {
+        return Ok(None);
+    }
+    let foreign = |why: String| failed(format!("{why}; move the file away or use --output"));
+    let (settings, _) = clouds::load(output, Some(name)).map_err(|it| foreign(it.to_string()))?;
+    let credential = match &settings.credentials {
+        Credentials::Application { id, .. } => account.credentials.iter().find(|it| it.id == *id),
+        _ => None,
+    };
+    match credential {
+        Some(credential) => Ok(Some((settings, credential))),
+        None => Err(foreign(format!(
+            "{} holds no valid credential of this user",
+            output.display()
+        ))),
+    }
+}
+
+/// Prints the result for each right, and fails if one is denied.
+async fn test_rights(settings: Settings) -> Result<(), DaemonError> {
+    let failed = |why: String| {
+        let hint = "if a service answers 401, set its [keystone_authtoken] service_type or use --no-access-rules";
+        DaemonError::failed("testing the credential", format!("{why}; {hint}"))
+    };
+    let nova = Nova::new(settings, TIMEOUT);
+    let cloud = nova.cloud().await.map_err(|it| failed(it.message))?;
+    let samples = all_samples(cloud.workloads.iter().map(|it| &it.server));
+    let results = nova.preflight(&samples).await.rights;
+    let mut denied = Vec::new();
+    for right in Right::ALL {
+        let verb = right.verb();
+        match results.get(&right) {
+            Some(Access::Granted) => print_line!("  may {verb}")?,
+            Some(Access::Denied(why)) => denied.push(format!("it may not {verb}: {why}")),
+            Some(Access::Unverified(why)) => print_line!("  not proven: {verb}: {why}")?,
+            None => print_line!(
+                "  not tested: {verb}; `compute-ha coverage` tests it where an instance needs it"
+            )?,
+        }
+    }
+    match denied.is_empty() {
+        true => Ok(()),
+        false => Err(failed(denied.join("; "))),
+    }
+}
+
+/// Deletes this host's other credentials. Those that were created on other hosts may be in use there.
+async fn prune(
+    keystone: &Keystone<'_>,
+    account: &Account,
+    current: &Credential,
+    is_dry_run: bool,
+) -> Result<(), DaemonError> {
+    let host = files::host_name();
+    let is_earlier = |it: &&Credential| it.id != current.id && it.host.as_deref() == Some(&host);
+    for credential in account.credentials.iter().filter(is_earlier) {
+        if !is_dry_run {
+            keystone
+                .delete_credential(credential)
+                .await
+                .map_err(failed)?;
+        }
+        let verb = if is_dry_run {
+            "would delete"
+        } else {
+            "deleted"
+        };
+        print_line!("{verb} the credential {}", printable(&credential.id))?;
+    }
+    Ok(())
+}
+
+/// The decider's file. It takes only the addresses and the CA from the administrator's settings.
+fn clouds_yaml(name: &str, admin: &Settings, id: &str, secret: &str) -> String {
+    let ca = admin
+        .tls
+        .ca
+        .as_deref()
+        .and_then(|it| std::path::absolute(it).ok());
+    let ca = ca.map(|it| it.to_string_lossy().into_owned());
+    let values = [
+        ("auth_type", Some("v3applicationcredential")),
+        ("interface", Some(&*admin.endpoint.interface)),
+        ("region_name", admin.endpoint.region.as_deref()),
+        ("compute_endpoint_override", admin.endpoint.url.as_deref()),
+        ("cacert", ca.as_deref()),
+    ];
+    // A JSON string is also a YAML string.
+    let mut text = format!(
+        "# Written by `compute-ha setup`.\nclouds:\n  {}:\n",
+        json!(name)
+    );
+    for (key, value) in values.into_iter().filter(|(_, value)| value.is_some()) {
+        let _ = writeln!(text, "    {key}: {}", json!(value));
+    }
+    let (url, id, secret) = (json!(admin.auth_url), json!(id), json!(secret));
+    format!(
+        "{text}    auth:\n      auth_url: {url}\n      application_credential_id: {id}\n      \
+         application_credential_secret: {secret}\n"
+    )
+}
