@@ -2,8 +2,26 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
 use super::options::OPTIONS;
 use super::spec::{DEFAULT, OptionSpec};
+
+/// A section that has an option of some name, that option, and the name's rank.
+type Candidate = (&'static str, &'static OptionSpec, usize);
+
+/// The options by current and deprecated name. Every line of a configuration file is looked up here.
+static BY_NAME: LazyLock<BTreeMap<&str, Vec<Candidate>>> = LazyLock::new(|| {
+    let mut index: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for spec in OPTIONS {
+        let names = std::iter::once(spec.key()).chain(spec.deprecated.iter().copied());
+        for (rank, (section, name)) in names.enumerate() {
+            index.entry(name).or_default().push((section, spec, rank));
+        }
+    }
+    index
+});
 
 /// Finds an option by its current section and name. As in oslo.config, section names other than `DEFAULT` are
 /// case-insensitive.
@@ -15,13 +33,9 @@ pub fn find(group: &str, name: &str) -> Option<&'static OptionSpec> {
 /// Finds an option by its current or a deprecated name. Also returns the name's rank: 0 for the current name, higher
 /// for deprecated ones.
 pub fn find_by_any_name(group: &str, name: &str) -> Option<(&'static OptionSpec, usize)> {
-    let is_match = |known: (&str, &str)| known.1 == name && same_group(known.0, group);
-    let found = |spec: &'static OptionSpec| {
-        let old = spec.deprecated.iter().copied();
-        let mut names = std::iter::once(spec.key()).chain(old);
-        Some((spec, names.position(is_match)?))
-    };
-    OPTIONS.iter().find_map(found)
+    let mut candidates = BY_NAME.get(name)?.iter();
+    let found = candidates.find(|(section, ..)| same_group(section, group));
+    found.map(|(_, spec, rank)| (*spec, *rank))
 }
 
 /// Whether two section names refer to the same section.
