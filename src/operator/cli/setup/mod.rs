@@ -175,6 +175,12 @@ async fn set_up(
         let _ = owner.delete_credential(&id).await;
         return Err(error);
     }
+    if let Some(ca) = &admin.tls.ca {
+        print_line!(
+            "note: the file refers to {}, which each decider must be able to read",
+            ca.display()
+        )?;
+    }
     print_line!("changed: copy {shown} to each decider's host, and reload the deciders")
 }
 
