@@ -2,7 +2,7 @@
 //!
 //! Nothing else in the crate imports from here, and nothing new is added. A module that kept its name keeps its
 //! released items in place, or in a `compat.rs` of its own. `tests/quick/released_api.rs` guards all of them.
-#![allow(deprecated, missing_docs)]
+#![allow(missing_docs)]
 
 #[cfg(feature = "decider")]
 pub mod commands;
@@ -38,7 +38,7 @@ pub mod doctor {
         some_of,
     };
     #[cfg(feature = "decider")]
-    pub use crate::operator::doctor::{Beside, FleetContext, check_fleet};
+    pub use crate::operator::doctor::{FleetContext as Beside, FleetContext, check_fleet};
 
     #[cfg(feature = "decider")]
     pub mod controller {
@@ -82,11 +82,12 @@ pub mod query {
 #[cfg(feature = "storage")]
 pub mod storage {
     pub use crate::db::{
-        CHANGES_MAX, ChangeCursor, CollectorHeartbeat, Database, DatabaseInfo, Expired,
-        FleetChanges, ForgetOptions, Forgetting, Forgotten, HeldBack, HostKeyUse, IdentityConflict,
-        Listened, ListeningCollector, News, NewsMark, Reach, Reset, Resetting, Resources,
-        RowRefusal, Samples, SignOfLife, StoreError, StoreErrorKind, StoreReport, StoredSample,
-        Sweep, key_users,
+        CHANGES_MAX, ChangeCursor, ChangeCursor as NewsMark, CollectorHeartbeat,
+        CollectorHeartbeat as SignOfLife, Database, DatabaseInfo, Expired, FleetChanges,
+        FleetChanges as News, ForgetOptions, Forgetting, Forgotten, HeldBack, HostKeyUse,
+        IdentityConflict, Listened, ListeningCollector, Reach, Reset, Resetting, Resources,
+        RowRefusal, Samples, StoreError, StoreErrorKind, StoreReport, StoredSample, Sweep,
+        key_users,
     };
 }
 

@@ -1,8 +1,8 @@
 //! The released paths of `agent::pollsters`.
 
 pub use crate::agent::pollsters::{
-    Bell, BuiltInPollster, Context, Listed, Pollster, PollsterEntry, TABLE, failed, known_meters,
-    listed, pollsters_of,
+    Bell, BuiltInPollster, Context, Pollster, PollsterEntry as Listed, PollsterEntry, TABLE,
+    failed, known_meters, listed, pollsters_of,
 };
 
 pub mod exec {
@@ -27,7 +27,7 @@ pub mod hosts {
     }
 
     pub mod sight {
-        pub use crate::agent::pollsters::hosts::sight::{SETTLE, Sight};
+        pub use crate::agent::pollsters::hosts::settle::{SETTLE, SettleTimer as Sight};
     }
 }
 
@@ -49,7 +49,7 @@ pub mod libvirt {
     }
 
     pub mod figures {
-        pub use crate::agent::pollsters::libvirt::figures::{METERS, samples};
+        pub use crate::agent::pollsters::libvirt::conversion::{METERS, samples};
     }
 
     pub mod hypervisor {
@@ -122,7 +122,7 @@ pub mod ping {
 
     pub mod prober {
         pub use crate::agent::pollsters::ping::prober::{
-            Findings, ProbeResults, probe, probe_with_packets_of,
+            ProbeResults as Findings, ProbeResults, probe, probe_with_packets_of,
         };
     }
 
@@ -132,8 +132,8 @@ pub mod ping {
 
     pub mod round {
         pub use crate::agent::pollsters::ping::round::{
-            Aim, BURST, LATENESS_MAX, PROBES_MAX, Plan, ProbeRound, ProbeTally, ProbeTarget,
-            SendFault,
+            BURST, LATENESS_MAX, PROBES_MAX, Plan, ProbeRound, ProbeTally, ProbeTarget as Aim,
+            ProbeTarget, SendFault,
         };
     }
 
@@ -158,7 +158,7 @@ pub mod ping {
     }
 
     pub mod weigh {
-        pub use crate::agent::pollsters::ping::weigh::{PingResult, PingVerdict, enough, weigh};
+        pub use crate::agent::pollsters::ping::verdict::{PingResult, PingVerdict, enough, weigh};
     }
 }
 
@@ -176,7 +176,8 @@ pub mod storage {
 
     pub mod judge {
         pub use crate::agent::pollsters::storage::judge::{
-            GatewayVerdict, Judged, route, speaker, storage, why_no_verdict, without_interface,
+            GatewayVerdict, GatewayVerdict as Judged, route, speaker, storage, why_no_verdict,
+            without_interface,
         };
     }
 

@@ -30,7 +30,9 @@ pub mod spool {
     }
 
     pub mod news {
-        pub use crate::transport::publisher::spool::news::{SpoolLoss, SpoolView, Spooling};
+        pub use crate::transport::publisher::spool::events::{
+            SpoolEvent as Spooling, SpoolLoss, SpoolView,
+        };
     }
 
     pub mod record {

@@ -29,7 +29,7 @@ pub mod intake {
 }
 
 pub mod lately {
-    pub use crate::transport::receiver::lately::{LATELY, Lately};
+    pub use crate::transport::receiver::ttl_map::{TTL as LATELY, TtlMap as Lately};
 }
 
 pub mod newest {

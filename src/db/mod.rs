@@ -46,15 +46,3 @@ pub use self::schema::DatabaseInfo;
 pub(crate) use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
 pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `CollectorHeartbeat`")]
-pub type SignOfLife = CollectorHeartbeat;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `FleetChanges`")]
-pub type News = FleetChanges;
-
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ChangeCursor`")]
-pub type NewsMark = ChangeCursor;

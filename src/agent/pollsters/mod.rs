@@ -24,10 +24,6 @@ use crate::config::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
 use crate::config::{Namespace, PluginSpec, Settings, StorageProbeSettings};
 use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `PollsterEntry`")]
-pub use self::PollsterEntry as Listed;
-
 /// The inputs for building a pollster.
 #[derive(Clone)]
 pub struct Context {

@@ -25,8 +25,3 @@ pub use finding::{About, CheckResult, Finding, HOSTS_NAMED_MAX, Hosts, some_of};
 #[cfg(feature = "decider")]
 pub use fleet::{FleetContext, check_fleet};
 pub use report::Report;
-
-#[cfg(feature = "decider")]
-#[doc(hidden)]
-#[deprecated(note = "renamed to FleetContext")]
-pub type Beside = FleetContext;

@@ -17,11 +17,3 @@ pub mod ttl_map;
 pub mod udp;
 pub mod verdicts;
 pub mod write_queue;
-
-#[doc(hidden)]
-pub mod lately {
-    #[deprecated(note = "use `ttl_map::TtlMap`")]
-    pub type Lately<T, const MOST: usize> = super::ttl_map::TtlMap<T, MOST>;
-    #[deprecated(note = "use `ttl_map::TTL`")]
-    pub const LATELY: std::time::Duration = super::ttl_map::TTL;
-}

@@ -67,7 +67,7 @@ fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
 }
 
 mod long {
-    use ceilometer_ha::agent::pollsters::libvirt::figures;
+    use ceilometer_ha::agent::pollsters::libvirt::conversion;
     use ceilometer_ha::model::{Meter, meters};
     use serde_json::{Value as Json, json};
 
@@ -96,7 +96,7 @@ mod long {
         let defined = as_ceilometer(&gnocchi, "upgrade");
         let collector = collector(&site, &gnocchi, &gnocchi.url());
         site.store_one(&reading("node-1", 1));
-        let mut shared: Vec<Meter> = figures::METERS.to_vec();
+        let mut shared: Vec<Meter> = conversion::METERS.to_vec();
         shared.extend([
             meters::POWER_STATE,
             meters::IPMI_TEMPERATURE,

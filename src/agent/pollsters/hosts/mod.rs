@@ -35,10 +35,6 @@ use crate::config;
 use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
 use crate::support::clock;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `settle`")]
-pub use self::settle as sight;
-
 /// The pollster's name, also used in `pollster.failed` when a whole round fails.
 pub const NAME: &str = "host.connectivity";
 /// Prefix of the `pollster.failed` resource ID for a network, or for one host on a network.

@@ -13,10 +13,6 @@ use super::super::ping::verdict::PingVerdict;
 use super::judge::missing;
 use crate::model::FailReason;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `SettleTimer`")]
-pub use self::SettleTimer as Sight;
-
 /// Duration of Linux's neighbour resolution before it fails: three requests, one second apart.
 pub const SETTLE: Duration = Duration::from_secs(3);
 

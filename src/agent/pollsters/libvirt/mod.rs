@@ -19,10 +19,6 @@ pub mod sys;
 
 use uuid::Uuid;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `conversion`")]
-pub use self::conversion as figures;
-
 /// The names of the pollsters that query libvirt.
 pub const POLLSTERS: [&str; 3] = [hypervisor::NAME, instances::NAME, statistics::NAME];
 

@@ -21,10 +21,6 @@ use nix::errno::Errno;
 
 use crate::model::FailReason;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `verdict`")]
-pub use self::verdict as weigh;
-
 /// Maps a local OS error from a route lookup to a failure reason.
 pub fn reason_of(error: &io::Error) -> FailReason {
     let errno = Errno::from_raw(error.raw_os_error().unwrap_or_default());

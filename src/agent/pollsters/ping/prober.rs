@@ -14,10 +14,6 @@ use super::socket::{IcmpSocket, reason_of};
 use crate::model::FailReason;
 use crate::support::clock;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ProbeResults`")]
-pub use self::ProbeResults as Findings;
-
 /// The results of a probe round.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ProbeResults {

@@ -19,10 +19,6 @@ use std::time::{Duration, Instant};
 use super::icmp::ProbeReply;
 use crate::model::{FailReason, GatewayStatus};
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `ProbeTarget`")]
-pub use self::ProbeTarget as Aim;
-
 /// Maximum delay of a timer. A longer delay makes the round void (inconclusive): the process was paused or starved of
 /// CPU, so a local fault may explain missing replies.
 pub const LATENESS_MAX: Duration = Duration::from_millis(100);

@@ -17,10 +17,6 @@ use crate::agent::pollsters::storage_memory::{BestRoute, Compared};
 use crate::config::Quorum;
 use crate::model::{FailReason, GatewayStatus};
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `GatewayVerdict`")]
-pub use self::GatewayVerdict as Judged;
-
 /// The result of a round for one address or a whole gateway.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct GatewayVerdict {

@@ -14,12 +14,6 @@ pub mod store;
 mod version;
 pub mod worker;
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to `events`")]
-pub mod news {
-    pub use super::events::{SpoolEvent as Spooling, *};
-}
-
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
