@@ -12,7 +12,7 @@ pub const SECRET_BYTES_MAX: usize = 64 << 10;
 /// into logs.
 #[derive(Clone)]
 pub struct SecretText {
-    /// The path, as returned by [`Draft::secret_files`].
+    /// The path, as returned by `Draft::secret_files`.
     pub path: PathBuf,
     /// The file's contents or the read error. The caller need not read more than [`SECRET_BYTES_MAX`] + 1 bytes.
     pub found: Result<Vec<u8>, String>,

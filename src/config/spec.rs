@@ -255,7 +255,7 @@ impl OptionSpec {
     }
 }
 
-/// Declares options. Each entry generates three things: a field in its section's struct, a row in [`OPTIONS`], and an
+/// Declares options. Each entry generates three things: a field in its section's struct, a row in `OPTIONS`, and an
 /// associated constant with the field's name. Validation code uses the constant to report problems.
 ///
 /// Additional [`OptionSpec`] fields may be given after the type and the default. Fields in an `and` block are not
