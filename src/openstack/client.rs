@@ -172,7 +172,13 @@ impl Client {
     /// The service types in the token's catalog.
     #[cfg(feature = "decider")]
     pub(crate) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
-        Ok(self.catalog(deadline).await?.into_keys().collect())
+        Ok(self
+            .session(deadline)
+            .await?
+            .catalog
+            .keys()
+            .cloned()
+            .collect())
     }
 
     /// The endpoint URLs in the token's catalog, by service type.

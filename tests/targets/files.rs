@@ -1,5 +1,7 @@
 //! Fuzz targets for operator-written files: the configuration, the pipeline and the host list.
 
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -202,22 +204,7 @@ fn check_location(problem: &Problem, files: &[ConfigText]) {
 /// Fuzzes the `clouds.yaml` and `openrc` parsers. No error or warning may quote the password that is appended to the
 /// input.
 pub(super) fn clouds(bytes: &[u8]) {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-
-    let name = format!(
-        "clouds-{}-{:?}",
-        std::process::id(),
-        std::thread::current().id()
-    );
-    let path = std::env::temp_dir().join(name);
-    let mut options = std::fs::File::options();
-    let mut file = options
-        .create_new(true)
-        .write(true)
-        .mode(0o600)
-        .open(&path)
-        .unwrap();
+    let (path, mut file) = private_file("clouds");
     file.write_all(bytes).unwrap();
     writeln!(file, "\nexport OS_PASSWORD={SECRET}").unwrap();
     let as_script = Nova::from_clouds_yaml(&path, None, Duration::ZERO);
@@ -233,9 +220,6 @@ pub(super) fn clouds(bytes: &[u8]) {
 
 /// Imports a list of BMCs. No message may reveal the password, and the decider must accept any resulting file.
 pub(super) fn devices(bytes: &[u8]) {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-
     let defaults =
         [("username", "u"), ("password", SECRET)].map(|(a, b)| (a.to_owned(), b.to_owned()));
     let text = String::from_utf8_lossy(bytes).replace(SECRET, "");
@@ -245,21 +229,27 @@ pub(super) fn devices(bytes: &[u8]) {
     };
     assert!(problems.iter().all(|it| !it.to_string().contains(SECRET)));
     let Some(text) = file else { return };
+    let (path, mut file) = private_file("devices");
+    file.write_all(text.as_bytes()).unwrap();
+    let loaded = DevicesFile::load(&path);
+    std::fs::remove_file(&path).unwrap();
+    loaded.unwrap();
+}
+
+/// Creates a temporary file that only this user can read, with a name that is unique to the thread.
+fn private_file(prefix: &str) -> (PathBuf, std::fs::File) {
     let name = format!(
-        "devices-{}-{:?}",
+        "{prefix}-{}-{:?}",
         std::process::id(),
         std::thread::current().id()
     );
     let path = std::env::temp_dir().join(name);
     let mut options = std::fs::File::options();
-    let mut file = options
+    let file = options
         .create_new(true)
         .write(true)
         .mode(0o600)
         .open(&path)
         .unwrap();
-    file.write_all(text.as_bytes()).unwrap();
-    let loaded = DevicesFile::load(&path);
-    std::fs::remove_file(&path).unwrap();
-    loaded.unwrap();
+    (path, file)
 }

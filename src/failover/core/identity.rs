@@ -256,14 +256,12 @@ fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<
 
 /// Whether the device and the host report the same system UUID; None unless both report one.
 fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
-    let host_uuid = bytes(host.system_uuid.as_ref()?)?;
-    Some(byte_orders(check.system_uuid.as_ref()?)?.contains(&host_uuid))
+    is_same_uuid(check.system_uuid.as_ref()?, host.system_uuid.as_ref()?)
 }
 
-/// Whether a BMC's UUID is a host's system UUID, in any byte order.
-pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> bool {
-    let both = byte_orders(of_bmc).zip(bytes(of_host));
-    both.is_some_and(|(orders, host)| orders.contains(&host))
+/// Whether a BMC's UUID is a host's system UUID, in any byte order; None if either is malformed.
+pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
+    Some(byte_orders(of_bmc)?.contains(&bytes(of_host)?))
 }
 
 /// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,

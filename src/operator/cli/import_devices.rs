@@ -54,10 +54,16 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
     }
-    let output = match &args.output {
-        Some(path) => Some(path.clone()),
-        None => super::all_settings(config)?.decider.fence_devices_file,
-    };
+    // With `--output` and a host name for every BMC, no configuration file is needed.
+    let settings = args
+        .output
+        .is_none()
+        .then(|| super::all_settings(config))
+        .transpose()?;
+    let configured = settings
+        .as_ref()
+        .and_then(|it| it.decider.fence_devices_file.clone());
+    let output = args.output.clone().or(configured);
     let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
     let output = output.ok_or_else(unset)?;
     let invalid = |problems| {
@@ -68,7 +74,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     };
     let mut import = Import::parse(&read(&args.file)?, &defaults(args)?).map_err(invalid)?;
     if import.needs_matching() {
-        let settings = super::all_settings(config)?;
+        let settings = settings.map_or_else(|| super::all_settings(config), Ok)?;
         signals::runtime()?.block_on(async {
             let database = Database::open_read_only(&settings.database.connection);
             let what = "reading the hosts' system UUIDs";

@@ -170,7 +170,9 @@ impl Import {
 
 /// The only host with this system UUID.
 fn owner(uuid: &str, uuids: &BTreeMap<String, String>) -> Result<String, String> {
-    let mut owners = uuids.iter().filter(|(_, own)| is_same_uuid(uuid, own));
+    let mut owners = uuids
+        .iter()
+        .filter(|(_, own)| is_same_uuid(uuid, own) == Some(true));
     match (owners.next(), owners.next()) {
         (Some((host, _)), None) => Ok(host.clone()),
         (Some((one, _)), Some((other, _))) => {
