@@ -5,6 +5,7 @@
 
 mod changes;
 mod clock_watch;
+pub(crate) mod discovery;
 mod health;
 mod lost_storage;
 pub mod once;
@@ -33,6 +34,7 @@ use std::sync::{Arc, mpsc};
 use parking_lot::Mutex;
 
 use self::clock_watch::ClockWatch;
+use self::discovery::Discovery;
 use self::health::AgentHealth;
 use self::lost_storage::NfsServers;
 use self::pollsters::storage::io_probe;
@@ -115,7 +117,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        return plan::print(&settings, &configuration.pipeline, &configuration.options);
+        let found = discovery::once(&configuration);
+        return plan::print(&found.settings, &found.pipeline, &found.options);
     }
     let end = ShutdownSignals::listen(&runtime)?;
     let log = Arc::new(process::begin(
@@ -125,7 +128,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     )?);
     raw_sockets.log_outcome();
     let secret = secret::telemetry_secret(&settings)?;
-    let agent = Arc::new(Agent::start(&configuration, &secret)?);
+    let agent = Agent::start(&configuration, &secret)?;
     let parts: Vec<Arc<dyn Part>> = vec![agent.clone()];
     let service = Arc::new(Service::ready(vec![agent.health()]));
     let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
@@ -158,6 +161,8 @@ struct Common {
     /// The gateways that are configured by host name, and the flag that wakes their resolver thread.
     names: Shared<Vec<String>>,
     wake_flag: AtomicBool,
+    /// The flag that wakes the discovery thread after a reload.
+    discovery_flag: AtomicBool,
     /// The URL and endpoints of every UDP publisher.
     udp_publishers: Shared<Vec<(String, Endpoints)>>,
     running_instances: Mutex<RunningInstances>,
@@ -168,6 +173,9 @@ struct Common {
 
 /// The threads and queues that run for the current configuration.
 struct Running {
+    /// The configuration as it was loaded, and the storage services that were discovered for it.
+    configuration: Configuration,
+    services: BTreeSet<String>,
     tasks: BTreeMap<Key, Handle>,
     publisher_handles: PublisherMap,
     announcement: Announcement,
@@ -193,7 +201,7 @@ impl Agent {
     pub(super) fn start(
         configuration: &Configuration,
         secret: &Secret,
-    ) -> Result<Self, DaemonError> {
+    ) -> Result<Arc<Self>, DaemonError> {
         let settings = &configuration.settings;
         let tolerance = settings.collector.trust.clock_tolerance;
         let state = state::start(&settings.state_path, tolerance);
@@ -212,6 +220,7 @@ impl Agent {
             signing: Shared::new(signing(configuration, secret)),
             names: Shared::new(Vec::new()),
             wake_flag: AtomicBool::new(false),
+            discovery_flag: AtomicBool::new(false),
             udp_publishers: Shared::new(Vec::new()),
             running_instances: Mutex::default(),
             nfs_servers: Mutex::default(),
@@ -224,6 +233,8 @@ impl Agent {
         let agent = Agent {
             self_fencing: SelfFencing::start(&settings.self_fencing, &common)?,
             running: Mutex::new(Running {
+                configuration: configuration.clone(),
+                services: BTreeSet::new(),
                 tasks: BTreeMap::new(),
                 publisher_handles: PublisherMap::new(),
                 announcement: Announcement::default(),
@@ -237,8 +248,37 @@ impl Agent {
             }),
             common,
         };
-        agent.reconcile(&mut agent.running.lock(), configuration)?;
+        agent.reconcile(&mut agent.running.lock())?;
+        let agent = Arc::new(agent);
+        let searcher = Arc::clone(&agent);
+        // A search can hang on a file, so neither polling nor shutdown waits for this thread.
+        Workers::default().spawn("discovery".into(), move || searcher.follow_services())?;
         Ok(agent)
+    }
+
+    /// Keeps the storage probes in line with the discovered services until the agent stops.
+    fn follow_services(&self) {
+        let (mut discovery, common) = (Discovery::default(), &self.common);
+        loop {
+            let configuration = self.running.lock().configuration.clone();
+            let services = discovery.search(&configuration);
+            let mut running = self.running.lock();
+            if services != running.services && !common.stop.is_set() {
+                tracing::info!(
+                    services = Vec::from_iter(services.clone()).join(", "),
+                    "discovered storage changed"
+                );
+                running.services = services;
+                if let Err(error) = self.reconcile(&mut running) {
+                    tracing::warn!(%error, "failed to apply the discovered storage");
+                }
+            }
+            drop(running);
+            let again = clock::now() + discovery::interval(&configuration);
+            if common.stop.wait_until_or(again, &common.discovery_flag) == Woken::Stop {
+                return;
+            }
+        }
     }
 
     /// Returns the provider of the `/healthz` and `/metrics` responses.
@@ -289,12 +329,10 @@ impl Agent {
 
     /// Reconciles the running threads with the configuration. Fails only if a thread cannot be spawned; the next reload
     /// then starts the missing ones.
-    fn reconcile(
-        &self,
-        running: &mut Running,
-        configuration: &Configuration,
-    ) -> Result<(), DaemonError> {
+    fn reconcile(&self, running: &mut Running) -> Result<(), DaemonError> {
         let Running {
+            configuration,
+            services,
             tasks,
             publisher_handles,
             announcement,
@@ -302,6 +340,7 @@ impl Agent {
             publishers,
             savers: _,
         } = running;
+        let configuration = &discovery::with_services(configuration, services);
         let common = &self.common;
         let by_name = names::names_in(&configuration.settings.compute.storage_server_address);
         if *common.names.get() != by_name {
@@ -414,7 +453,9 @@ impl Part for Agent {
         if self.common.stop.is_set() {
             return Ok(());
         }
-        self.reconcile(&mut running, configuration)?;
+        running.configuration = configuration.clone();
+        self.reconcile(&mut running)?;
+        self.common.stop.ring(&self.common.discovery_flag);
         let tags = tags(&configuration.settings.compute);
         self.common.emitter.retag(tags);
         self.common.signing.set(signing(configuration, secret));

@@ -104,7 +104,7 @@ struct Published {
 pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), DaemonError> {
     // Drop privileges as the daemon does, so that polling has the same permissions. The outcome is not logged.
     RawSockets::give_up();
-    let configuration = super::reader(args).read()?;
+    let configuration = super::discovery::once(&super::reader(args).read()?);
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);

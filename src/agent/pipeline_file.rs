@@ -36,11 +36,12 @@ pub(crate) fn load(
         pollsters_of(source, settings).any(|it| it.name() == meters::STORAGE_CONNECTIVITY.name)
     };
     if gateways == 0
+        && !settings.storage_probes.storage_discovery
         && settings.storage_probes.storage_paths.is_empty()
         && pipeline.sources.iter().any(probes_storage)
     {
         let message = "no storage gateways are configured, so this node cannot detect a storage outage; \
-                       list their addresses here";
+                       list their addresses here, or set storage_discovery";
         problems.push(Problem::new(Severity::Warning, message).about(option));
     }
     problems.extend(too_many_probes(settings, gateways, of, option));

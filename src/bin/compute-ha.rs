@@ -5,8 +5,9 @@ use std::process::ExitCode;
 use ceilometer_ha::app::{self, ConfigArgs, Format};
 use ceilometer_ha::failover::daemon;
 use ceilometer_ha::operator::cli::{
-    events, failover, forget, history, import_devices, init, key, listen, maintenance,
-    migrate_from_original, quarantine, reset_identity, send_sample, setup, simulate_fleet, status,
+    clusters, events, failover, forget, history, import_devices, init, key, listen, maintenance,
+    migrate_from_original, quarantine, reset_identity, send_sample, setup, setup_database,
+    simulate_fleet, status,
 };
 use ceilometer_ha::operator::dashboard;
 use ceilometer_ha::operator::doctor::controller;
@@ -36,6 +37,13 @@ enum Command {
 
     /// Create the decider's OpenStack user and restricted credential, and test its rights; safe to repeat
     Setup(setup::SetupArgs),
+
+    /// Create or update the database, its tables, and the separate accounts of collector, decider and dashboard that
+    /// the configuration names; safe to repeat
+    SetupDatabase(setup_database::SetupDatabaseArgs),
+
+    /// Show each host's [compute] cluster as Nova's availability zones or aggregates define it. Read-only
+    Clusters(clusters::ClustersArgs),
 
     /// Write the fence devices file from another tool's list of BMCs, or from their addresses; switches nothing
     ImportDevices(import_devices::ImportArgs),
@@ -146,7 +154,9 @@ const TASKS: [(&str, &[&str]); 7] = [
         &[
             "init",
             "setup",
+            "setup-database",
             "import-devices",
+            "clusters",
             "key",
             "doctor",
             "migrate-from-original",
@@ -217,6 +227,8 @@ fn main() -> ExitCode {
     app::exit(match command {
         Command::Init(args) => init::run(&config, &args),
         Command::Setup(args) => setup::run(&config, &args),
+        Command::SetupDatabase(args) => setup_database::run(&config, &args),
+        Command::Clusters(args) => clusters::run(&config, &args),
         Command::ImportDevices(args) => import_devices::run(&config, &args),
         Command::Status(args) => status::run(&config, &args),
         Command::Events(args) => events::run(&config, &args),

@@ -122,7 +122,7 @@ impl Draft {
     }
 
     /// Returns the path in a `*_file` option, if it is set and valid.
-    fn named_file(&self, option: &OptionSpec) -> Option<PathBuf> {
+    pub(super) fn named_file(&self, option: &OptionSpec) -> Option<PathBuf> {
         let path = self.normalised(option).ok()?.pop()?.text;
         (!path.is_empty()).then(|| path.into())
     }
@@ -192,7 +192,7 @@ impl Draft {
         }
     }
 
-    fn report(&mut self, severity: Severity, option: &OptionSpec, message: String) {
+    pub(super) fn report(&mut self, severity: Severity, option: &OptionSpec, message: String) {
         let problem = Problem::new(severity, message);
         let problem = problem.set_at(self.origin(option), option.title());
         self.problems.push(problem);

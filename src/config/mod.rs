@@ -10,6 +10,7 @@
 
 use std::path::PathBuf;
 
+mod account;
 mod all_settings;
 mod broker;
 mod check;
@@ -79,6 +80,7 @@ pub use settings::{
 pub use subnet::Subnet;
 pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
 
+pub(crate) use account::Account;
 pub(crate) use all_settings::AllSettings;
 pub(crate) use connection::{host_in, joined};
 pub(crate) use dns_name::is_dns_name;
@@ -86,6 +88,8 @@ pub(crate) use notification_brokers::notification_brokers;
 pub(crate) use options::StorageProbeSettings;
 pub(crate) use options::{CatalogSettings, NotifySettings};
 pub(crate) use problem::settle;
+#[cfg(feature = "agent")]
+pub(crate) use {settings::SERVICES_MAX, storage_entries::services_of};
 
 /// Maximum size of a configuration file, in bytes; larger files are rejected. A fully commented `ceilometer.conf` is
 /// about 100 KB.

@@ -276,6 +276,9 @@ options! {
     /// The I/O probes, and the timing of I/O and service probes.
     #[non_exhaustive]
     StorageProbeSettings in "compute" {
+        /// Also probe the Ceph, NFS and iSCSI servers that ceph.conf, Nova's instance directory and the guests' disks
+        /// name. A scheme that storage_server_address lists is left alone.
+        storage_discovery: bool = "false";
         /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
         storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::paths;
         /// Seconds between probes of a service or path while pings succeed. Otherwise they run in every poll.
@@ -418,6 +421,13 @@ options! {
         secondary_secret_file: Option<PathBuf>;
     }
 
+    /// The collector's own database account.
+    #[non_exhaustive]
+    CollectorAccountSettings in "collector" {
+        /// File with the URL that the collector uses instead of [database] connection.
+        database_connection_file: Option<PathBuf>, reload: Restart;
+    }
+
     /// Where Nova's notifications come from.
     #[non_exhaustive]
     NotificationSettings in "notification" {
@@ -538,6 +548,9 @@ options! {
         clouds_file: Option<PathBuf> = "decider/clouds.yaml";
         /// Entry of clouds_file to use. Default: its only one.
         cloud: Option<String>;
+        /// File with the URL that the decider uses instead of [database] connection, as does every compute-ha command
+        /// that may read the file.
+        database_connection_file: Option<PathBuf>, reload: Restart;
         /// Each host's fence devices; empty for none. The default file need not exist.
         fence_devices_file: Option<PathBuf> = "decider/fence_devices.yaml";
         /// While this file exists, or its directory cannot be searched, this decider changes nothing.

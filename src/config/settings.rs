@@ -42,7 +42,7 @@ pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
 const GATEWAYS_MAX: usize = 1000;
 
 /// Maximum number of services per node; a longer list is rejected. Each service address needs a thread.
-const SERVICES_MAX: usize = 64;
+pub(crate) const SERVICES_MAX: usize = 64;
 
 /// Maximum number of `storage_paths`; a longer list is rejected. Each path needs a thread.
 const PATHS_MAX: usize = 32;
@@ -145,6 +145,15 @@ impl DeciderSettings {
         let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
         let mut modes = clusters.chain([self.mode]);
         modes.any(|mode| mode != DeciderMode::Observe)
+    }
+
+    /// Whether any cluster is in `auto` mode.
+    #[cfg(feature = "decider")]
+    pub(crate) fn has_auto(&self) -> bool {
+        let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
+        clusters
+            .chain([self.mode])
+            .any(|mode| mode == DeciderMode::Auto)
     }
 }
 

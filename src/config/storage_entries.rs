@@ -48,6 +48,15 @@ pub(super) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
     Ok(names.join(", "))
 }
 
+/// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
+/// text has none.
+#[cfg(feature = "agent")]
+pub(crate) fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
+    let names = servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
+    let names = items(&names).filter(|name| ProbeKind::of(name) == kind);
+    names.map(str::to_owned).collect()
+}
+
 /// Normalises `storage_paths`.
 pub(super) fn paths(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let mut paths: Vec<&str> = Vec::new();

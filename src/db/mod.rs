@@ -10,8 +10,11 @@
 //! | `plan` | the write path's decisions, as pure functions |
 //! | `queries` | reads of current state and history |
 //! | `maintenance` | retention, host removal, quarantine management |
+//! | `accounts` | the accounts on a database server, and their privileges |
 //! | `session` | connections and SQL dialects |
 
+#[cfg(feature = "decider")]
+pub(crate) mod accounts;
 pub(crate) mod connection;
 pub(crate) mod database;
 pub(crate) mod error;

@@ -76,7 +76,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
         let collector = Collector::start(&configuration, &secret).await?;
-        let agent = Arc::new(Agent::start(&configuration, &secret)?);
+        let agent = Agent::start(&configuration, &secret)?;
         let decider = Decider::start(&configuration)?;
         let decider_address = settings.decider.http_listen;
         // Report readiness only after all components have started, because starting can fail.

@@ -60,8 +60,7 @@ kinds! {
     /// A host's storage state is unknown, but the host is not known to be silent.
     StorageUnknown =>
         "run `ceilometer-polling-ha --check` on the host and `compute-ha doctor` on a controller",
-    /// A host cannot reach a gateway, or can reach it only with small packets. Other hosts either reach that gateway or
-    /// do not probe it.
+    /// A host cannot reach a gateway, or only with small packets, while other hosts reach it or do not probe it.
     GatewayLost =>
         "check shared equipment such as switches first, then follow the advice for the gateway status \
          (docs/guide/troubleshooting.md)",

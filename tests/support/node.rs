@@ -75,7 +75,8 @@ impl Node {
         self.start_agent(command)
     }
 
-    fn start_agent(&self, mut command: Command) -> Process {
+    /// Starts the agent with this command, and waits until its health endpoint responds.
+    pub fn start_agent(&self, mut command: Command) -> Process {
         let listen = self.site.http_address(Daemon::Agent).to_string();
         command
             .arg("--config-file")

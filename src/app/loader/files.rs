@@ -10,7 +10,7 @@ use super::defaults;
 use crate::app::cli::args::SYSTEM_CONFIG;
 use crate::app::{ConfigArgs, DaemonError, output};
 use crate::config::{
-    BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
+    Account, BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
     SECRET_BYTES_MAX, Scope, SecretText, Settings, Severity,
 };
 
@@ -40,6 +40,25 @@ pub(super) fn load(
     scope: Scope,
     environment: Environment,
 ) -> Result<Loaded, DaemonError> {
+    load_as(args, scope, environment, Account::of(scope))
+}
+
+/// Returns the database URL of this account.
+#[cfg(feature = "decider")]
+pub(crate) fn connection_of(
+    args: &ConfigArgs,
+    account: Account,
+) -> Result<crate::model::Secret, DaemonError> {
+    let loaded = load_as(args, Scope::Decider, Environment::Read, account)?;
+    Ok(loaded.settings.database.connection)
+}
+
+fn load_as(
+    args: &ConfigArgs,
+    scope: Scope,
+    environment: Environment,
+    account: Account,
+) -> Result<Loaded, DaemonError> {
     let files = texts(args)?;
     let is_read = environment == Environment::Read;
     let environment: Vec<(String, String)> = std::env::vars_os()
@@ -59,7 +78,13 @@ pub(super) fn load(
         environment: &environment,
         strict: args.strict,
     };
-    let draft = Draft::read(scope, &inputs);
+    let mut draft = Draft::read(scope, &inputs);
+    if let Some(file) = draft.account_file(account).map(|path| secret(&path)) {
+        // The dashboard and unprivileged users cannot read the decider's file, and use the shared account.
+        if file.found.is_ok() || scope != Scope::Operator {
+            draft.use_account(&file);
+        }
+    }
     let secrets: Vec<SecretText> = draft
         .secret_files()
         .iter()

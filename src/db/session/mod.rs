@@ -26,7 +26,7 @@ use self::statements::{
 use self::value::{EngineRow, arguments};
 pub(crate) use self::value::{FromRow, SqlRow, SqlValue, intact, values};
 use super::error::{StoreError, during};
-use crate::config::Connection;
+use crate::config::{Connection, MysqlConnection};
 use crate::model::Secret;
 
 /// A database that can be connected to.
@@ -64,8 +64,12 @@ impl DbTarget {
     pub(crate) fn of(connection: &Secret) -> Result<DbTarget, StoreError> {
         match Connection::parse(connection.expose()).map_err(StoreError::Connection)? {
             Connection::Sqlite(file) => Ok(DbTarget::Sqlite(file)),
-            Connection::Mysql(mysql) => Ok(DbTarget::Mysql(MysqlServers::new(mysql))),
+            Connection::Mysql(mysql) => Ok(DbTarget::mysql(mysql)),
         }
+    }
+
+    pub(crate) fn mysql(connection: MysqlConnection) -> DbTarget {
+        DbTarget::Mysql(MysqlServers::new(connection))
     }
 
     /// The database's display name, without the password.

@@ -1,6 +1,7 @@
 //! Implements the decider's calls to Nova, and the calls to Placement, Glance, Neutron, Cinder and Barbican that an
 //! evacuation requires.
 
+mod aggregates;
 mod compute;
 mod fleet;
 mod marks;
@@ -8,4 +9,5 @@ mod placement;
 mod records;
 mod rights;
 
+pub(crate) use self::aggregates::Aggregate;
 pub use self::compute::Nova;

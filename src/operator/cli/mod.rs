@@ -1,5 +1,6 @@
 //! The `compute-ha` subcommands, one module each.
 
+pub mod clusters;
 mod config_files;
 pub mod events;
 #[doc(hidden)]
@@ -16,6 +17,7 @@ pub mod quarantine;
 pub mod reset_identity;
 pub mod send_sample;
 pub mod setup;
+pub mod setup_database;
 pub mod simulate_fleet;
 pub mod status;
 mod upstart_job;

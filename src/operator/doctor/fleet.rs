@@ -263,12 +263,15 @@ fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Op
     ))
 }
 
+/// The subject of the finding about hosts without a key.
+pub(super) const KEY_USAGE: &str = "the hosts";
+
 /// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured.
 fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Finding> {
     if !context.has_keys || reporting.is_empty() {
         return None;
     }
-    let about = Check::Key.about("the hosts");
+    let about = Check::Key.about(KEY_USAGE);
     let uses_host_key = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
     let without_key = reporting.iter().filter(|host| !uses_host_key(host));
     let without_key: Vec<String> = without_key.map(|host| host.host.clone()).collect();

@@ -5,6 +5,9 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use serde::Serialize;
+
+use super::table::steps;
 use super::{Check, CheckResult, Finding, Report, Subject};
 use crate::app::format::{Format, print_result};
 use crate::app::workers::{begin, within};
@@ -21,10 +24,22 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// name, and the function that runs all its checks. Each check may yield any number of findings.
 pub(super) type Group<C> = (Check, fn(&C) -> Vec<Finding>);
 
+/// A function that lists what must still be done before `auto` mode, if that concerns the examined machine.
+pub(super) type NextSteps<C> = fn(&C, &Report) -> Option<Vec<String>>;
+
+/// The printed output. The JSON field names are a stable interface.
+#[derive(Serialize)]
+struct Output {
+    #[serde(flatten)]
+    report: Report,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before_auto: Option<Vec<String>>,
+}
+
 /// Runs all checks and prints the report. The timeout counts from `started`. Returns an error if a check failed.
 pub(super) fn examine<C: Send + Sync + 'static>(
     (subject, host): (Subject, &str),
-    groups: &[Group<C>],
+    (groups, next_steps): (&[Group<C>], NextSteps<C>),
     context: C,
     started: Instant,
     format: Format,
@@ -51,8 +66,16 @@ pub(super) fn examine<C: Send + Sync + 'static>(
     output::progress("");
     let seconds = (clock::now() - started).as_secs_f64();
     let report = Report::new(host, subject, seconds, findings);
-    print_result(format, &report, |options| report.table(options))?;
-    let failed = report.names(CheckResult::Fail).join(", ");
+    let before_auto = next_steps(&context, &report);
+    let output = Output {
+        report,
+        before_auto,
+    };
+    print_result(format, &output, |options| {
+        let list = output.before_auto.as_deref().map(|it| steps(it, options));
+        output.report.table(options) + &list.unwrap_or_default()
+    })?;
+    let failed = output.report.names(CheckResult::Fail).join(", ");
     match failed.is_empty() {
         true => Ok(()),
         false => Err(DaemonError::failed(format!("the check of {host}"), failed)),

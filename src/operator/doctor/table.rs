@@ -65,6 +65,21 @@ impl Report {
     }
 }
 
+/// Renders the numbered steps that remain before `auto` mode.
+pub(super) fn steps(steps: &[String], options: &TableOptions) -> String {
+    let mut printer = Printer::new(options);
+    printer.line("");
+    let heading = match steps {
+        [] => "These checks found nothing that stands in the way of automatic failover.",
+        _ => "For automatic failover, in this order (docs/guide/get-protected.md):",
+    };
+    printer.paragraph("", heading, None);
+    for (number, step) in (1..).zip(steps) {
+        printer.paragraph(&format!("{number:>2}. "), step, None);
+    }
+    printer.text
+}
+
 #[cfg(test)]
 mod tests {
     use super::super::{Check, Subject};

@@ -215,3 +215,60 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
     result.expect(("host", "incidents"), "warn", "incident 7", "");
     assert!(!result.with("fail").contains(&"identity"));
 }
+
+#[test]
+fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
+    let site = Site::new();
+    let (_collector, _agent) = (site.collector(), site.agent());
+    site.wait_for_host("node-1", "a heartbeat", |host| !host["heartbeat"].is_null());
+    let config = site.collector_config("");
+    let observing = doctor(&config, "observe");
+    observing.expect(("key", ""), "pass", "no host keys", "");
+    let steps = observing.json["before_auto"].to_string();
+    let words = [
+        "a key",
+        "compute-ha-decider",
+        "setup`",
+        "setup-database",
+        "import-devices",
+        "coverage",
+        "drill",
+    ];
+    let positions = words.map(|word| {
+        steps
+            .find(word)
+            .unwrap_or_else(|| panic!("{word}: {steps}"))
+    });
+    assert!(
+        positions.is_sorted() && !steps.contains("make the database"),
+        "{steps}"
+    );
+
+    let auto = doctor(&config, "auto");
+    auto.expect(
+        ("key", ""),
+        "fail",
+        "any node can get other hosts fenced",
+        "key issue",
+    );
+    auto.expect(
+        ("host", "database accounts"),
+        "warn",
+        "can write",
+        "setup-database",
+    );
+
+    write_private(
+        &site.path("keys"),
+        format!("master 1 {}\n", "5a".repeat(32)),
+    );
+    let config = site.collector_config("[collector]\nhost_keys_file = keys\n");
+    for (mode, verdict) in [("approve", "warn"), ("auto", "fail")] {
+        doctor(&config, mode).expect(
+            ("key", "the hosts"),
+            verdict,
+            "1 of 1 hosts use no host key",
+            "key issue",
+        );
+    }
+}

@@ -1,6 +1,7 @@
 //! Tests instance polling through libvirt.
 
 mod ceilometer;
+mod discovery;
 mod disks;
 mod faults;
 mod frozen_storage;

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use serde_json::Value as Json;
+use serde_json::{Value as Json, json};
 
 use super::client;
 use crate::support::openstack::OpenStack;
@@ -98,6 +98,8 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     setup(directory, &openrc, "", Ok("unchanged"));
     assert_eq!((written(), credentials(&lab).len()), (first.clone(), 1));
 
+    assert_clusters(&lab, directory);
+
     let policy = fs::read_to_string(lab.path("etc/nova-policy.yaml")).unwrap();
     fs::write(
         lab.path("etc/nova-policy.yaml"),
@@ -123,4 +125,47 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
         Ok("with 0 access rules"),
     );
     setup(directory, &admin, "--no-access-rules", Ok("unchanged"));
+}
+
+/// Derives clusters with the credential that `setup` has written.
+fn assert_clusters(lab: &OpenStack, directory: &Path) {
+    for (name, metadata, hosts) in [
+        (
+            "east",
+            json!({"availability_zone": "az-1", "storage": "ceph-a"}),
+            &["node-1", "node-2"][..],
+        ),
+        ("gpu", json!({"gpu": "true"}), &["node-2"]),
+    ] {
+        let created = lab.nova("POST /os-aggregates", &json!({"aggregate": {"name": name}}));
+        let action = format!("POST /os-aggregates/{}/action", created["aggregate"]["id"]);
+        lab.nova(&action, &json!({"set_metadata": {"metadata": metadata}}));
+        for host in hosts {
+            lab.nova(&action, &json!({"add_host": {"host": host}}));
+        }
+    }
+    for (arguments, is_success, expected) in [
+        (
+            "--from zone",
+            true,
+            "node-1  az-1\nnode-2  az-1\nnode-3  nova\n",
+        ),
+        (
+            "--from aggregate --key storage",
+            true,
+            "node-1  ceph-a\nnode-2  ceph-a\n",
+        ),
+        ("--from aggregate", false, "\"node-2\" would be in both"),
+    ] {
+        let mut command = Command::new(program("compute-ha"));
+        command
+            .current_dir(directory)
+            .args(["clusters", "--config-file", "conf"]);
+        let output = run_unchecked(command.args(arguments.split(' ')));
+        let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(
+            output.status.success() == is_success && printed.contains(expected),
+            "{arguments}: {printed}"
+        );
+    }
 }

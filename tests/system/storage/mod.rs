@@ -1,5 +1,6 @@
 //! The database layer on each engine.
 
+mod accounts;
 mod authentication;
 mod batches;
 mod current_state;

@@ -6,7 +6,8 @@ use super::Controller;
 use crate::app::keys;
 use crate::config::{HistorySettings, RETENTION_CALM, TrustSettings};
 use crate::db::{Database, StoreError};
-use crate::operator::doctor::{Check, Finding, FleetContext, check_fleet};
+use crate::operator::doctor::fleet::KEY_USAGE;
+use crate::operator::doctor::{Check, CheckResult, Finding, FleetContext, check_fleet};
 use crate::status::FleetStatus;
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -56,7 +57,17 @@ async fn run_checks(
         let tolerance = settings.collector.trust.clock_tolerance;
         let about = Check::Clock.about("this machine");
         findings.push(about.clock(behind, "the database's clock", "an SQL query", tolerance));
-        findings.extend(fleet(&settings.collector.trust, &database).await);
+        let mut of_fleet = fleet(&settings.collector.trust, &database).await;
+        if settings.decider.has_auto() {
+            // A host without a key can be impersonated, and so be fenced while it is healthy.
+            for finding in of_fleet
+                .iter_mut()
+                .filter(|it| it.subject == KEY_USAGE && it.verdict == CheckResult::Warn)
+            {
+                finding.verdict = CheckResult::Fail;
+            }
+        }
+        findings.extend(of_fleet);
         findings.push(quarantine(&database).await);
     }
     database.close().await;

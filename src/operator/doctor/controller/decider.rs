@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use super::failover_check::FailoverCheck;
 use super::{Controller, coverage, fence_checks};
+use crate::app::files;
+use crate::config::Account;
 use crate::db::Database;
 use crate::failover::core::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
 use crate::failover::core::{Guest, HostRecord, Incident, Order};
@@ -96,7 +98,12 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
 }
 
 async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalError> {
-    let journal = Journal::new(&controller.settings.database.connection)?;
+    // Only the decider's account may ask for a new coverage report.
+    let own = files::connection_of(&controller.args, Account::Decider);
+    let journal = Journal::new(
+        own.as_ref()
+            .unwrap_or(&controller.settings.database.connection),
+    )?;
     let database = Database::new(&controller.settings.database.connection, false)?;
     let stored = async {
         let is_refreshed = may_act && refresh(&journal).await?;

@@ -12,6 +12,9 @@ use crate::support::text::counted;
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
+pub(super) const ADD_KEYS: &str = "give every host a key: run the playbook with `ceilometer_ha_host_keys: true`, or \
+    use `compute-ha key rotate` and `key issue` as in docs/guide/security.md";
+
 /// Runs the secret and host key checks.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     let mut findings = vec![secret(controller)];
@@ -75,6 +78,10 @@ fn without_keys(controller: &Controller) -> Finding {
             "require_proof is set without host keys, so all agent readings are rejected",
             "create the first key with `compute-ha key rotate` (docs/guide/security.md), or unset \
              `[collector] require_proof`",
+        ),
+        false if controller.settings.decider.has_auto() => about.fail(
+            "auto mode is enabled without host keys, so any node can get other hosts fenced",
+            ADD_KEYS,
         ),
         false => {
             about.pass("no host keys are configured: only the shared secret authenticates readings")

@@ -2,6 +2,8 @@
 //!
 //! The command is read-only and safe to run while a collector is running.
 
+mod accounts;
+mod before_auto;
 mod broker;
 mod collector;
 mod coverage;
@@ -25,6 +27,7 @@ use crate::support::clock;
 /// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
 const GROUPS: &[Group<Controller>] = &[
     (Check::Database, database::check),
+    (Check::Database, accounts::check),
     (Check::Collector, collector::check),
     (Check::Broker, broker::check),
     (Check::Secret, keys::check),
@@ -35,6 +38,7 @@ const GROUPS: &[Group<Controller>] = &[
 
 /// The context shared by the controller checks.
 struct Controller {
+    args: ConfigArgs,
     settings: AllSettings,
     options: Vec<SetOption>,
     texts: Draft,
@@ -50,13 +54,20 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let runtime = signals::runtime()?;
     let host = loaded.settings.host.clone();
     let controller = Controller {
+        args: args.clone(),
         settings: AllSettings::new(loaded.settings, &loaded.texts),
         options: loaded.options,
         texts: loaded.texts,
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Controller, host.as_str());
-    let outcome = examine(subject, GROUPS, controller, started, format);
+    let outcome = examine(
+        subject,
+        (GROUPS, before_auto::steps),
+        controller,
+        started,
+        format,
+    );
     runtime.shutdown_background();
     outcome
 }

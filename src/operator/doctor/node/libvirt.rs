@@ -5,9 +5,9 @@
 use super::{Node, probes, suggestions};
 use crate::agent::pollsters::libvirt::access::AccessProblem;
 use crate::agent::pollsters::libvirt::link::LibvirtLink;
-use crate::agent::pollsters::libvirt::report::DomainState;
+
 use crate::agent::pollsters::libvirt::sys::LibvirtConnection;
-use crate::agent::pollsters::libvirt::{POLLSTERS, disks, domain};
+use crate::agent::pollsters::libvirt::{POLLSTERS, disks};
 use crate::agent::pollsters::storage::VERDICT;
 use crate::operator::doctor::{About, Check, Finding};
 use crate::support::text::counted;
@@ -34,7 +34,7 @@ fn connect(node: &Node, about: About<'_>, user: &str) -> Vec<Finding> {
         Ok(instances) => {
             let count = counted(instances.len(), "instance");
             let mut findings = vec![about.pass(format!("{count}; connected as {user}"))];
-            findings.extend(suggest_probes(node, &mut link, instances));
+            findings.extend(suggest_probes(node, &mut link));
             return findings;
         }
         Err(reason) => reason,
@@ -47,22 +47,11 @@ fn connect(node: &Node, about: About<'_>, user: &str) -> Vec<Finding> {
 }
 
 /// Reads the instances' disks, and reports any shared storage that they use and that has no probe.
-fn suggest_probes(
-    node: &Node,
-    link: &mut LibvirtLink,
-    instances: Vec<DomainState>,
-) -> Vec<Finding> {
+fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     if node.source_of(&[VERDICT]).is_none() {
         return Vec::new();
     }
-    let domains = link.ask(move |connection| {
-        let definitions = instances.iter().map(|it| connection.xml_of(it.uuid).ok());
-        let definitions = definitions.flatten().flatten();
-        Ok(Vec::from_iter(
-            definitions.filter_map(|xml| domain::parse(&xml).ok()),
-        ))
-    });
-    let disks = disks::with_servers(&domains.unwrap_or_default());
+    let disks = disks::of_guests(link).unwrap_or_default();
     let on_paths = probes::storage_of_paths(node);
     let configured = &node.settings().compute.storage_server_address;
     suggestions::suggest(&disks, configured, &on_paths)

@@ -22,7 +22,7 @@ use self::user::AgentUser;
 use super::runner::{Group, examine};
 use super::{About, Check, Finding, Subject};
 use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::agent::{once, plan, wanted};
+use crate::agent::{discovery, once, plan, wanted};
 use crate::app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
 use crate::config::Settings;
 use crate::config::pipeline::{Publisher, Source};
@@ -52,7 +52,7 @@ struct Node {
 
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let configuration = crate::agent::reader(args).read()?;
+    let configuration = discovery::once(&crate::agent::reader(args).read()?);
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
@@ -69,7 +69,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Node, settings.host.as_str());
-    let outcome = examine(subject, GROUPS, node, started, format);
+    let outcome = examine(subject, (GROUPS, |_, _| None), node, started, format);
     runtime.shutdown_background();
     outcome
 }

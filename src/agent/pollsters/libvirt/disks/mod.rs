@@ -7,21 +7,28 @@ mod block;
 mod nova_config;
 mod nova_storage;
 mod rbd;
+pub(crate) mod services;
 
 use std::cell::OnceCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
 use self::block::BlockDevices;
 pub(super) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
-use super::domain::{DiskSource, Domain};
+use self::services::Disks;
+use super::domain::{self, DiskSource, Domain};
+use super::link::LibvirtLink;
+use super::sys::LibvirtConnection;
 use crate::agent::pollsters::mounts::Mount;
+use crate::model::FailReason;
 
 /// Maximum size in bytes of one instance's storage list, so that its state reading fits into a small datagram. Entries
 /// beyond the limit are replaced by one `unknown` entry.
 const LIST_BYTES_MAX: usize = 320;
+/// Number of domain definitions read per request, so that each request ends within libvirt's timeout.
+const DEFINITIONS_PER_REQUEST: usize = 64;
 /// Maximum number of symbolic links to follow in one path.
 const LINKS_MAX: usize = 8;
 /// The directory in which Nova mounts volumes. They are mounted only while in use.
@@ -69,18 +76,36 @@ pub(crate) fn of_device(number: &str) -> Vec<String> {
     backings.iter().map(Backing::text).collect()
 }
 
-/// Returns the backing storage of these domains' disks. Each entry maps to the `HOST[:PORT]` of its servers, as given
-/// in the domain XML.
-pub(crate) fn with_servers(domains: &[Domain]) -> BTreeMap<String, BTreeSet<String>> {
+/// Returns the backing storage of the guests' disks, with the servers that the domain XML names.
+pub(crate) fn of_guests(link: &mut LibvirtLink) -> Result<Disks, FailReason> {
+    let mut domains: Vec<Domain> = Vec::new();
+    for states in link
+        .ask(LibvirtConnection::states)?
+        .chunks(DEFINITIONS_PER_REQUEST)
+    {
+        let states = states.to_vec();
+        let read = move |connection: &LibvirtConnection| {
+            states
+                .iter()
+                .map(|it| connection.xml_of(it.uuid))
+                .collect::<Result<Vec<_>, _>>()
+        };
+        domains.extend(
+            link.ask(read)?
+                .iter()
+                .flatten()
+                .filter_map(|xml| domain::parse(xml).ok()),
+        );
+    }
     let resolver = Resolver::new();
-    let mut found: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    let mut found = Disks::new();
     for disk in domains.iter().flat_map(|domain| &domain.disk_sources) {
         for backing in resolver.resolve(disk) {
             let known = found.entry(backing.text()).or_default();
             known.extend(servers(disk));
         }
     }
-    found
+    Ok(found)
 }
 
 fn servers(disk: &DiskSource) -> Vec<String> {

@@ -9,12 +9,19 @@ use crate::config::ini::{self, Entry};
 /// Maximum bytes read from one file. Nova's sample configuration has 200 kB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
+pub(super) const CEPH_CONF: &str = "/etc/ceph/ceph.conf";
+
+/// The runtime directory of the agent's unit, for commands that run outside it.
+const RUNTIME_DIRECTORY: &str = "/run/ceilometer-polling-ha";
+
 /// The settings that matter to an evacuation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(in crate::agent::pollsters::libvirt) struct NovaConfig {
     pub(super) backend: ImageBackend,
     /// The ID of the Ceph cluster that has the RBD pool.
     pub(super) ceph_fsid: Option<String>,
+    /// The `ceph.conf` that Nova uses.
+    pub(super) ceph_conf: PathBuf,
 }
 
 /// Nova's `images_type`.
@@ -32,8 +39,7 @@ impl NovaConfig {
     /// Reads Nova's configuration files. Few users may read them, so this falls back to an excerpt that the systemd
     /// unit creates.
     pub(in crate::agent::pollsters::libvirt) fn read() -> Option<Self> {
-        let excerpt = env::var_os("RUNTIME_DIRECTORY").map(|it| Path::new(&it).join("nova.conf"));
-        Self::read_from(Path::new("/etc/nova"), excerpt.as_deref())
+        Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
     }
 
     pub(super) fn read_from(directory: &Path, excerpt: Option<&Path>) -> Option<Self> {
@@ -57,10 +63,11 @@ impl NovaConfig {
                 ImageBackend::Files(path.replace("$state_path", state).into())
             }
         };
-        let ceph_conf = get("libvirt", "images_rbd_ceph_conf", "/etc/ceph/ceph.conf");
+        let ceph_conf = get("libvirt", "images_rbd_ceph_conf", CEPH_CONF);
         let is_rbd = matches!(backend, ImageBackend::Rbd { .. });
         NovaConfig {
             ceph_fsid: is_rbd.then(|| fsid(Path::new(ceph_conf))).flatten(),
+            ceph_conf: ceph_conf.into(),
             backend,
         }
     }
@@ -107,12 +114,38 @@ fn read_file(path: &Path) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// Reads the cluster ID from `ceph.conf`. Lines are trimmed first: Ceph allows indentation, which Nova's INI syntax
-/// treats as a continuation.
+/// Returns the path of a file's excerpt, which the systemd unit creates.
+fn excerpt(name: &str) -> PathBuf {
+    let directory = env::var_os("RUNTIME_DIRECTORY").unwrap_or_else(|| RUNTIME_DIRECTORY.into());
+    Path::new(&directory).join(name)
+}
+
 fn fsid(ceph_conf: &Path) -> Option<String> {
-    let text = read_file(ceph_conf).ok()?;
-    let lines = Vec::from_iter(text.lines().map(str::trim));
-    let entries = ini::read(&lines.join("\n")).entries;
-    let id = uuid::Uuid::try_parse(value(&entries, "global", "fsid")?);
+    let id = uuid::Uuid::try_parse(&ceph_option(ceph_conf, "fsid")?);
     id.ok().map(|id| id.to_string())
+}
+
+/// Reads a client's option from `ceph.conf` or, if that is unreadable or inside a container, from its excerpt.
+pub(super) fn ceph_option(ceph_conf: &Path, key: &str) -> Option<String> {
+    let text = read_file(ceph_conf).or_else(|_| read_file(&excerpt("ceph.conf")));
+    parse_ceph_option(&text.ok()?, key)
+}
+
+/// Ceph allows indentation, which Nova's INI syntax treats as a continuation. It also allows comments after a value,
+/// lines that a backslash continues, and spaces or hyphens for the underscores in a key.
+pub(super) fn parse_ceph_option(text: &str, key: &str) -> Option<String> {
+    let text = text.replace("\r\n", "\n").replace("\\\n", " ");
+    let is_quoted = |line: &str| line.contains('"');
+    let lines = text.lines().map(|line| {
+        line.split(|c| c == '#' || c == ';' && !is_quoted(line))
+            .next()
+    });
+    let lines = Vec::from_iter(lines.map(|line| line.unwrap_or_default().trim()));
+    let mut entries = ini::read(&lines.join("\n")).entries;
+    for entry in &mut entries {
+        entry.key = entry.key.replace([' ', '-'], "_");
+    }
+    value(&entries, "client", key)
+        .or(value(&entries, "global", key))
+        .map(str::to_owned)
 }

@@ -1,0 +1,93 @@
+//! Adds the storage services that the node uses to `[compute] storage_server_address`, if `storage_discovery` is set.
+//!
+//! A service is probed only while something on the node names it. Otherwise a server that was retired would count as
+//! lost storage on every host that once used it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::pollsters::libvirt::disks::services::{Disks, discover};
+use super::pollsters::libvirt::link::LibvirtLink;
+use super::pollsters::libvirt::{disks, instances};
+use super::pollsters::storage::VERDICT;
+use super::pollsters::storage_memory::SharedMemory;
+use super::wanted;
+use crate::app::Configuration;
+use crate::config::{LibvirtSettings, SERVICES_MAX};
+use crate::model::storage_probe::ProbeKind;
+
+/// Maximum time between two searches. They are as frequent as the polls of the instances, if those are more frequent.
+const INTERVAL_MAX: Duration = Duration::from_secs(30);
+
+/// Searches for the node's storage services.
+#[derive(Default)]
+pub(super) struct Discovery {
+    /// The guests' disks at the last successful search. They stay while libvirt fails, as it may in a storage outage.
+    of_guests: Disks,
+    /// The connection and its settings. It is kept, because it limits the threads that a hung libvirt can block.
+    libvirt: Option<(LibvirtSettings, LibvirtLink)>,
+}
+
+impl Discovery {
+    /// Returns the probe names of the services. This reads files and waits for libvirt.
+    pub(super) fn search(&mut self, configuration: &Configuration) -> BTreeSet<String> {
+        let settings = &configuration.settings;
+        if !settings.storage_probes.storage_discovery
+            || interval_of(VERDICT, configuration).is_none()
+        {
+            return BTreeSet::new();
+        }
+        if interval_of(instances::NAME, configuration).is_some() {
+            let wanted = &settings.libvirt;
+            self.libvirt.take_if(|(used, _)| used != wanted);
+            let (_, link) = self.libvirt.get_or_insert_with(|| {
+                let link = LibvirtLink::new(
+                    wanted.uri(),
+                    wanted.libvirt_timeout,
+                    SharedMemory::default(),
+                );
+                (wanted.clone(), link)
+            });
+            if let Ok(found) = disks::of_guests(link) {
+                self.of_guests = found;
+            }
+        }
+        discover(&self.of_guests)
+    }
+}
+
+/// Returns the time until the next search.
+pub(super) fn interval(configuration: &Configuration) -> Duration {
+    interval_of(instances::NAME, configuration).map_or(INTERVAL_MAX, |it| it.min(INTERVAL_MAX))
+}
+
+fn interval_of(pollster: &str, configuration: &Configuration) -> Option<Duration> {
+    let sources = wanted(configuration).filter(|(_, it)| it.name() == pollster);
+    sources.map(|(source, _)| source.interval).min()
+}
+
+/// Returns the configuration with these services added. A scheme that the operator has listed gets none.
+pub(super) fn with_services(
+    configuration: &Configuration,
+    services: &BTreeSet<String>,
+) -> Configuration {
+    let mut configuration = configuration.clone();
+    if configuration.settings.storage_probes.storage_discovery {
+        let settings = Arc::make_mut(&mut configuration.settings);
+        let entries = &mut Arc::make_mut(&mut settings.base)
+            .compute
+            .storage_server_address;
+        let listed = BTreeSet::from_iter(entries.iter().map(|name| ProbeKind::of(name)));
+        let added = services
+            .iter()
+            .filter(|name| !listed.contains(&ProbeKind::of(name)));
+        entries.extend(added.take(SERVICES_MAX).cloned());
+    }
+    configuration
+}
+
+/// Returns the configuration with the services that are found now, for a command that polls only once.
+pub(crate) fn once(configuration: &Configuration) -> Configuration {
+    with_services(configuration, &Discovery::default().search(configuration))
+}

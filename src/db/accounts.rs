@@ -1,0 +1,329 @@
+//! Creates the database and its three accounts on a MariaDB or MySQL server, and reads what an account may write.
+//!
+//! The decider trusts its journal and the commands in it, so no other account may write those tables.
+
+use std::collections::BTreeSet;
+
+use sqlx::AssertSqlSafe;
+
+use super::error::StoreError;
+use super::schema;
+use super::session::{Access, DbSession, DbTarget, values};
+use crate::config::{Account, MysqlConnection};
+use crate::model::Secret;
+
+/// The tables that only the decider and the operator's commands write.
+const JOURNAL: [&str; 8] = [
+    "ha_assessment",
+    "ha_command",
+    "ha_decider",
+    "ha_decider_data",
+    "ha_decider_record",
+    "ha_incident",
+    "ha_journal",
+    "ha_lease",
+];
+
+const WRITE: [&str; 3] = ["INSERT", "UPDATE", "DELETE"];
+
+/// Maximum length of a user name on MySQL. It is also applied to the database's name.
+const NAME_CHARS_MAX: usize = 32;
+
+const READING: &str = "failed to read the privileges";
+
+/// Why the accounts could not be set up.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum AccountError {
+    #[error("{0}")]
+    Refused(String),
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// A privilege on a table, or on the whole database if the table is empty.
+type Grant = (String, String);
+
+/// Brings the database, its schema and the accounts into the wanted state. Returns one line for each change. A dry run
+/// lists the changes that it can foresee.
+pub(crate) async fn set_up(
+    admin: &MysqlConnection,
+    accounts: &[(Account, MysqlConnection)],
+    is_dry_run: bool,
+) -> Result<Vec<String>, AccountError> {
+    check_urls(admin, accounts)?;
+    let database = &admin.database;
+    let mut server = outside_database(admin).connect(Access::Migrate).await?;
+    for (_, account) in accounts {
+        refuse_foreign(&mut server, account).await?;
+    }
+    let mut changes = Vec::new();
+    let text = "SELECT count(*) FROM information_schema.schemata WHERE schema_name = ?";
+    let exists = server
+        .fetch_one::<i64>(READING, text, values![database.clone()])
+        .await?
+        > 0;
+    if !exists {
+        changes.push(format!("create the database {database}"));
+        if !is_dry_run {
+            let text = format!("CREATE DATABASE `{database}` CHARACTER SET utf8");
+            server
+                .run_all("failed to create the database", &text)
+                .await?;
+        }
+    }
+    let target = DbTarget::mysql(admin.clone());
+    if !exists || !is_current(&target).await? {
+        changes.push("create or migrate the tables".to_owned());
+        if !is_dry_run {
+            schema::dbsync(&target).await?;
+        }
+    }
+    let text = "SELECT CAST(table_name AS CHAR) FROM information_schema.tables \
+                WHERE table_schema = ? AND table_type = 'BASE TABLE'";
+    let tables: Vec<String> = server
+        .fetch_all(READING, text, values![database.clone()])
+        .await?;
+    for (role, account) in accounts {
+        for (change, statements) in plan(&mut server, account, &wanted(*role, &tables)).await? {
+            if !is_dry_run {
+                server
+                    .run_all("failed to change an account", statements.expose())
+                    .await?;
+            }
+            changes.push(change);
+        }
+        if !is_dry_run {
+            verify(*role, account).await?;
+        }
+    }
+    server.close().await;
+    Ok(changes)
+}
+
+/// Lists the decider's tables that this account may add to or change.
+pub(crate) async fn writable_journal(account: &MysqlConnection) -> Result<Vec<String>, StoreError> {
+    let mut session = DbTarget::mysql(account.clone())
+        .connect(Access::Read)
+        .await?;
+    // This column also reflects roles and global privileges.
+    let text = "SELECT DISTINCT CAST(table_name AS CHAR) FROM information_schema.columns \
+                WHERE table_schema = DATABASE() AND (privileges LIKE '%insert%' OR privileges LIKE '%update%')";
+    let mut tables: Vec<String> = session.fetch_all(READING, text, vec![]).await?;
+    session.close().await;
+    tables.retain(|table| is_journal(table));
+    Ok(tables)
+}
+
+fn is_journal(table: &str) -> bool {
+    JOURNAL.contains(&table)
+}
+
+fn wanted(role: Account, tables: &[String]) -> BTreeSet<Grant> {
+    let written = match role {
+        Account::Shared => Vec::new(),
+        Account::Collector => Vec::from_iter(
+            tables
+                .iter()
+                .map(String::as_str)
+                .filter(|it| !is_journal(it)),
+        ),
+        Account::Decider => vec![""],
+    };
+    let writes = written
+        .into_iter()
+        .flat_map(|table| WRITE.map(|privilege| (table, privilege)));
+    let grants = writes.chain([("", "SELECT")]);
+    grants
+        .map(|(table, privilege)| (table.to_owned(), privilege.to_owned()))
+        .collect()
+}
+
+fn check_urls(
+    admin: &MysqlConnection,
+    accounts: &[(Account, MysqlConnection)],
+) -> Result<(), AccountError> {
+    let refused = |why: String| Err(AccountError::Refused(why));
+    let is_plain = |name: &str| {
+        (1..=NAME_CHARS_MAX).contains(&name.len())
+            && name
+                .chars()
+                .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c))
+    };
+    let mut users = BTreeSet::from([&admin.user]);
+    for (_, account) in accounts {
+        let user = &account.user;
+        if let Some(name) = [user, &account.database]
+            .into_iter()
+            .find(|name| !is_plain(name))
+        {
+            return refused(format!(
+                "{name:?} is not a name of up to {NAME_CHARS_MAX} letters, digits, _ and -"
+            ));
+        }
+        if !users.insert(user) {
+            return refused(format!(
+                "the user {user} appears twice; the administrator, [database] connection, and the \
+                 database_connection_file of [collector] and of [decider] need one each"
+            ));
+        }
+        if account
+            .password
+            .as_ref()
+            .is_none_or(|it| it.expose().is_empty())
+        {
+            return refused(format!("the URL of {user} has no password"));
+        }
+        if (&account.database, &account.endpoints) != (&admin.database, &admin.endpoints) {
+            return refused(format!(
+                "the URL of {user} names another server or database than [database] connection"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// A target that works before the database exists, and for an account without privileges.
+fn outside_database(login: &MysqlConnection) -> DbTarget {
+    DbTarget::mysql(MysqlConnection {
+        database: "information_schema".to_owned(),
+        ..login.clone()
+    })
+}
+
+async fn is_current(target: &DbTarget) -> Result<bool, StoreError> {
+    let mut session = target.connect(Access::Read).await?;
+    let result = match schema::check(&mut session, target).await {
+        Ok(()) => schema::is_migrated(&mut session).await,
+        Err(StoreError::NoSchema(_) | StoreError::OlderSchema { .. }) => Ok(false),
+        Err(error) => Err(error),
+    };
+    session.close().await;
+    result
+}
+
+fn grantee(account: &MysqlConnection) -> String {
+    format!("'{}'@'%'", account.user)
+}
+
+/// Lists an account's privileges as database, table and privilege. The database of a global one is `*`.
+async fn privileges(
+    server: &mut DbSession,
+    account: &MysqlConnection,
+) -> Result<Vec<(String, String, String)>, StoreError> {
+    let select = |database: &str, table: &str, view: &str| {
+        format!(
+            "SELECT CAST({database} AS CHAR), CAST({table} AS CHAR), CAST(privilege_type AS CHAR) \
+             FROM information_schema.{view} WHERE grantee = ? AND privilege_type <> 'USAGE'"
+        )
+    };
+    let text = [
+        select("'*'", "''", "user_privileges"),
+        select("table_schema", "''", "schema_privileges"),
+        select("table_schema", "table_name", "table_privileges"),
+    ];
+    let name = || grantee(account);
+    let text = AssertSqlSafe(text.join(" UNION ALL "));
+    server
+        .fetch_all(READING, text, values![name(), name(), name()])
+        .await
+}
+
+/// Refuses an account that serves another purpose, which a new password or fewer privileges would break.
+async fn refuse_foreign(
+    server: &mut DbSession,
+    account: &MysqlConnection,
+) -> Result<(), AccountError> {
+    let held = privileges(server, account).await?;
+    match held
+        .iter()
+        .find(|(database, ..)| *database != account.database)
+    {
+        None => Ok(()),
+        Some((database, _, privilege)) => Err(AccountError::Refused(format!(
+            "the user {} already has {privilege} on {database}; choose another name",
+            account.user
+        ))),
+    }
+}
+
+/// Returns the description and the statements of each change that an account needs.
+async fn plan(
+    server: &mut DbSession,
+    account: &MysqlConnection,
+    wanted: &BTreeSet<Grant>,
+) -> Result<Vec<(String, Secret)>, StoreError> {
+    let (user, name) = (&account.user, grantee(account));
+    let mut changes = Vec::new();
+    match outside_database(account).connect(Access::Read).await {
+        Ok(session) => session.close().await,
+        Err(_) => {
+            // Sessions never have the SQL mode NO_BACKSLASH_ESCAPES.
+            let password = account.password.as_ref().map_or("", Secret::expose);
+            let login = format!(
+                "{name} IDENTIFIED BY '{}'",
+                password.replace('\\', "\\\\").replace('\'', "''")
+            );
+            let statements = format!("CREATE USER IF NOT EXISTS {login}; ALTER USER {login}");
+            changes.push((
+                format!("create the user {user}, or set its password"),
+                Secret::new(statements),
+            ));
+        }
+    }
+    let held = privileges(server, account).await?.into_iter();
+    let held = BTreeSet::from_iter(held.map(|(_, table, privilege)| (table, privilege)));
+    let on = |table: &str| match table {
+        "" => format!("`{}`.*", account.database),
+        table => format!("`{}`.`{}`", account.database, table.replace('`', "``")),
+    };
+    // Grant first, so that a running program never lacks a privilege.
+    let missing = wanted
+        .difference(&held)
+        .map(|(table, it)| format!("GRANT {it} ON {} TO {name}", on(table)));
+    let surplus = held
+        .difference(wanted)
+        .map(|(table, it)| format!("REVOKE {it} ON {} FROM {name}", on(table)));
+    let statements = Vec::from_iter(missing.chain(surplus));
+    if !statements.is_empty() {
+        changes.push((
+            format!("set the privileges of {user}"),
+            Secret::new(statements.join("; ")),
+        ));
+    }
+    Ok(changes)
+}
+
+/// Logs in as the account, because a role, or an account of the same name for this host, may give it other privileges.
+async fn verify(role: Account, account: &MysqlConnection) -> Result<(), AccountError> {
+    let may_write = !writable_journal(account).await?.is_empty();
+    match may_write == (role == Account::Decider) {
+        true => Ok(()),
+        false => Err(AccountError::Refused(format!(
+            "{} has other privileges than it was granted; look for a role, or a second account of that name",
+            account.user
+        ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_table_of_the_decider_migration_is_closed_to_the_collector() {
+        let created = include_str!("sql/003_decider.sql")
+            .split("CREATE TABLE IF NOT EXISTS ")
+            .skip(1);
+        let mut tables =
+            Vec::from_iter(created.map(|rest| rest.split(' ').next().unwrap().to_owned()));
+        assert_eq!(tables.len(), JOURNAL.len());
+        tables.push("ha_state".to_owned());
+        let granted = wanted(Account::Collector, &tables)
+            .into_iter()
+            .map(|(table, _)| table);
+        assert_eq!(
+            Vec::from_iter(BTreeSet::from_iter(granted)),
+            ["", "ha_state"]
+        );
+    }
+}

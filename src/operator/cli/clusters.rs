@@ -1,0 +1,111 @@
+//! `compute-ha clusters`: derives each host's `[compute] cluster` from Nova's availability zones or aggregates.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, ValueEnum};
+use serde::Serialize;
+
+use crate::app::format::print_result;
+use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
+use crate::config::Scope;
+use crate::failover::nova::{Aggregate, Nova};
+use crate::support::text::printable;
+
+/// The arguments of `compute-ha clusters`.
+#[derive(Debug, Args)]
+pub struct ClustersArgs {
+    /// What names a host's cluster
+    #[arg(long, value_enum, default_value_t = Source::Zone)]
+    from: Source,
+
+    /// With --from aggregate, use the value of this metadata key instead of the aggregate's name, and ignore
+    /// aggregates without it
+    #[arg(long, value_name = "KEY")]
+    key: Option<String>,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Source {
+    /// The host's availability zone
+    Zone,
+    /// The host's aggregate
+    Aggregate,
+}
+
+/// The command's output. The JSON field name is a stable interface.
+#[derive(Serialize)]
+struct Listing {
+    /// The cluster of each host that has one, by the host's name in Nova.
+    clusters: BTreeMap<String, String>,
+}
+
+/// Runs the command.
+pub fn run(config: &ConfigArgs, args: &ClustersArgs) -> Result<(), DaemonError> {
+    if config.check_config {
+        return check_config::load(config, Scope::Operator).map(drop);
+    }
+    if args.key.is_some() && args.from == Source::Zone {
+        return Err(failed("--key needs --from aggregate"));
+    }
+    let decider = super::all_settings(config)?.decider;
+    let path = decider
+        .clouds_file
+        .ok_or_else(|| failed("[decider] clouds_file is empty"))?;
+    let clusters = signals::runtime()?.block_on(async {
+        let nova = Nova::from_clouds_yaml(&path, decider.cloud.as_deref(), decider.api_timeout)
+            .map_err(failed)?;
+        match args.from {
+            Source::Zone => {
+                let services = nova.services().await.map_err(|it| failed(it.message))?;
+                Ok(services
+                    .into_iter()
+                    .filter_map(|it| Some((it.host, it.zone?)))
+                    .collect())
+            }
+            Source::Aggregate => {
+                let aggregates = nova.aggregates().await.map_err(|it| failed(it.message))?;
+                of_aggregates(&aggregates, args.key.as_deref()).map_err(failed)
+            }
+        }
+    })?;
+    let listing = Listing { clusters };
+    print_result(args.format, &listing, |_| {
+        let line = |(host, cluster): (&String, &String)| {
+            format!("{}  {}\n", printable(host), printable(cluster))
+        };
+        listing.clusters.iter().map(line).collect()
+    })
+}
+
+fn of_aggregates(
+    aggregates: &[Aggregate],
+    key: Option<&str>,
+) -> Result<BTreeMap<String, String>, String> {
+    let mut clusters = BTreeMap::new();
+    for aggregate in aggregates {
+        let Some(name) = key.map_or(Some(&aggregate.name), |key| aggregate.metadata.get(key))
+        else {
+            continue;
+        };
+        for host in &aggregate.hosts {
+            if let Some(other) = clusters
+                .insert(host.clone(), name.clone())
+                .filter(|other| other != name)
+            {
+                return Err(format!(
+                    "{host:?} would be in both {other:?} and {name:?}; give one aggregate of each host a metadata \
+                     key, and name it with --key"
+                ));
+            }
+        }
+    }
+    Ok(clusters)
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("deriving the clusters", cause)
+}

@@ -1,0 +1,87 @@
+//! `compute-ha setup-database`: creates the database, its tables and the three accounts that the configuration names.
+
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+
+use crate::app::format::print_result;
+use crate::app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
+use crate::config::{Account, Connection, MysqlConnection, SECRET_BYTES_MAX, Scope};
+use crate::db::accounts;
+use crate::model::Secret;
+
+/// The arguments of `compute-ha setup-database`.
+#[derive(Debug, Args)]
+pub struct SetupDatabaseArgs {
+    /// A user of the database server who may create databases and users
+    #[arg(long, value_name = "NAME", default_value = "root")]
+    admin_user: String,
+
+    /// A file with that user's password, such as /dev/stdin; it is not stored
+    #[arg(long, value_name = "FILE")]
+    admin_password_file: Option<PathBuf>,
+
+    /// Show what would change, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Output format
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+/// The command's output. The JSON field name is a stable interface.
+#[derive(Serialize)]
+struct Outcome {
+    changes: Vec<String>,
+}
+
+/// Runs the command.
+pub fn run(config: &ConfigArgs, args: &SetupDatabaseArgs) -> Result<(), DaemonError> {
+    if config.check_config {
+        return check_config::load(config, Scope::Operator).map(drop);
+    }
+    let login = |account| match Connection::parse(files::connection_of(config, account)?.expose()) {
+        Ok(Connection::Mysql(login)) => Ok((account, login)),
+        _ => Err(failed(
+            "only MariaDB and MySQL have accounts; set [database] connection",
+        )),
+    };
+    let shared = login(Account::Shared)?;
+    let admin = MysqlConnection {
+        user: args.admin_user.clone(),
+        password: password(args)?,
+        ..shared.1.clone()
+    };
+    let logins = [shared, login(Account::Collector)?, login(Account::Decider)?];
+    let changes = signals::runtime()?.block_on(accounts::set_up(&admin, &logins, args.dry_run));
+    let outcome = Outcome {
+        changes: changes.map_err(failed)?,
+    };
+    let prefix = if args.dry_run { "would" } else { "done:" };
+    print_result(args.format, &outcome, |_| {
+        match outcome.changes.as_slice() {
+            [] => "unchanged: the database and its accounts are current\n".to_owned(),
+            changes => changes
+                .iter()
+                .map(|change| format!("{prefix} {change}\n"))
+                .collect(),
+        }
+    })
+}
+
+fn password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, DaemonError> {
+    let Some(path) = &args.admin_password_file else {
+        return Ok(None);
+    };
+    let bytes = files::read_bounded(path, SECRET_BYTES_MAX)
+        .map_err(|error| files::read_error(path, error))?;
+    Ok(Some(Secret::new(
+        files::decode_text(bytes).trim_end_matches('\n'),
+    )))
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("setting up the database", cause)
+}
