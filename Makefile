@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help programs demo run test test-system test-long test-servers test-hosts test-fresh check-features check-msrv packages rpm lint bench fuzz
+.PHONY: help programs demo run test test-system test-long test-servers test-hosts test-fresh check-features check-msrv release packages rpm lint bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -80,19 +80,22 @@ test-servers: ## Run long simulations and the tests against other server version
 	cargo clean --package ceilometer-ha --target-dir target/installed/build
 	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
 	cargo nextest run --filterset '$(SLOW_TESTS)'
-	cargo nextest run --profile long --filterset 'not binary(hosts)'
+	cargo nextest run --profile long --filterset 'not (binary(hosts) or test(/^long::kolla::/))'
 	CEILOMETER_HA_TEST_MYSQL='$(SERVERS)/mysql-8.4' cargo nextest run --profile mysql
 	CEILOMETER_HA_TEST_RABBITMQ='$(SERVERS)/rabbitmq-4' cargo nextest run --profile rabbitmq
 
-test-hosts: packages ## Build the packages and test them on whole hosts
+test-hosts: release ## Build the packages and test them on whole hosts
 	@scripts/install-test-parts
 	@scripts/install-host-parts
-	scripts/build-rpm --programs target/package/release
+	@scripts/install-kolla-parts
 	scripts/build-release-packages f54a2a6
-	cargo nextest run --profile long --filterset 'binary(hosts)'
+	cargo nextest run --profile long --filterset 'binary(hosts) or test(/^long::kolla::/)'
 
 test-fresh: ## Run the README's commands in a new Debian root file system
 	@scripts/test-fresh-machine
+
+release: ## Build the Debian and RPM packages and the playbook, with checksums, into target/dist
+	@scripts/build-dist
 
 packages: ## Build the Debian packages into target/packages
 	@scripts/build-packages
