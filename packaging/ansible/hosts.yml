@@ -1,25 +1,16 @@
-# Example inventory: replace the hosts, addresses and options.
+# Example inventory. Copy it into a directory of your own, which will also hold the generated secrets, and put
+# admin-clouds.yaml and bmcs.csv beside it. roles/ceilometer_ha/defaults/main.yml has all variables.
 ---
 controllers:
   hosts:
     controller-1:
-  vars:
-    # Add ceilometer-polling-ha for a controller that is also a compute node.
-    ceilometer_ha_programs: [ceilometer-collector-ha, compute-ha, compute-ha-decider]
-    # The decider only observes until it has these files and [decider] mode is set.
-    # ceilometer_ha_decider_files: [clouds.yaml, fence_devices.yaml]
 
 computes:
   hosts:
     compute-[1:2]:
-  vars:
-    ceilometer_ha_programs: [ceilometer-polling-ha]
 
-all:
-  vars:
-    ceilometer_ha_options:
-      compute:
-        storage_server_address: 192.168.0.11, 192.168.0.12
-      publisher:
-        # The controller's address on each network that should carry readings.
-        collectors: 192.168.0.6, 10.20.0.6
+# Without a database server, each collector uses an SQLite file of its own, which suits only a single controller.
+# all:
+#   vars:
+#     ceilometer_ha_database_servers: [192.168.0.5]
+#     ceilometer_ha_database_admin_password: "{{ vault_database_password }}"

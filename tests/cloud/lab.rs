@@ -145,6 +145,11 @@ impl Lab {
         );
     }
 
+    /// Returns the path of a file in the deployment host's `/etc/kolla`.
+    pub(crate) fn kolla(&self, name: &str) -> PathBuf {
+        self.directory.path().join(format!("run/kolla/{name}"))
+    }
+
     /// Returns the path of a file in a machine's `/etc`.
     pub(crate) fn etc(&self, machine: &str, name: &str) -> PathBuf {
         self.directory

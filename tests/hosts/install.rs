@@ -460,7 +460,9 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
         })
     };
 
-    ansible.play(&older, &json!({})).unwrap();
+    // An installation without keys stays as it is.
+    let keys = |is_wanted: bool| json!({"ceilometer_ha_host_keys": is_wanted});
+    ansible.play(&older, &keys(false)).unwrap();
     let first = deployment.wait_for_epoch_after(0);
     deployment.wait_for_external_probes();
     let recap = ansible.play(&older, &json!({})).unwrap();
@@ -487,9 +489,10 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     let [controller, node] = versions();
     assert!(controller != "0.0.9-1" && node == "0.0.9-1", "{node}");
 
-    ansible.play(&older, &json!({})).unwrap();
+    ansible.play(&older, &keys(true)).unwrap();
     assert_eq!(versions(), ["0.0.9-1"; 2], "the playbook downgrades");
-    deployment.wait_for_epoch_after(0);
+    deployment.wait_for_epoch_after(first);
+    assert_eq!(deployment.node_status().unwrap()["quality"], "host_key");
 
     ansible
         .play(&older, &json!({"ceilometer_ha_state": "absent"}))

@@ -3,8 +3,8 @@
 mod access;
 mod credentials;
 mod disks;
+mod kolla;
 mod operations;
 mod outlets;
 mod rights;
 mod runbooks;
-mod setup;

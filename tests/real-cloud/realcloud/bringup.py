@@ -5,12 +5,13 @@ import shutil
 import socket
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import Any
 
-from . import machines, services
+from . import kolla, machines, services
 from .api import CATALOG, ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, url
 from .configure import FSID, MON_HOST
-from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Lab, address, timed, wait_for
+from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Lab, address, run, timed, wait_for
 from .machines import run_on
 
 POOLS = ["images", "vms", "volumes"]
@@ -157,6 +158,14 @@ def product(lab: Lab) -> None:
         services.start(lab, node, "agent")
 
 
+def hosts(lab: Lab) -> None:
+    services.start(lab, RACK, "haproxy")
+    for host in kolla.HOSTS:
+        services.start(lab, host, "host")
+    for host in kolla.HOSTS:
+        wait_for(f"sshd on {host}", partial(run, *kolla.ssh(lab, host, ["hostname"])))
+
+
 def volumes(lab: Lab) -> None:
     services.start(lab, CONTROL_PLANE, "cinder-api", "cinder-scheduler", "cinder-volume")
     wait_for_apis("block-storage")
@@ -191,9 +200,9 @@ STEPS: list[Callable[[Lab], None]] = [hardware, ceph, databases, identity, contr
                                       networks]
 
 
-def bring_up(lab: Lab, has_barbican: bool) -> None:
+def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
     (lab.run / "done").mkdir(exist_ok=True)
-    for step in STEPS + [keys] * has_barbican:
+    for step in [hosts if is_kolla and it is product else it for it in STEPS] + [keys] * has_barbican:
         if not (marker := lab.run / "done" / step.__name__).exists():
             with timed(step.__name__):
                 step(lab)

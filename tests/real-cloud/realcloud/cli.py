@@ -9,7 +9,8 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from . import bringup, configure, credentials, faults, init, install, instances, machines, services, verify, witness
+from . import (bringup, configure, credentials, faults, init, install, instances, kolla, machines, services, verify,
+               witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab
 
@@ -31,6 +32,7 @@ def parser() -> argparse.ArgumentParser:
     up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
     up.add_argument("--barbican", action="store_true")
+    up.add_argument("--kolla", action="store_true", help="boot Debian 13 hosts, and do not install the product")
     add("down", "stop everything; logs stay until the next `up`")
     add("status", "show the machines and instances")
     boot = add("boot", "create instances, wait for their first writes, and print their IDs")
@@ -58,6 +60,10 @@ def parser() -> argparse.ArgumentParser:
     execute = add("on", "run a command on a machine")
     execute.add_argument("machine", choices=[RACK, *MACHINES])
     execute.add_argument("words", nargs=argparse.REMAINDER)
+    ssh = add("ssh", "with --kolla, run a shell command on a host")
+    ssh.add_argument("host", choices=kolla.HOSTS)
+    ssh.add_argument("words", nargs=argparse.REMAINDER)
+    add("kolla-ansible", "with --kolla, run it in DIR/run/kolla").add_argument("words", nargs=argparse.REMAINDER)
     api = add("api", "send a request to OpenStack as the administrator")
     api.add_argument("method")
     api.add_argument("service", choices=CATALOG)
@@ -74,14 +80,17 @@ def continue_in_rack(lab: Lab) -> NoReturn:
     os.execvpe(command[0], command, lab.environment() | {INSIDE_RACK: "1"})
 
 
-def prepare_rack(lab: Lab, programs: Path) -> None:
+def prepare_rack(lab: Lab, programs: Path, is_kolla: bool) -> None:
     if not lab.image.exists():
         raise Failed("run scripts/install-test-parts first")
     is_new = not machines.pid_of(lab, RACK)
     if is_new:
         shutil.rmtree(lab.run, ignore_errors=True)
         configure.configure(lab)
-    configure.install_product(lab, programs)
+    if not is_kolla:
+        configure.install_product(lab, programs)
+    elif is_new:
+        kolla.configure(lab)
     if is_new:
         machines.start_rack(lab)
 
@@ -99,8 +108,9 @@ def show_status(lab: Lab) -> None:
 def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
     match options.command:
         case "up":
-            bringup.bring_up(lab, options.barbican)
-            credentials.use(lab, options.credential, [])
+            bringup.bring_up(lab, options.barbican, options.kolla)
+            if not options.kolla:
+                credentials.use(lab, options.credential, [])
         case "status":
             show_status(lab)
         case "boot":
@@ -131,6 +141,10 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             prefix = [] if options.machine == RACK else machines.enter(lab, options.machine)
             command = [*prefix, *(options.words or ["bash"])]
             os.execvpe(command[0], command, lab.environment())
+        case "ssh":
+            os.execvp("ssh", kolla.ssh(lab, options.host, options.words))
+        case "kolla-ansible":
+            os.execvp("env", kolla.command(lab, options.words))
         case "api":
             answer = Client(project=TENANT).request(options.method, options.service, options.path, options.body)
             print(json.dumps(answer, indent=1))
@@ -157,9 +171,10 @@ def dispatch() -> None:
         install.install(lab)
     elif options.command == "down":
         machines.kill(lab, RACK)
+        kolla.remove_cgroups(lab)
     else:
         if options.command == "up":
-            prepare_rack(lab, options.programs)
+            prepare_rack(lab, options.programs, options.kolla)
         continue_in_rack(lab)
 
 

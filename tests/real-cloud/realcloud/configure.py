@@ -83,6 +83,14 @@ def write_ceph_keys(lab: Lab) -> None:
                                           "<usage type='ceph'><name>openstack</name></usage></secret>\n", 0o600)
 
 
+def write_host_keys(lab: Lab) -> None:
+    keys = {machine: f"{machine} 1 {secrets.token_hex(32)}\n" for machine in CONTROLLERS + NODES}
+    for machine, line in keys.items():
+        write(lab.root(machine) / "etc/ceilometer/host_key", line)
+    for machine in CONTROLLERS:
+        write(lab.root(machine) / "etc/ceilometer/host_keys", "".join(f"key {line}" for line in keys.values()))
+
+
 def write_bmc(lab: Lab, node: str) -> None:
     """An ipmi_sim that reports the node's system UUID, so that the decider verifies it without a person."""
     directory = lab.root(RACK) / f"bmc-{node}"
@@ -115,10 +123,12 @@ def configure(lab: Lab) -> None:
     for node in NODES:
         write_bmc(lab, node)
         (lab.root(node) / "var/lib/nova/instances").mkdir(parents=True)
+    write_host_keys(lab)
     for machine in CONTROLLERS + NODES:
         state, config = lab.root(machine) / "var/lib/ceilometer-ha", lab.root(machine) / "etc/ceilometer"
         state.mkdir(parents=True)
-        for path, mode in (state, 0o750), (config / "ceilometer_ha.conf", 0o600):
+        files = ["ceilometer_ha.conf", "host_key"] + ["host_keys"] * (machine in CONTROLLERS)
+        for path, mode in (state, 0o750), *((config / name, 0o600) for name in files):
             os.chown(path, SERVICE_UID, SERVICE_UID)
             path.chmod(mode)
     shutil.copy(lab.venv / "etc/nova/api-paste.ini", lab.root(CONTROL_PLANE) / "etc/nova")

@@ -1,6 +1,7 @@
 """The services that machines can run, as shell scripts for their init."""
 import shlex
 
+from . import kolla
 from .api import CATALOG
 from .layout import NODES, RACK, SERVICE_UID, SOURCE, Failed, Lab, wait_for, write
 
@@ -26,6 +27,7 @@ def scripts(lab: Lab) -> dict[str, str]:
                                      *arguments])
 
     return {
+        **kolla.scripts(lab),
         "witness": "exec " + shlex.join(lab.command("_witness")),
         **{f"bmc-{node}": f"cd {lab.root(RACK)}/bmc-{node}\nexec ipmi_sim -n -p -c lan.conf -f commands -s state"
            for node in NODES},

@@ -1,28 +1,80 @@
 ---
-# Directory on the Ansible control node with the packages of one version. Change it to upgrade or downgrade.
-ceilometer_ha_packages: "{{ playbook_dir }}/../../target/packages"
+# Under kolla-ansible, set these in globals.yml. Their defaults then come from its variables; see vars/main.yml.
+
+# observe, approve or auto.
+ceilometer_ha_mode: observe
+
+# Options for ceilometer_ha.conf, by section. They override what the role derives.
+ceilometer_ha_options: {}
+
+# Directory on the Ansible control node with your list of BMCs and the generated secrets. Back it up.
+ceilometer_ha_directory: "{{ ceilometer_ha_kolla_config ~ '/ceilometer-ha' if ceilometer_ha_is_kolla else inventory_dir }}"
+
+# Directory on the control node with the packages of one version. Change it to upgrade or downgrade.
+ceilometer_ha_packages: "{{ playbook_dir ~ ('/..' if (playbook_dir ~ '/../SHA256SUMS') is file else '/../../target/packages') }}"
+
+# The BMCs, in any format that `compute-ha import-devices` reads, and its further arguments. The file may be encrypted
+# with ansible-vault. Without it, no devices are imported.
+ceilometer_ha_bmcs: >-
+  {{ ['csv', 'yaml', 'yml', 'json', 'xml'] | map('regex_replace', '^', ceilometer_ha_directory ~ '/bmcs.') | select('file') | first | default('') }}
+ceilometer_ha_bmc_arguments: []
+
+# An administrator's clouds.yaml and its entry, from which the decider's own credential is made. It stays on no host.
+# The further arguments of `compute-ha setup` can be [--no-access-rules], or [--rotate] for one run.
+ceilometer_ha_admin_file: "{{ CONFIG_DIR ~ '/clouds.yaml' if ceilometer_ha_is_kolla else ceilometer_ha_directory ~ '/admin-clouds.yaml' }}"
+ceilometer_ha_admin_cloud: "{{ 'kolla-admin-internal' if ceilometer_ha_is_kolla else '' }}"
+ceilometer_ha_setup_arguments: []
+
+# Takes each node's cluster from Nova: "zone", "aggregate", or "aggregate --key KEY". Empty leaves it unset.
+ceilometer_ha_clusters_from: ""
+
+# The MariaDB or MySQL servers as HOST[:PORT], on which the role creates a database and three accounts. It creates
+# nothing if the list is empty or ceilometer_ha_options names a connection. The parameters end each URL, as in
+# ?ssl_ca=/etc/ssl/certs/ca-certificates.crt.
+ceilometer_ha_database_servers: "{{ ceilometer_ha_kolla_database_servers if ceilometer_ha_is_kolla else [] }}"
+ceilometer_ha_database_admin_user: "{{ database_user | default('root') }}"
+ceilometer_ha_database_admin_password: "{{ database_password | default('') }}"
+ceilometer_ha_database_name: ceilometer_ha
+ceilometer_ha_database_parameters: ""
+
+# Whether each host gets a key of its own, and readings without one are rejected. An installation that was made without
+# keys keeps running without them until you set this to true.
+ceilometer_ha_host_keys: "{{ not ceilometer_ha_lacks_keys }}"
+
+# The controller's interfaces that receive readings, besides kolla's api_interface or the one with the default route.
+# Name the one on the storage network, so that readings survive the loss of either network.
+ceilometer_ha_further_interfaces: []
+
+# Directory on the control node that receives Prometheus's alert rules and scrape targets. If it is set, the daemons
+# serve their metrics on the host's address instead of loopback.
+ceilometer_ha_prometheus_directory: >-
+  {{ ceilometer_ha_kolla_config ~ '/prometheus' if ceilometer_ha_is_kolla and enable_prometheus | default(false) | bool else '' }}
 
 # Programs to install on a host. Each has a package and a systemd unit of the same name.
-ceilometer_ha_programs: [ceilometer-polling-ha]
+ceilometer_ha_programs: >-
+  {{ ['ceilometer-collector-ha', 'compute-ha', 'compute-ha-decider'] if inventory_hostname in ceilometer_ha_controllers
+     else ['ceilometer-polling-ha'] }}
 
 # Whether hosts with a collector also ping the compute nodes. This adds the agent to them.
 ceilometer_ha_external_probes: true
 
-# Options for ceilometer_ha.conf, by section.
-ceilometer_ha_options: {}
-
 # Optional pipeline_ha.yaml that replaces the packaged one.
 # ceilometer_ha_pipeline: "{{ inventory_dir }}/pipeline_ha.yaml"
 
-# Files to copy into /etc/ceilometer/decider on hosts with compute-ha-decider: clouds.yaml, fence_devices.yaml and
-# password files. They may be encrypted with ansible-vault.
+# Files to copy into /etc/ceilometer/decider on hosts with compute-ha-decider, such as password files. A clouds.yaml or
+# fence_devices.yaml here replaces the generated one. They may be encrypted with ansible-vault.
 ceilometer_ha_decider_files: []
 
-# Packages installed together with those files. Add snmp or openssh-client for fence agents that need them.
-ceilometer_ha_fence_packages: [fence-agents, ipmitool]
+# Packages installed for fencing. Add snmp or openssh-client for fence agents that need them. Where the agents are
+# packaged one by one, imported BMCs get only theirs, because all of them need many cloud SDKs.
+ceilometer_ha_fence_packages: >-
+  {{ ['ipmitool'] + (['fence-agents'] if ansible_facts.distribution_release in ['bookworm', 'noble']
+                     else ['fence-agents-ipmilan', 'fence-agents-redfish'] if ceilometer_ha_makes_devices
+                     else ['fence-agents' if ansible_facts.os_family == 'Debian' else 'fence-agents-all']) }}
 
-# Secret that signs readings. Generated once into a file next to the inventory; you can supply it from a vault instead.
-ceilometer_ha_secret: "{{ lookup('ansible.builtin.password', inventory_dir ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}"
+# Secret that signs readings. Generated once into a file; you can supply it from a vault instead.
+ceilometer_ha_secret: >-
+  {{ lookup('ansible.builtin.password', ceilometer_ha_directory ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}
 
 # "absent" removes the packages. With ceilometer_ha_purge it also deletes configuration, state and the SQLite database.
 ceilometer_ha_state: present

@@ -1,14 +1,15 @@
 ---
 - name: Remove the packages
-  ansible.builtin.apt:
+  ansible.builtin.package:
     name: [ceilometer-ha-observer, ceilometer-polling-ha, ceilometer-collector-ha, compute-ha-decider, compute-ha, ceilometer-ha-common]
     state: absent
-    purge: "{{ ceilometer_ha_purge }}"
+    purge: "{{ ceilometer_ha_purge if ansible_facts.os_family == 'Debian' else omit }}"
 
-- name: Remove the decider's credentials
+- name: Remove the keys and credentials
   ansible.builtin.file:
-    path: /etc/ceilometer/decider
+    path: /etc/ceilometer/{{ item }}
     state: absent
+  loop: [collector, decider, host_key, libvirt-auth.conf]
   when: ceilometer_ha_purge | bool
 
 - name: Remove the cached package files

@@ -1,3 +1,4 @@
 ---
-- name: Install or remove
-  ansible.builtin.include_tasks: "{{ ceilometer_ha_state }}.yml"
+- name: Run the stage
+  ansible.builtin.include_tasks: "{{ ceilometer_ha_stage | default(ceilometer_ha_state) }}.yml"
+  when: ceilometer_ha_state == 'present' or ceilometer_ha_stage | default('') != 'finish'

@@ -1,0 +1,30 @@
+---
+- name: Create the master key
+  ansible.builtin.command:
+    cmd: compute-ha key rotate
+    creates: /etc/ceilometer/collector/host_keys
+  when: inventory_hostname == ceilometer_ha_source
+
+- name: Give the collector the master keys
+  ansible.builtin.include_tasks: share.yml
+  vars:
+    shared: {path: /etc/ceilometer/collector/host_keys, owner: ceilometer-ha, group: root, mode: "0600"}
+  when: ceilometer_ha_has_collector
+
+- name: Give the agent its key
+  when: "'ceilometer-polling-ha' in ceilometer_ha_units"
+  no_log: true
+  block:
+    - name: Issue the host's key
+      ansible.builtin.command:
+        argv: [compute-ha, key, issue, --, "{{ ceilometer_ha_options.DEFAULT.host | default(ansible_facts.nodename) }}"]
+      delegate_to: "{{ ceilometer_ha_source }}"
+      register: ceilometer_ha_key
+      changed_when: false
+
+    - name: Write the host's key
+      ansible.builtin.copy:
+        content: "{{ ceilometer_ha_key.stdout }}\n"
+        dest: /etc/ceilometer/host_key
+        owner: ceilometer-ha
+        mode: "0600"
