@@ -133,7 +133,7 @@ fn assert_clusters(lab: &OpenStack, directory: &Path) {
         (
             "east",
             json!({"availability_zone": "az-1", "storage": "ceph-a"}),
-            &["node-1", "node-2"][..],
+            &["node-2", "node-3"][..],
         ),
         ("gpu", json!({"gpu": "true"}), &["node-2"]),
     ] {
@@ -148,12 +148,12 @@ fn assert_clusters(lab: &OpenStack, directory: &Path) {
         (
             "--from zone",
             true,
-            "node-1  az-1\nnode-2  az-1\nnode-3  nova\n",
+            "node-1  nova\nnode-2  az-1\nnode-3  az-1\n",
         ),
         (
             "--from aggregate --key storage",
             true,
-            "node-1  ceph-a\nnode-2  ceph-a\n",
+            "node-2  ceph-a\nnode-3  ceph-a\n",
         ),
         ("--from aggregate", false, "\"node-2\" would be in both"),
     ] {
