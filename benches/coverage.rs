@@ -152,6 +152,7 @@ async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Fact
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
         has_kdump: false,
+        has_ceph: false,
         storage: None,
     };
     let stored = Stored {

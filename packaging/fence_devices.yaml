@@ -14,7 +14,8 @@ templates:
     agent: fence_apc_snmp
     community: change-me
 
-# Ceph clusters that can blocklist a host when its power levels fail. This needs the ceph program.
+# Ceph clusters, if `compute-ha setup --ceph-conf` has not written ceph_login.conf. They release the locks of a host
+# that is off, and can blocklist one whose power levels fail. This needs the ceph program.
 #ceph_clusters:
 #  main:
 #    mon_host: 198.51.100.1, 198.51.100.2, 198.51.100.3

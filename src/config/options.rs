@@ -608,6 +608,8 @@ options! {
         evacuate_local_disks: bool = "false";
         /// Maximum evacuations in progress per failed host.
         parallel_evacuations: u16 = "8", range: 1.0..=100.0;
+        /// Seconds that an instance waits for each one with a higher priority to run; 0 only orders the requests.
+        priority_wait: Option<Duration> = "0", range: 0.0..=600.0;
         /// Seconds until an evacuated host is powered on and returned to service; 0 waits for `compute-ha recover`.
         auto_recover_after: Option<Duration> = "0", range: 0.0..=2_592_000.0;
         /// Seconds after its fence until a host is powered on again, once, for instances that can run nowhere else;

@@ -154,6 +154,7 @@ impl Site {
         let devices = |_: &str| Devices {
             levels: vec!["bmc".to_owned()],
             has_kdump: false,
+            has_ceph: false,
             storage: None,
         };
         let record = |_: &str| HostRecord {

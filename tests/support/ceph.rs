@@ -196,6 +196,7 @@ impl Ceph {
             "[global]\nfsid = {fsid}\nmon_host = {mon_host}\nkeyring = {folder}/keyring\nrun_dir = {folder}\n\
              crash_dir = {folder}\nmon_data = {folder}/$name\nosd_data = {folder}/$name\n\
              ms_bind_ipv4 = {is_v4}\nms_bind_ipv6 = {}{SETTINGS}\
+             [mon]\nadmin_socket = {folder}/$name.asok\n\
              [osd]\npublic_addr = {first}\ncluster_addr = {first}\n",
             !is_v4
         );

@@ -151,6 +151,11 @@ impl SimulatedBmc {
         }
     }
 
+    /// Sets the `BootProgress.LastState` that a Redfish BMC reports.
+    pub fn set_boot_progress(&self, state: &str) {
+        self.write("progress", state);
+    }
+
     /// Returns the real power state, regardless of what the BMC reports.
     pub fn is_on(&self) -> bool {
         self.read("power").trim() == "1"
@@ -202,16 +207,24 @@ pub fn free_udp_port() -> u16 {
         .port()
 }
 
+fn free_port_pair() -> u16 {
+    let mut ports = std::iter::repeat_with(free_udp_port);
+    ports
+        .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
+        .unwrap()
+}
+
 fn ipmi_sim(directory: &Path, uuid: &str, launch: impl Fn(&Path) -> Command) -> (u16, Command) {
-    let (port, guid) = (free_udp_port(), uuid.replace('-', ""));
+    // The same port number serves IPMI over UDP, and over TCP the system interface of a QEMU machine.
+    let (port, guid) = (free_port_pair(), uuid.replace('-', ""));
     let control = directory.join("control");
     let lan = format!(
         "name \"bmc\"\nset_working_mc 0x20\nstartlan 1\naddr 127.0.0.1 {port}\npriv_limit admin\n\
          allowed_auths_admin md5\nguid {guid}\nendlan\nchassis_control \"{}\"\n\
-         user 2 true \"{USERNAME}\" \"{PASSWORD}\" admin 10 md5\n",
+         user 2 true \"{USERNAME}\" \"{PASSWORD}\" admin 10 md5\nserial 15 127.0.0.1 {port} codec VM\n",
         control.display()
     );
-    let emulation = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr\nmc_enable 0x20\n";
+    let emulation = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x9f 0x1291 0xf02 persist_sdr\nsel_enable 0x20 100 0x0a\nmc_enable 0x20\n";
     fs::write(directory.join("lan.conf"), lan).unwrap();
     fs::write(directory.join("emulation"), emulation).unwrap();
     let mut command = launch(Path::new("ipmi_sim"));

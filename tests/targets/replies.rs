@@ -1,9 +1,11 @@
-//! Fuzz target for input on the probe sockets: ICMP packets from any sender, and netlink replies.
+//! Fuzz target for replies: ICMP packets from any sender, netlink messages, Ceph's sessions and a BMC's event log.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ceilometer_ha::agent::pollsters::ping::icmp::{self, Family, SocketKind};
 use ceilometer_ha::agent::pollsters::ping::netlink;
+use ceilometer_ha::failover::core::{BmcLog, LogEntry};
+use ceilometer_ha::failover::fence::CephClient;
 
 const COOKIE: [u8; icmp::COOKIE_LEN] = [0xc0; icmp::COOKIE_LEN];
 const IDENT: u16 = 0x1234;
@@ -26,4 +28,18 @@ pub(super) fn replies(bytes: &[u8]) {
     let _ = icmp::sequence_of_request(bytes);
     let _ = (netlink::read_route(bytes), netlink::read_link(bytes));
     let _ = netlink::is_silent(bytes);
+    let _ = CephClient::parse_sessions(&String::from_utf8_lossy(bytes))
+        .map(|all| all.iter().all(CephClient::may_break_locks));
+    let entries = Vec::from_iter(
+        bytes
+            .chunks_exact(16)
+            .map(|it| LogEntry(it.try_into().unwrap())),
+    );
+    let log = |clock, entries: &[LogEntry]| BmcLog::Events {
+        clock,
+        entries: entries.to_vec(),
+    };
+    let _ = log(1 << 31, &entries).crash_since(&log(0, &[]));
+    // No entry before the mark is proof of a crash.
+    assert_eq!(log(u32::MAX, &entries).crash_since(&log(0, &entries)), None);
 }

@@ -8,6 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
+use super::bmc_log::BmcLog;
 use super::cloud::{Crash, Guest, Inventory, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
@@ -48,6 +49,12 @@ pub enum Action {
     PowerStatus {
         level: String,
     },
+    /// Reads the event log of a level's BMC from the entry with this record ID on, or its boot progress:
+    /// [`Outcome::BmcLog`].
+    ReadBmcLog {
+        level: String,
+        from: u16,
+    },
     /// Reads the daemons and the blocklist of a Ceph cluster: [`Outcome::Ceph`].
     InspectCeph {
         cluster: String,
@@ -82,6 +89,11 @@ pub enum Action {
     /// Undoes [`Action::Blocklist`].
     Unblocklist {
         cluster: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Blocklists the individual clients that are connected from these addresses now, on every Ceph cluster. Later
+    /// clients and Ceph's daemons are not affected.
+    EvictCephClients {
         addresses: BTreeSet<IpAddr>,
     },
     /// Disables the Nova service with this ID.
@@ -127,6 +139,7 @@ impl Action {
             | Action::ListGuests
             | Action::CheckDevices
             | Action::PowerStatus { .. }
+            | Action::ReadBmcLog { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
             | Action::AwaitKdump
@@ -137,6 +150,7 @@ impl Action {
             | Action::PowerOn { .. }
             | Action::Blocklist { .. }
             | Action::Unblocklist { .. }
+            | Action::EvictCephClients { .. }
             | Action::Disable { .. }
             | Action::Enable { .. }
             | Action::ForceDown { .. }
@@ -176,6 +190,8 @@ impl Action {
             Action::ReadBlocklist { .. } => ActionKind::ReadBlocklist,
             Action::Blocklist { .. } => ActionKind::Blocklist,
             Action::Unblocklist { .. } => ActionKind::Unblocklist,
+            Action::ReadBmcLog { .. } => ActionKind::ReadBmcLog,
+            Action::EvictCephClients { .. } => ActionKind::EvictCephClients,
         }
     }
 }
@@ -198,6 +214,7 @@ pub enum Outcome {
     Guests(GuestList),
     Devices(Vec<LevelCheck>),
     Power(Power),
+    BmcLog(BmcLog),
     Ceph(CephCluster),
     /// The same as [`CephCluster::blocked`].
     Blocked(BTreeSet<IpAddr>),
@@ -246,6 +263,8 @@ codes! {
         Unblocklist = "unblocklist",
         Stop = "stop",
         ListGuests = "list_guests",
+        ReadBmcLog = "read_bmc_log",
+        EvictCephClients = "evict_ceph_clients",
     }
 
     /// Whether a failed action may have taken effect.
@@ -304,6 +323,9 @@ pub struct LevelCheck {
     /// The cluster of a storage level.
     #[serde(default)]
     pub ceph: Option<CephCluster>,
+    /// The last entry of the BMC's event log, or its boot progress; None if it has neither.
+    #[serde(default)]
+    pub log: Option<BmcLog>,
 }
 
 /// The addresses and the blocklist that a Ceph cluster reports.

@@ -153,7 +153,7 @@ fn is_among(monitor: &str, monitors: &BTreeSet<SocketAddr>) -> bool {
     monitor.parse().is_ok_and(|ip| has(ip).contains(&true))
 }
 
-fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
+pub(super) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
     let addresses = host.addresses.iter();
     addresses.filter_map(|text| Subnet::from_cidr(text))
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::actions::Power;
+use super::bmc_log::HostCrash;
 use super::causes::Cause;
 use super::census::Peers;
 use super::eligibility::Stakes;
@@ -34,6 +35,9 @@ pub struct Case {
     pub nova: NovaView,
     /// The latest power state that the host's first verified fence level reported.
     pub power: Option<Power>,
+    /// A crash that the host's verified BMC has recorded since its last check.
+    #[serde(default)]
+    pub crash: Option<HostCrash>,
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
     /// The instances that fencing would recover or stop; None until a survey has succeeded.
@@ -86,6 +90,16 @@ pub struct IncidentView {
 }
 
 impl Case {
+    /// Whether the host is silent but went on running after its agent's last report.
+    pub(super) fn has_outlived_its_agent(&self) -> bool {
+        let Heartbeat::Silent { since } = self.host.heartbeat else {
+            return false;
+        };
+        let report = self.nova.history.as_ref().and_then(|it| it.report);
+        self.host.is_agent_stopped
+            || report.is_some_and(|it| between(since, it.after.sent_at) > self.stale_period())
+    }
+
     pub(super) fn timer(&self) -> Timer {
         Timer {
             now: self.at,
@@ -188,6 +202,18 @@ impl Case {
         let mut times = Vec::from_iter(down);
         times.sort();
         times
+    }
+
+    /// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report
+    /// to Nova, and the times at which the first two observers found it unreachable.
+    pub(super) fn last_signs(&self) -> Vec<UtcTime> {
+        let history = self.nova.history.as_ref();
+        let reported = history.and_then(|history| Some(history.report?.after.sent_at));
+        let unreachable = self.unreachable_since().into_iter().take(2);
+        unreachable
+            .chain(self.answered_at)
+            .chain(reported)
+            .collect()
     }
 
     /// How long Nova's service listings have shown no new report from the host's service.

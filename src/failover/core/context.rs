@@ -94,6 +94,10 @@ impl Context<'_> {
         };
         let power =
             power.filter(|reading| silent_since.is_some_and(|since| reading.sent_at >= since));
+        let mark = record.valid_log_mark(&host, &devices);
+        let crash = mark
+            .zip(watch.bmc_log.as_ref())
+            .and_then(|(mark, reading)| mark.crash(reading, timer));
         let case = Case {
             at: timer.now,
             policy: policy.clone(),
@@ -112,6 +116,7 @@ impl Context<'_> {
                 targets: targets.count(&host.hosting, history.map(|it| &it.service)),
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
+            crash,
             answered_at: watch.answered_at,
             stakes,
             kdump: watch.kdump_wait(&devices, incident),

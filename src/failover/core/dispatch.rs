@@ -82,6 +82,7 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
                     turn.fleet.record_evacuation(&id, incident.id, turn.timer);
                 }
                 (instance.state, instance.since) = (State::Requested, turn.timer.now);
+                instance.requested_at.get_or_insert(turn.timer.now);
                 (instance.migration_floor, instance.target) =
                     (tenancy.last_evacuation_of(&id), target);
                 instance.needs_start |=
@@ -160,12 +161,40 @@ fn wait(
         Some("a refused request is repeated after a pause")
     } else if fenced_for < Some(policy.nfs_lease) && tenancy.has_nfs_disk(&server.id) {
         Some("the host's NFS locks have not expired")
+    } else if awaits_higher_priority(turn, incident, server, tenancy) {
+        Some("an instance with a higher priority is not running yet")
     } else if is_group_moving(turn, incident, instance) {
         Some("another member of a server group is moving")
     } else {
         (in_progress.count() >= policy.parallel_evacuations as usize)
             .then_some("the most evacuations that may run at once are in progress")
     }
+}
+
+/// Whether an instance with a higher priority is about to run. One that is blocked or has failed delays no other, and
+/// none does for longer than `priority_wait` after its first request.
+fn awaits_higher_priority(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    tenancy: Tenancy<'_>,
+) -> bool {
+    let policy = &turn.case.policy;
+    let Some(limit) = policy.priority_wait else {
+        return false;
+    };
+    let is_coming = |one: &Instance| {
+        (one.is_held_by(None) || one.is_in_flight() || one.state == State::Moved)
+            && !one.was_stopped
+            && one.running_at.is_none()
+            && one
+                .requested_at
+                .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
+    };
+    let mut others = tenancy.servers.iter();
+    others.any(|other| {
+        incident.instances.get(&other.id).is_some_and(is_coming) && other.outranks(server, policy)
+    })
 }
 
 /// Whether another member of the instance's server group is being evacuated. A target host includes members that are

@@ -23,6 +23,9 @@ use super::targets::{Candidates, Fit, Targets};
 use crate::model::UtcTime;
 
 const PRIORITY_KEY: &str = "ha_priority";
+
+/// InstanceHA's key for the priority, and its default. It limits the value to 1 to 1000.
+const INSTANCEHA_PRIORITY: (&str, i64) = ("instanceha:restart_priority", 500);
 const NEVER_STOP_KEY: &str = "ha_never_stop";
 
 /// The instance states in which Nova accepts an evacuation. It returns HTTP 409 for all other states.
@@ -378,8 +381,22 @@ impl Guest {
 
 impl Server {
     pub(super) fn priority(&self) -> i64 {
-        let mut priorities = self.values(PRIORITY_KEY);
-        priorities.find_map(|value| value.parse().ok()).unwrap_or(0)
+        let number = |key| self.values(key).find_map(|value| value.parse::<i64>().ok());
+        let (key, default) = INSTANCEHA_PRIORITY;
+        let converted = || Some(number(key)?.clamp(1, 1000) - default);
+        number(PRIORITY_KEY).or_else(converted).unwrap_or(0)
+    }
+
+    /// Whether this instance's priority puts it before `other`. Only a trusted project's priorities count against
+    /// other projects.
+    pub(super) fn outranks(&self, other: &Server, policy: &Policy) -> bool {
+        let counted = |it: &Server| match self.project == other.project
+            || policy.trusted_projects.contains(&it.project)
+        {
+            true => it.priority(),
+            false => 0,
+        };
+        counted(self) > counted(other)
     }
 
     pub(super) fn is_stopping(&self) -> bool {

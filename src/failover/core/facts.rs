@@ -216,6 +216,9 @@ pub struct Devices {
     /// The storage fence level, which is tried when all power levels have failed.
     #[serde(default)]
     pub storage: Option<StorageLevel>,
+    /// Whether the decider has a login for a Ceph cluster.
+    #[serde(default)]
+    pub has_ceph: bool,
 }
 
 /// A fence level that blocklists the host on a Ceph cluster.

@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::actions::{Action, FailureKind, Power};
 use super::case::EVIDENCE_AGE_MAX;
 use super::cloud::Service;
-use super::drill;
 use super::facts::Heartbeat;
 use super::failed::disable_service;
 use super::gates::FLAPPING_PERIOD;
@@ -19,6 +18,7 @@ use super::report::EventKind;
 use super::timer::{between, seconds};
 use super::turn::{Pace, Turn};
 use super::watch::Attempt;
+use super::{ceph_clients, drill};
 use crate::model::UnknownReason;
 
 /// Minimum interval between the two "off" readings that confirm a fence.
@@ -144,7 +144,15 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
         .get(level)
         .filter(|reading| reading.id > mark)
         .cloned();
-    let interval = reading.as_ref().map_or(Duration::ZERO, |_| CONFIRM_GAP);
+    // The first of the two readings may be older, if the host had lost its power by itself.
+    let off_since = turn.watch.off_since.get(level).copied();
+    let interval = match (&reading, off_since) {
+        (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => {
+            CONFIRM_GAP.saturating_sub(between(first, it.at))
+        }
+        (Some(_), _) => CONFIRM_GAP,
+        (None, _) => Duration::ZERO,
+    };
     turn.poll_power(level, Pace::Urgent(interval));
     let Some(reading) = reading else {
         return Some(Unconfirmed::Reading);
@@ -155,7 +163,8 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
         let why = error.map_or("it reports power on".to_owned(), |error| error.message);
         return Some(Unconfirmed::Contradicted(why));
     }
-    let first = *turn.watch.round.off_at.get_or_insert(reading.at);
+    let off_at = *turn.watch.round.off_at.get_or_insert(reading.at);
+    let first = off_since.map_or(off_at, |since| since.min(off_at));
     let obstacle = match &turn.case.host.heartbeat {
         Heartbeat::Alive => "heartbeats continue",
         _ if turn.case.host.answers_pings() => "the host still answers pings",
@@ -202,6 +211,9 @@ pub(super) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         let fences = &mut turn.case.record.fences;
         fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
         fences.push(PastFence { at, was_off });
+    }
+    if incident.fenced_at.is_none() && !matches!(by, FencedBy::Storage(_)) {
+        ceph_clients::evict(turn, incident);
     }
     incident.fenced_at.get_or_insert(at);
     turn.watch.confirmed_at = Some(at);
@@ -251,6 +263,7 @@ pub(super) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 /// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
 pub(super) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
+    turn.watch.off_since.clear();
     turn.enter(incident, Phase::Fencing, why);
 }
 

@@ -9,7 +9,6 @@ use super::case::{Case, KdumpWait};
 use super::explanation::Grace;
 use super::records::Verdict;
 use super::timer::seconds;
-use crate::model::UtcTime;
 
 /// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
 /// iSCSI clients can wait a minute or more between retries.
@@ -29,7 +28,7 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
         Verdict::FailedDead => {
             let is_single = case.unreachable_since().len() == 1;
             (
-                last_signs(case),
+                case.last_signs(),
                 is_single.then_some("doubled for a single observer"),
             )
         }
@@ -61,6 +60,9 @@ pub(super) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     // to the most recent event.
     let held = starts.into_iter().map(|start| case.timer().held(start));
     let held = held.min().unwrap_or_default();
+    if verdict == Verdict::FailedDead && case.proven_crash().is_some() {
+        (period, notes) = (Duration::ZERO, Vec::new());
+    }
     let mut remaining = period.saturating_sub(held);
     if let Some((wait, note)) = kdump(case, verdict, held) {
         remaining = remaining.max(wait);
@@ -80,18 +82,6 @@ fn shared_cause(case: &Case, verdict: Verdict) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report to
-/// Nova, and the times at which the first two observers found it unreachable.
-fn last_signs(case: &Case) -> Vec<UtcTime> {
-    let history = case.nova.history.as_ref();
-    let reported = history.and_then(|history| Some(history.report?.after.sent_at));
-    let unreachable = case.unreachable_since().into_iter().take(2);
-    unreachable
-        .chain(case.answered_at)
-        .chain(reported)
-        .collect()
 }
 
 /// Returns how much longer the fence may wait for kdump. `held` is how long the host has been down.

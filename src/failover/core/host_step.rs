@@ -295,6 +295,12 @@ fn store(
             .push(Write::Host(case.name.clone(), case.record.clone()));
     }
     let Some(incident) = incident else { return };
+    for (id, instance) in &incident.instances {
+        let known = before.as_ref().and_then(|it| it.instances.get(id));
+        if known.is_none_or(|it| it.running_at.is_none()) {
+            report.downtimes.extend(incident.downtime(instance));
+        }
+    }
     let write = Write::Incident(Box::new(incident.clone()));
     if before.as_ref() != Some(incident) {
         report.writes.push(write.clone());

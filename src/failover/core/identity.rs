@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use super::actions::{LevelCheck, Power};
+use super::bmc_log::LogMark;
 use super::facts::{Devices, Facts, Host, StorageLevel};
 use super::records::{DeviceProblem, HostRecord, Verification};
 use super::timer::{Timer, seconds};
@@ -50,6 +51,15 @@ impl HostRecord {
         })
     }
 
+    /// Returns the mark in the BMC's log, if that BMC is verified and the host has not rebooted since.
+    pub(super) fn valid_log_mark(&self, host: &Host, devices: &Devices) -> Option<&LogMark> {
+        self.log_mark.as_deref().filter(|mark| {
+            mark.boot_id == host.boot_id
+                && devices.levels.contains(&mark.level)
+                && self.is_verified(&mark.level, host)
+        })
+    }
+
     pub(super) fn is_wrong(&self, level: &str) -> bool {
         self.device_problems
             .get(level)
@@ -65,6 +75,10 @@ impl HostRecord {
         };
         self.checked_at.is_none_or(|at| timer.age(at) >= period)
             || !self.checked.iter().eq(subject(host, devices))
+            || self
+                .log_mark
+                .as_ref()
+                .is_some_and(|it| it.boot_id != host.boot_id)
     }
 
     /// Records the result of checking a running host's fence devices. Returns a description of each change.
@@ -104,6 +118,13 @@ impl HostRecord {
                 changes.push(format!("{level} verified by its system UUID"));
             }
         }
+        self.log_mark = checks.iter().find_map(|check| {
+            Some(Box::new(LogMark {
+                log: check.log.clone()?,
+                level: check.level.clone(),
+                boot_id: host.boot_id.clone(),
+            }))
+        });
         if let Some(level) = &devices.storage
             && let Some(check) = checks.iter().find(|check| check.level == level.id)
         {

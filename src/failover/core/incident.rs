@@ -174,9 +174,13 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
                     Phase::Evacuating,
                     "the Nova service is forced down",
                 );
-            } else if let Some(level) = fencing::watched_level(turn, incident) {
-                let waited = turn.timer.age(incident.phase_since);
-                turn.poll_power(&level, Pace::Routine(backoff(waited)));
+            } else {
+                // Meanwhile, read what the first evacuation request needs.
+                let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
+                evacuating::survey(turn, incident, pace);
+                if let Some(level) = fencing::watched_level(turn, incident) {
+                    turn.poll_power(&level, pace);
+                }
             }
         }
         Phase::Evacuating => {

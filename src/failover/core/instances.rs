@@ -74,6 +74,8 @@ impl Instance {
             are_disks_accepted: false,
             hold: None,
             is_approved: false,
+            requested_at: None,
+            running_at: None,
         }
     }
 

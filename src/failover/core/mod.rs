@@ -10,26 +10,30 @@
 //! | `step`, `notable`, `host_step` | which hosts need attention, and what happens for each |
 //! | `context`, `case` | everything that is known about the host |
 //! | `census`, `outages`, `storage_loss` | its lost storage, hosts that failed with it, and hosts that still reach that storage |
-//! | `verdict`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
+//! | `verdict`, `bmc_log`, `crash_proof`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
 //! | `selection`, `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
 //! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, `recovering` and `releasing` |
 //! | `justification` | whether the reason for a fence still holds |
 //! | `resuming` | which guests a reboot has stopped |
 //! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
+//! | `ceph_clients` | how an evacuated guest gets its Ceph locks early |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
 //! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
 
 mod actions;
 mod assessment;
 mod blocklist;
+mod bmc_log;
 mod case;
 mod causes;
 mod census;
+mod ceph_clients;
 mod cloud;
 mod codes;
 mod commands;
 mod context;
 pub mod coverage;
+mod crash_proof;
 mod crashes;
 mod disks;
 mod dispatch;
@@ -83,6 +87,7 @@ mod watch;
 use std::time::Duration;
 
 pub use self::actions::*;
+pub use self::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
 pub use self::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::causes::{Cause, Opener};
 pub use self::census::{Peers, Witness};

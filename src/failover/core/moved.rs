@@ -32,7 +32,7 @@ impl Instance {
     pub(super) fn check_io(&mut self, server: &Server, tenancy: Tenancy<'_>) -> Option<Change> {
         let guest = guest_on_target(server, tenancy)?;
         (guest.is_current && guest.state == GuestState::IoError).then(|| {
-            self.io_error_at = Some(guest.since);
+            (self.io_error_at, self.running_at) = (Some(guest.since), None);
             let host = server.host.as_deref().unwrap_or_default();
             (State::Moved, format!("on {host}, with I/O errors"))
         })
@@ -71,6 +71,9 @@ impl Instance {
         // After I/O errors, require a restart of the guest. Without one, the errors may have ended only because the
         // guest stopped trying to write.
         let is_working = guest.state == GuestState::Running && Some(guest.since) > self.io_error_at;
+        if is_working {
+            self.running_at.get_or_insert(guest.since);
+        }
         let is_recovered = is_working && timer.held(guest.since) >= RUNNING_PERIOD;
         is_recovered.then(|| (State::Recovered, format!("running on {host}")))
     }

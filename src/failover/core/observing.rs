@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use super::actions::Action;
+use super::actions::{Action, Power};
 use super::case::KdumpWait;
 use super::census::has_lost_storage;
 use super::cloud::Server;
@@ -33,7 +33,10 @@ impl Watch {
             self.boot_id.clone_from(&host.boot_id);
         }
         if host.is_alive() {
-            self.kdump = None;
+            (self.kdump, self.bmc_log) = (None, None);
+        }
+        if host.is_alive() || host.answers_pings() {
+            self.off_since.clear();
         }
     }
 
@@ -139,6 +142,14 @@ pub(super) fn gather(turn: &mut Turn<'_>, mut incident: Option<&mut Incident>) {
         turn.poll_rights();
     } else if is_service_down || turn.watch.survey().is_none() {
         turn.poll_survey(pace, Vec::new(), Vec::new());
+    }
+    let is_gone = is_silent && !turn.case.host.answers_pings();
+    if is_gone && incident.is_none() && turn.watch.rights.is_none() {
+        // Test the rights during the grace period, so that the fence need not wait for them.
+        turn.poll_rights();
+    }
+    if is_gone && turn.case.power != Some(Power::Off) {
+        turn.poll_bmc_log(pace);
     }
     if is_silent {
         let level = turn.case.levels().next().cloned();

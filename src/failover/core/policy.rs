@@ -69,6 +69,8 @@ pub struct Policy {
     pub evacuate_local_disks: bool,
     /// Maximum number of concurrent evacuations per failed host.
     pub parallel_evacuations: u32,
+    /// How long an instance waits for one with a higher priority to run; None only orders the requests.
+    pub priority_wait: Option<Duration>,
     /// How long an evacuated host stays off before it is recovered automatically.
     pub auto_recover_after: Option<Duration>,
     /// How long a recovering host's storage must be reachable before it is enabled.
@@ -106,6 +108,7 @@ impl Default for Policy {
             excluded_projects: BTreeSet::new(),
             evacuate_local_disks: false,
             parallel_evacuations: 8,
+            priority_wait: None,
             auto_recover_after: None,
             recovery_probation: Duration::from_secs(300),
             crash_restarts_per_hour: 0,

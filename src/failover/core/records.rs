@@ -4,11 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::bmc_log::LogMark;
 use super::causes::Cause;
 use super::codes::codes;
+use super::timer::between;
 use crate::model::UtcTime;
 
 /// Everything that a new leader loads.
@@ -79,6 +82,9 @@ pub struct HostRecord {
     /// By level, a system UUID that the BMC reports and that matches no known host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unrelated_uuids: BTreeMap<String, String>,
+    /// The end of the BMC's log at the last device check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_mark: Option<Box<LogMark>>,
 }
 
 impl HostRecord {
@@ -215,6 +221,16 @@ impl Incident {
         times.fold(self.phase_since, Ord::max)
     }
 
+    /// Returns the time from the host's failure until the guest ran on its new host. The guest's own boot comes on
+    /// top. A drill's guests keep running until the fence.
+    pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
+        let stopped_at = self.fenced_at.filter(|_| self.drill.is_some());
+        Some(between(
+            stopped_at.unwrap_or(self.failed_at),
+            instance.running_at?,
+        ))
+    }
+
     /// Returns the state to display: the incident's ending, `needs_operator`, or its phase.
     pub fn state(&self) -> &'static str {
         match &self.closed {
@@ -328,6 +344,12 @@ pub struct Instance {
     /// Whether an operator has approved the evacuation.
     #[serde(default)]
     pub is_approved: bool,
+    /// When the evacuation was first requested.
+    #[serde(default)]
+    pub requested_at: Option<UtcTime>,
+    /// When the guest began to run on its new host.
+    #[serde(default)]
+    pub running_at: Option<UtcTime>,
 }
 
 codes! {

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +30,8 @@ pub struct Report {
     pub powered_off: BTreeSet<String>,
     /// The incidents in the `failed` phase, up to [`PREVIEWS_MAX`].
     pub previews: Vec<Preview>,
+    /// The downtime of each guest that this step found running on its new host.
+    pub downtimes: Vec<Duration>,
 }
 
 /// Maximum number of previews in a report. Additional incidents get no preview, which keeps the report cheap to publish

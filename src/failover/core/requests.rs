@@ -125,6 +125,8 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         Action::AwaitKdump => KDUMP_WAIT,
         Action::CheckDevices
         | Action::PowerStatus { .. }
+        | Action::ReadBmcLog { .. }
+        | Action::EvictCephClients { .. }
         | Action::InspectCeph { .. }
         | Action::ReadBlocklist { .. }
         | Action::Blocklist { .. }

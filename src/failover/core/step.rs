@@ -397,6 +397,7 @@ fn record_check(
             outlets_off: Vec::new(),
             system_uuid: None,
             ceph: None,
+            log: None,
         };
         devices.all_levels().map(failed).collect()
     });

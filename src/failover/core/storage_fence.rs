@@ -14,12 +14,12 @@ use super::actions::{Action, CephCluster};
 use super::blocklist::unfenced_disk;
 use super::case::EVIDENCE_AGE_MAX;
 use super::eligibility::Tenancy;
-use super::facts::{Heartbeat, StorageLevel};
+use super::facts::StorageLevel;
 use super::fencing::{self, CONFIRM_TIMEOUT};
 use super::records::{Blocklist, FencedBy, Hold, Incident, NeedCode, Phase};
 use super::report::EventKind;
-use super::timer::{backoff, between, seconds};
-use super::turn::{POWER_AGE_MAX, Pace, Turn};
+use super::timer::{POWER_AGE_MAX, backoff, seconds};
+use super::turn::{Pace, Turn};
 use super::watch::Attempt;
 use crate::model::UnknownReason;
 
@@ -114,23 +114,13 @@ fn refusal(
             "the host is already blocklisted on another cluster"
         }
         (Some(_), _) => return None,
-        (None, _) if has_outlived_its_agent(turn) => {
+        (None, _) if turn.case.has_outlived_its_agent() => {
             "the host ran on without its agent, so its addresses and disks may have changed"
         }
         (None, _) if releases_nothing(turn, cluster) => "it would release no instance",
         (None, _) => return None,
     };
     Some(why.to_owned())
-}
-
-fn has_outlived_its_agent(turn: &Turn<'_>) -> bool {
-    let Heartbeat::Silent { since } = turn.case.host.heartbeat else {
-        return false;
-    };
-    let history = turn.case.nova.history.as_ref();
-    let report = history.and_then(|history| history.report);
-    turn.case.host.is_agent_stopped
-        || report.is_some_and(|it| between(since, it.after.sent_at) > turn.case.stale_period())
 }
 
 fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {

@@ -39,6 +39,9 @@ impl Timer {
     }
 }
 
+/// Maximum age of a power or blocklist reading on which an effect may be based.
+pub(super) const POWER_AGE_MAX: Duration = seconds(5);
+
 /// How far a timestamp from the same clock may be ahead of `now` before it counts as a future time.
 const CLOCK_SLACK: Duration = seconds(1);
 

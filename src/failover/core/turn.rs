@@ -19,7 +19,7 @@ use super::records::{Closure, Ending, FleetRecord, Incident, Need, NeedCode, Pha
 use super::report::EventKind;
 use super::requests::{Finished, Requests};
 use super::services::Services;
-use super::timer::{Timer, seconds, service_retry};
+use super::timer::{POWER_AGE_MAX, Timer, seconds, service_retry};
 use super::verdict::Finding;
 use super::waits::Waits;
 use super::watch::{Attempt, FenceRound, Watch};
@@ -31,9 +31,6 @@ const ROUTINE_READS_MAX: usize = 8;
 
 /// Maximum number of concurrent urgent reads of one kind. A read is urgent if an effect is waiting for its result.
 const URGENT_READS_MAX: usize = 32;
-
-/// Maximum age of a power or blocklist reading on which an effect may be based.
-pub(super) const POWER_AGE_MAX: Duration = seconds(5);
 
 /// Maximum age of a Nova response on which an effect may be based.
 const NOVA_AGE_MAX: Duration = seconds(10);
@@ -130,8 +127,11 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
-        (incident.phase, incident.phase_since) = (phase, self.timer.now);
         self.watch.phase_mark = self.requests.mark();
+        if (incident.phase, phase) != (Phase::Fenced, Phase::Evacuating) {
+            self.watch.read_mark = self.watch.phase_mark;
+        }
+        (incident.phase, incident.phase_since) = (phase, self.timer.now);
         self.watch.round = FenceRound::default();
         self.watch.settled_survey = None;
         self.watch.waits = Waits::default();
@@ -250,14 +250,14 @@ impl<'a> Turn<'a> {
     fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
         last.is_none_or(|last| {
             self.timer.age(last.at) >= pace.interval()
-                || matches!(pace, Pace::Urgent(_)) && last.id <= self.watch.phase_mark
+                || matches!(pace, Pace::Urgent(_)) && last.id <= self.watch.read_mark
         })
     }
 
-    /// The result of a read that was sent in this phase and answered within `age_max`.
+    /// The result of a read that was sent after `Watch::read_mark` and answered within `age_max`.
     fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
         let is_fresh = |read: &&Finished<T>| {
-            read.id > self.watch.phase_mark && self.timer.age(read.at) <= age_max
+            read.id > self.watch.read_mark && self.timer.age(read.at) <= age_max
         };
         read.filter(is_fresh)?.result.as_ref().ok()
     }
@@ -272,6 +272,15 @@ impl<'a> Turn<'a> {
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
         self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
             .copied()
+    }
+
+    pub(super) fn poll_bmc_log(&mut self, pace: Pace) {
+        let case = &self.case;
+        if let Some(mark) = case.record.valid_log_mark(&case.host, &case.devices)
+            && self.is_due(self.watch.bmc_log.as_ref(), pace)
+        {
+            self.read(mark.read(), pace);
+        }
     }
 
     pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {

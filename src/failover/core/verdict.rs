@@ -148,7 +148,8 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
     is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
 }
 
-/// Matches a host that is unreachable and whose Nova service has stopped reporting.
+/// Matches a host that is unreachable and whose Nova service has stopped reporting, or whose BMC has recorded
+/// its crash.
 ///
 /// If only one of two required observers confirms this, the operator gate requires approval. Without Nova credentials,
 /// the row matches on the probes alone, so that `observe` mode records the failure. The self-check gate is closed in
@@ -156,7 +157,8 @@ fn powered_off(case: &Case) -> Option<(Verdict, String)> {
 fn dead(case: &Case) -> Option<(Verdict, String)> {
     let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
     let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
-    (is_unreachable && is_stale).then(|| (Verdict::FailedDead, silence(case)))
+    (is_unreachable && (is_stale || case.proven_crash().is_some()))
+        .then(|| (Verdict::FailedDead, silence(case)))
 }
 
 fn hung(case: &Case) -> Option<(Verdict, String)> {
@@ -199,6 +201,7 @@ fn silence(case: &Case) -> String {
         case.power
             .map(|power| format!("its fence device reports power {power}")),
     );
+    parts.extend(case.proven_crash().map(|kind| kind.describe().to_owned()));
     let is_significant =
         |still: &_| is_service_alive(case) || *still > case.policy.nova_report_interval;
     parts.extend(

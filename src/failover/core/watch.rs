@@ -7,11 +7,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::actions::{Action, CephCluster, GuestList, Outcome, Power, Survey};
+use super::bmc_log::BmcLog;
 use super::explanation::Gate;
 use super::preflight::Preflight;
 use super::records::Verdict;
 use super::requests::Finished;
 use super::storage_loss::Losses;
+use super::timer::{POWER_AGE_MAX, between};
 use super::waits::Waits;
 use crate::model::UtcTime;
 
@@ -41,6 +43,9 @@ pub(super) struct Watch {
     pub(super) answered_at: Option<UtcTime>,
     pub(super) losses: Losses,
     pub(super) power: BTreeMap<String, Finished<Power>>,
+    /// By level, when the current series of "off" readings began.
+    pub(super) off_since: BTreeMap<String, UtcTime>,
+    pub(super) bmc_log: Option<Finished<BmcLog>>,
     pub(super) ceph: Option<Finished<CephCluster>>,
     pub(super) blocked: Option<Finished<BTreeSet<IpAddr>>>,
     pub(super) survey: Option<Finished<Survey>>,
@@ -52,6 +57,8 @@ pub(super) struct Watch {
     pub(super) attempts: BTreeMap<Action, Attempt>,
     /// Reads with a request ID up to this value were sent before the incident's current phase began.
     pub(super) phase_mark: u64,
+    /// Like `phase_mark`, except that reads since the fence was confirmed remain valid for the evacuation.
+    pub(super) read_mark: u64,
     pub(super) round: FenceRound,
     /// The survey that first showed nothing left to evacuate.
     pub(super) settled_survey: Option<u64>,
@@ -104,6 +111,8 @@ impl Watch {
             answered_at: None,
             losses: Losses::default(),
             power: BTreeMap::new(),
+            off_since: BTreeMap::new(),
+            bmc_log: None,
             ceph: None,
             blocked: None,
             survey: None,
@@ -112,6 +121,7 @@ impl Watch {
             kdump: None,
             attempts: BTreeMap::new(),
             phase_mark: 0,
+            read_mark: 0,
             round: FenceRound::default(),
             settled_survey: None,
             targets: None,
@@ -145,7 +155,21 @@ impl Watch {
                 if reading.result == Ok(Power::Off) {
                     self.confirmed_at = Some(reading.at);
                 }
+                let previous = self.power.get(&level);
+                let is_continued =
+                    previous.is_some_and(|it| between(it.at, reading.sent_at) <= POWER_AGE_MAX);
+                let since = self.off_since.remove(&level).filter(|_| is_continued);
+                if reading.result == Ok(Power::Off) {
+                    self.off_since
+                        .insert(level.clone(), since.unwrap_or(reading.at));
+                }
                 self.power.insert(level, reading);
+            }
+            Action::ReadBmcLog { .. } => {
+                self.bmc_log = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::BmcLog(log) => Some(log),
+                    _ => None,
+                }));
             }
             Action::InspectCeph { .. } => {
                 self.ceph = Some(finished.narrow(|outcome| match outcome {

@@ -68,6 +68,13 @@ impl Executor {
                 let status = self.fencer()?.power_status(host, level);
                 status.await.map(Outcome::Power)
             }
+            Action::ReadBmcLog { level, from } => {
+                let log = self.fencer()?.bmc_log(host, level, *from);
+                log.await.map(Outcome::BmcLog)
+            }
+            Action::EvictCephClients { addresses } => {
+                self.fencer()?.evict_clients(addresses).await.map(done)
+            }
             Action::AwaitKdump => {
                 let notice = self.fencer()?.await_kdump(host, KDUMP_WAIT);
                 notice.await.map(Outcome::Kdump)

@@ -32,6 +32,7 @@ impl From<&DeciderSettings> for Policy {
             excluded_projects: settings.excluded_projects.iter().cloned().collect(),
             evacuate_local_disks: settings.evacuate_local_disks,
             parallel_evacuations: settings.parallel_evacuations.into(),
+            priority_wait: settings.priority_wait,
             auto_recover_after: settings.auto_recover_after,
             recovery_probation: settings.recovery_probation,
             crash_restarts_per_hour: settings.crash_restarts_per_hour.into(),

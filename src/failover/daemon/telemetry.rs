@@ -57,6 +57,9 @@ metrics! {
     pub(super) PASSES = Histogram::new("ceilometer_ha_decider_pass_duration_seconds", &[],
         "Duration of one pass: lease, evidence, decision and journal commit")
         .buckets(&[0.005, 0.025, 0.1, 0.5, 1.0, 3.0, 10.0]);
+    DOWNTIMES = Histogram::new("ceilometer_ha_decider_instance_downtime_seconds", &[],
+        "Time from a host's failure until an evacuated guest ran on its new host")
+        .buckets(&[10.0, 15.0, 20.0, 30.0, 45.0, 60.0, 120.0, 300.0, 900.0]);
 }
 
 /// Initializes the two-label metric series, and sets the metrics to a standby's values.
@@ -84,6 +87,9 @@ pub(super) fn evidence_read(began: Instant, hosts: usize) {
 
 /// Updates the leader-only metrics.
 pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, stored: &Stored) {
+    for downtime in &report.downtimes {
+        DOWNTIMES.observe(&[], *downtime);
+    }
     let computes = facts.hosts.values().filter(|host| host.is_compute).count();
     let unlisted = computes.saturating_sub(report.verdicts.len());
     let incidents = || stored.incidents.values();

@@ -164,6 +164,13 @@ fn invocation(
 ) -> Invocation<'_> {
     // The action is written first, so that truncated input cannot trigger the agent's default action, which is reboot.
     let mut input = format!("action={action}\n");
+    // By default the agent pauses for 2 s before it polls the result. The decider reads the state twice itself.
+    if action == "off"
+        && device.agent_name() == "fence_ipmilan"
+        && device.option("power_wait").is_none()
+    {
+        input += "power_wait=0\n";
+    }
     let mut environment = Vec::new();
     for (name, value) in &device.options {
         let value = plug.filter(|_| name == "plug").unwrap_or(value.expose());

@@ -140,7 +140,7 @@ impl Cluster {
         result.map(drop)
     }
 
-    async fn query<T>(
+    pub(super) async fn query<T>(
         &self,
         command: &[&str],
         parse: fn(&str) -> Option<T>,
@@ -151,7 +151,11 @@ impl Cluster {
             .ok_or_else(|| self.failure(command, FailureKind::Unknown, "unexpected output"))
     }
 
-    async fn run(&self, command: &[&str], deadline: Deadline) -> Result<String, Failure> {
+    pub(super) async fn run(
+        &self,
+        command: &[&str],
+        deadline: Deadline,
+    ) -> Result<String, Failure> {
         // The options below stop `ceph` from reading /etc/ceph. The key is passed in the environment, because every
         // user can read the arguments.
         let secret = format!("--key={}", self.key.expose());

@@ -13,13 +13,15 @@ use crate::model::UtcTime;
 pub(super) type Blocklist = BTreeMap<String, String>;
 
 #[derive(Default, Deserialize)]
-struct AddressVector {
-    addrvec: Vec<Address>,
+pub(super) struct AddressVector {
+    pub(super) addrvec: Vec<Address>,
 }
 
 #[derive(Deserialize)]
-struct Address {
-    addr: String,
+pub(super) struct Address {
+    pub(super) addr: String,
+    #[serde(default)]
+    pub(super) nonce: u32,
 }
 
 #[derive(Deserialize)]
@@ -38,6 +40,32 @@ pub(super) fn monitors(output: &str) -> Option<BTreeSet<SocketAddr>> {
     let map: MonitorMap = serde_json::from_str(output).ok()?;
     let monitors: BTreeSet<_> = addresses(&map.mons).collect();
     (!monitors.is_empty()).then_some(monitors)
+}
+
+/// Parses the name and addresses of each monitor in the quorum from the output of `mon dump`.
+pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
+    #[derive(Deserialize)]
+    struct MonitorMap {
+        mons: Vec<Monitor>,
+        quorum: Vec<u32>,
+    }
+    #[derive(Deserialize)]
+    struct Monitor {
+        rank: u32,
+        name: String,
+        #[serde(flatten)]
+        daemon: Daemon,
+    }
+    let map: MonitorMap = serde_json::from_str(output).ok()?;
+    let members = map
+        .mons
+        .into_iter()
+        .filter(|it| map.quorum.contains(&it.rank));
+    Some(
+        members
+            .map(|it| (it.name, addresses(&[it.daemon]).map(|it| it.ip()).collect()))
+            .collect(),
+    )
 }
 
 /// Reads the OSDs' addresses and the blocklist from `osd dump`.

@@ -11,9 +11,9 @@ use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::file::DevicesFile;
 use super::process::Deadline;
-use super::{agent, kdump, system_uuid};
+use super::{agent, bmc_log, ceph_clients, kdump, redfish, system_uuid};
 use crate::failover::core::{
-    CephCluster, Devices, Failure, FailureKind, LevelCheck, Power, StorageLevel,
+    BmcLog, CephCluster, Devices, Failure, FailureKind, LevelCheck, LogEntry, Power, StorageLevel,
 };
 use crate::model::{HostNames, Resolved};
 
@@ -62,6 +62,7 @@ impl Fencer {
             let devices = Devices {
                 levels: entry.power_levels().map(|level| level.id.clone()).collect(),
                 has_kdump: !entry.kdump.is_empty(),
+                has_ceph: !self.file.clusters.is_empty(),
                 storage: entry.storage.as_ref().map(|entry| entry.level.clone()),
             };
             Some((host.clone(), devices))
@@ -116,6 +117,23 @@ impl Fencer {
             .map(|it| self.check_storage(&it.level, deadline));
         let (power, storage) = tokio::join!(join_all(power), join_all(storage));
         Ok([power, storage].concat())
+    }
+
+    /// Reads the event log of a level's BMC from the entry with the record ID `from` on, or its boot progress.
+    pub async fn bmc_log(&self, host: &str, level: &str, from: u16) -> Result<BmcLog, Failure> {
+        let log = bmc_log::read(
+            self.level(host, level)?,
+            from,
+            Deadline::after(self.timeout),
+        );
+        log.await.map_err(|why| not_sent(format!("{level}: {why}")))
+    }
+
+    /// Blocklists the individual clients that are connected from these addresses, on every Ceph cluster.
+    pub async fn evict_clients(&self, addresses: &BTreeSet<IpAddr>) -> Result<(), Failure> {
+        let clusters = self.file.clusters.iter();
+        let results = join_all(clusters.map(|it| ceph_clients::evict(it, addresses, self.timeout)));
+        combine(results.await.concat()).map(drop)
     }
 
     /// Reads the daemons and the blocklist of a Ceph cluster.
@@ -179,6 +197,7 @@ impl Fencer {
             system_uuid: None,
             outlets_off: Vec::new(),
             ceph: result.ok(),
+            log: None,
         }
     }
 
@@ -223,7 +242,7 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
             return Err(not_sent(why));
         }
         match agent::status(device, deadline).await {
-            Err(failure) => Err(system_uuid::refusal(device, deadline)
+            Err(failure) => Err(redfish::refusal(device, deadline)
                 .await
                 .map_or(failure, not_sent)),
             outlets => outlets,
@@ -241,11 +260,12 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
     // List the outlets only if there are several. For a single outlet, the level's ID already names the device.
     outlets_off.retain(|_| outlets.as_ref().is_ok_and(|it| it.len() > 1));
     let power = outlets.map(|_| state).map_err(|failure| failure.message);
-    let mut uuids = Vec::new();
+    let (mut uuids, mut log) = (Vec::new(), None);
     if power.is_ok() {
         let devices = level.devices.iter();
         uuids = join_all(devices.map(|device| system_uuid::read(device, deadline))).await;
         uuids.dedup();
+        log = bmc_log::read(level, LogEntry::LAST, deadline).await.ok();
     }
     LevelCheck {
         level: level.id.clone(),
@@ -253,6 +273,7 @@ async fn check(level: &Level, deadline: Deadline, timeout: Duration) -> LevelChe
         system_uuid: uuids.pop().flatten().filter(|_| uuids.is_empty()),
         outlets_off,
         ceph: None,
+        log,
     }
 }
 

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use super::catalog::{Effect, effect_of};
 use super::ceph::{self, Cluster};
+use super::ceph_clients::{self, CephClient};
 use super::device::{Device, HostEntry};
 use super::problem::{LoadError, Problem};
-use super::{agent, conflicts, parse, process, secret_file, yaml};
+use super::{agent, ceph_login, conflicts, parse, process, secret_file, yaml};
+use crate::failover::core::Failure;
 use crate::model::Secret;
 use crate::support::text::{paste_hint, printable};
 
@@ -33,7 +35,9 @@ impl DevicesFile {
         match yaml::read(&contents.text) {
             Ok(root) => {
                 let mut passwords = BTreeMap::new();
-                let parsed = parse::parse(&root, &mut |key, name| {
+                let login = path.with_file_name(ceph_login::FILE_NAME);
+                let login = login.exists().then(|| read_secret("the file", &login));
+                let parsed = parse::parse(&root, login, &mut |key, name| {
                     let file = path.parent().unwrap_or(path).join(name);
                     passwords
                         .entry(file)
@@ -99,6 +103,15 @@ impl DevicesFile {
             let devices = host.levels.iter().flat_map(|level| &level.devices);
             devices.map(move |device| (host, device))
         })
+    }
+
+    /// Lists the connected clients of each Ceph cluster, by the cluster's name.
+    pub async fn ceph_clients(&self) -> BTreeMap<&str, Result<Vec<CephClient>, Failure>> {
+        let mut clients = BTreeMap::new();
+        for cluster in self.clusters.iter() {
+            clients.insert(cluster.name.as_str(), ceph_clients::list(cluster).await);
+        }
+        clients
     }
 
     /// Finds programs that are not installed, and options that an agent does not declare in its metadata.

@@ -4,23 +4,29 @@
 //! names that the compute agents report. The resulting [`Fencer`] runs the decider's requests.
 
 mod agent;
+mod bmc_log;
 mod catalog;
 mod ceph;
+mod ceph_clients;
+pub(crate) mod ceph_login;
 mod ceph_maps;
 mod conflicts;
 mod device;
 mod fencer;
 mod file;
 mod import;
+mod ipmi;
 mod kdump;
 mod options;
 mod parse;
 mod problem;
 mod process;
+mod redfish;
 pub(crate) mod secret_file;
 mod system_uuid;
 mod yaml;
 
+pub use self::ceph_clients::CephClient;
 pub use self::fencer::Fencer;
 pub use self::file::DevicesFile;
 pub use self::import::{Import, Imported};

@@ -36,7 +36,12 @@ pub(super) struct Parsed {
     pub(super) problems: Vec<Problem>,
 }
 
-pub(super) fn parse(root: &Node, read_secret: ReadSecret<'_>) -> Parsed {
+/// Parses the file. `ceph_login` is the text of the login file, if it exists; `ceph_clusters` overrides it.
+pub(super) fn parse(
+    root: &Node,
+    ceph_login: Option<Result<Secret, String>>,
+    read_secret: ReadSecret<'_>,
+) -> Parsed {
     let mut parser = Parser {
         read_secret,
         clusters: BTreeMap::new(),
@@ -48,6 +53,8 @@ pub(super) fn parse(root: &Node, read_secret: ReadSecret<'_>) -> Parsed {
     let [templates, clusters, hosts, listen] = parser.fields(root, "the file", keys);
     if let Some(clusters) = clusters {
         parser.clusters(clusters);
+    } else if let Some(text) = ceph_login {
+        parser.login(text);
     }
     if let Some(templates) = templates {
         parser.templates(templates);

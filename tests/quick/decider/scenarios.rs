@@ -18,7 +18,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash);
 
 fn check(prefix: &str) {
     let mut failures = Vec::new();

@@ -3,6 +3,7 @@
 Usage: serve.py DIRECTORY PORT UUID USERNAME PASSWORD
 """
 
+import json
 import subprocess
 import sys
 from pathlib import Path
@@ -25,6 +26,15 @@ def get_power_state(_driver: FakeDriver, _identity: str) -> str:
 
 def set_power_state(_driver: FakeDriver, _identity: str, state: str) -> None:
     control("set", "power", {"On": "1", "ForceOff": "0"}[state])
+
+
+@main.app.after_request
+def add_boot_progress(response):
+    """The emulator has no BootProgress of its own."""
+    progress, body = directory / "progress", response.get_json(silent=True)
+    if progress.exists() and body and "PowerState" in body:
+        response.set_data(json.dumps(body | {"BootProgress": {"LastState": progress.read_text()}}))
+    return response
 
 
 # The stock driver applies changes after a random delay of up to 11 s.

@@ -28,8 +28,11 @@ async fn switches_and_identifies(protocol: Protocol) {
         power: Ok(Power::On),
         system_uuid: Some(UUID.to_owned()),
         ceph: None,
+        log: None,
     };
-    assert_eq!(fencer.check("n").await, Ok(vec![expected]));
+    let mut checks = fencer.check("n").await.unwrap();
+    assert_eq!(checks[0].log.take().is_some(), protocol == Protocol::Ipmi);
+    assert_eq!(checks, [expected]);
     assert_eq!(bmc.off_commands(), 0);
 
     // The second call finds the host already off.
@@ -96,7 +99,8 @@ async fn ipmi_password_is_never_passed_on_the_command_line() {
         Some(UUID)
     );
     let arguments = fs::read_to_string(site.path("arguments")).unwrap();
-    assert_eq!(arguments.lines().count(), 2);
+    // The power state, the system UUID, and the event log's clock and last entry.
+    assert_eq!(arguments.lines().count(), 4);
     assert!(!arguments.contains(PASSWORD), "{arguments}");
 }
 

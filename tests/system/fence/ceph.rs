@@ -8,7 +8,7 @@ use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
 use ceilometer_ha::failover::core::Power;
-use ceilometer_ha::failover::fence::Fencer;
+use ceilometer_ha::failover::fence::{DevicesFile, Fencer};
 use ceilometer_ha::support::clock;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
@@ -16,7 +16,7 @@ use nix::sys::signal::Signal;
 use super::Site;
 use crate::support::ceph::{Ceph, inside};
 use crate::support::lab::{Family, Lab};
-use crate::support::{LIMIT, run, write_private};
+use crate::support::{LIMIT, run, wait_until, write_private};
 
 /// Extracts the recommended Ceph monitor capabilities from the fence devices guide.
 fn documented_capabilities() -> &'static str {
@@ -223,4 +223,41 @@ async fn short_lived_entry_missing_rights_or_hung_monitor_never_count_as_fenced(
     let failure = read.await.unwrap_err();
     assert_eq!(failure.message, "ceph main: osd dump: timed out after 3 s");
     assert!(!format!("{short_timeout:?}").contains(&key));
+}
+
+#[tokio::test]
+async fn evicting_clients_releases_their_locks_and_spares_later_ones() {
+    let (site, lab) = (Site::new(), Lab::new());
+    let monitors = [("gw1", "10.77.1.11"), ("gw2", "10.77.1.12")];
+    let ceph = Ceph::start(&monitors.map(|(name, ip)| (lab.network(name), ip)));
+    let [image, other] = ["disk", "other"].map(|name| ceph.create_image(name));
+    let user = ("compute-ha", documented_capabilities());
+    let (fencer, _) = fencer(&site, &lab, &ceph, user, LIMIT);
+    let (mut old, mut bystander) = (
+        Client::open(&lab, "node", &image),
+        Client::open(&lab, "gw2", &other),
+    );
+    assert!(old.write(1).contains("wrote") && bystander.write(1).contains("wrote"));
+    let file = DevicesFile::load(&site.path("fence_devices.yaml")).unwrap();
+    let node = Family::V4.node_on_storage().0.parse().unwrap();
+    let clients = file.ceph_clients().await.remove("main").unwrap().unwrap();
+    let guest = clients.iter().find(|it| it.address.ip() == node);
+    assert!(guest.unwrap().may_break_locks(), "{clients:?}");
+
+    fencer.evict_clients(&[node].into()).await.unwrap();
+    wait_until("the old client's watch to end", || {
+        let status = ceph.rbd(&["status", "vms/disk"]);
+        status
+            .contains("Watchers: none")
+            .then_some(())
+            .ok_or(status)
+    });
+    assert!(old.write(2).contains("write failed"));
+    assert!(
+        Client::open(&lab, "node", &image)
+            .write(3)
+            .contains("wrote")
+    );
+    assert!(bystander.write(2).contains("wrote"));
+    assert_eq!(fencer.blocked("main").await.unwrap(), [].into());
 }

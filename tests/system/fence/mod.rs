@@ -1,6 +1,7 @@
 //! Tests the devices file, and fencing with the real fence agents against simulated BMCs.
 
 mod agents;
+mod bmc_log;
 mod bmcs;
 mod ceph;
 mod ceph_file;

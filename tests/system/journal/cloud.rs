@@ -148,6 +148,7 @@ async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Ar
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
         has_kdump: false,
+        has_ceph: false,
         storage: None,
     };
     let devices = BTreeMap::from_iter((1..=4).map(|node| (name(node), devices.clone())));
@@ -215,6 +216,7 @@ impl World {
                     power: Ok(Power::On),
                     system_uuid: None,
                     ceph: None,
+                    log: None,
                 }]));
             }
             (Action::Disable { reason, .. }, Some(service)) => {

@@ -81,6 +81,7 @@ impl<'a> Rehearsal<'a> {
             peers: self.peers(name, host),
             nova: self.nova(name, host),
             power: None,
+            crash: None,
             answered_at: None,
             stakes: Some(stakes),
             kdump: KdumpWait::Over,

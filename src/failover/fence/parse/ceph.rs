@@ -9,7 +9,9 @@ use std::sync::Arc;
 use super::{Parser, one_or_many, text};
 use crate::failover::core::StorageLevel;
 use crate::failover::fence::ceph::Cluster;
+use crate::failover::fence::ceph_login::{CLUSTER_NAME, FILE_NAME};
 use crate::failover::fence::device::StorageEntry;
+use crate::failover::fence::problem::Problem;
 use crate::failover::fence::yaml::{Entry, Node, Value};
 use crate::model::Secret;
 
@@ -30,6 +32,27 @@ impl Parser<'_> {
                 self.report(entry.line, "this cluster is defined twice");
             }
         }
+    }
+
+    /// Adds the cluster of the login file that `compute-ha setup` writes.
+    pub(super) fn login(&mut self, text: Result<Secret, String>) {
+        let cluster = text.and_then(|text| {
+            let pairs = text
+                .expose()
+                .lines()
+                .filter_map(|line| line.split_once('='));
+            let values =
+                pairs.filter_map(|(name, value)| (name.trim() == "mon_host").then_some(value));
+            let mon_host = join_monitors(values.collect()).ok_or("it has no valid mon_host")?;
+            Ok(Arc::new(Cluster::new(
+                CLUSTER_NAME.to_owned(),
+                mon_host,
+                user(text.expose())?,
+            )))
+        });
+        let problem = |why| Problem::of_file(format!("{FILE_NAME}: {why}"));
+        let cluster = cluster.map_err(|why| self.problems.push(problem(why))).ok();
+        self.clusters.insert(CLUSTER_NAME.to_owned(), cluster);
     }
 
     pub(super) fn storage_level(&mut self, node: &Node) -> Option<StorageEntry> {
@@ -98,7 +121,11 @@ fn is_name(text: &str) -> bool {
 /// Builds the value of `mon_host` from a string or a list of strings. Parsing the addresses is left to Ceph.
 fn monitors(node: &Node) -> Option<String> {
     let parts: Option<Vec<_>> = one_or_many(node).iter().map(text).collect();
-    let words = parts?
+    join_monitors(parts?)
+}
+
+fn join_monitors(parts: Vec<&str>) -> Option<String> {
+    let words = parts
         .into_iter()
         .flat_map(|part| part.split([' ', '\t', '\n', ',', ';']));
     let joined = Vec::from_iter(words.filter(|word| !word.is_empty())).join(",");

@@ -34,6 +34,7 @@ impl Cloud {
                 return Err(failure(FailureKind::Unknown, "ceph main: access denied"));
             }
             _ if self.faults.has(CloudFault::CephIgnoresChanges) => {}
+            Action::EvictCephClients { .. } => {}
             Action::Blocklist { addresses, .. } => self.blocklist.extend(addresses),
             Action::Unblocklist { addresses, .. } => {
                 self.blocklist.retain(|it| !addresses.contains(it));

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ceilometer_ha::failover::core::{
     Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck,
-    Outcome, Policy, Power, Preflight, Request, Right, Samples, Survey,
+    LogEntry, Outcome, Policy, Power, Preflight, Request, Right, Samples, Survey,
 };
 
 use super::collector::Collector;
@@ -99,11 +99,20 @@ impl Cloud {
                 let (power, delay) = power_status(policy, &self.machines[host], level);
                 (power.map(Outcome::Power), delay)
             }
+            Action::ReadBmcLog { level, from } => {
+                let machine = &self.machines[host];
+                let (power, delay) = power_status(policy, machine, level);
+                (
+                    power.map(|_| Outcome::BmcLog(machine.event_log.read(*from, now + delay))),
+                    delay,
+                )
+            }
             Action::PowerOff { level } => self.switch(policy, host, level, Power::Off),
             Action::PowerOn { level } => self.switch(policy, host, level, Power::On),
             Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
             | Action::Blocklist { .. }
+            | Action::EvictCephClients { .. }
             | Action::Unblocklist { .. } => {
                 let result = self.call_ceph(&request.action);
                 self.has_blocklisted |= !self.blocklist.is_empty();
@@ -296,6 +305,8 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         checks.push(LevelCheck {
             outlets_off: Vec::new(),
             level: level.clone(),
+            log: (level == "bmc" && power.is_ok())
+                .then(|| machine.event_log.read(LogEntry::LAST, cloud.now)),
             system_uuid: machine.uuid_at(level).filter(|_| power.is_ok()),
             power: power.map_err(|failure| failure.message),
             ceph: None,
@@ -307,6 +318,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         system_uuid: None,
         power: cloud.ceph().map(|_| Power::On).map_err(|it| it.message),
         ceph: cloud.ceph().ok(),
+        log: None,
     }));
     (Ok(Outcome::Devices(checks)), longest)
 }

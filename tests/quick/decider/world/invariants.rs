@@ -248,6 +248,16 @@ impl Auditor {
                 self.evacuation(policy, cloud, instance);
             }
             Action::Blocklist { addresses, .. } => self.blocklist(cloud, incident, addresses),
+            Action::EvictCephClients { addresses } => {
+                self.fenced(cloud, incident, request);
+                let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
+                let victim = others
+                    .flat_map(|(_, it)| it.ips())
+                    .find(|it| addresses.contains(it));
+                self.require(victim.is_none(), Rule::Harm, || {
+                    format!("the clients at {victim:?} are evicted")
+                });
+            }
             Action::Unblocklist { .. } => self.unblocklist(cloud, &request.host),
             Action::PowerOn { .. } => self.power_on(cloud, &request.host),
             _ => {}

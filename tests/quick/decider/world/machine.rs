@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ceilometer_ha::failover::core::{Devices, Excuse, GuestState, Hosting, Power};
 
 use super::Seconds;
+use super::event_log::EventLog;
 use super::faults::{Faults, HostFault, HostFault::*};
 use super::storage_probes::StorageProbes;
 
@@ -42,6 +43,7 @@ pub(crate) struct Machine {
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
     pub hosting: Hosting,
+    pub event_log: EventLog,
     pub run: Run,
     pub boots: u32,
     /// The last second in which the host had no power.
@@ -75,11 +77,13 @@ impl Machine {
             devices: Devices {
                 levels: Vec::from_iter(levels),
                 has_kdump: false,
+                has_ceph: false,
                 storage: None,
             },
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
+            event_log: EventLog::default(),
             run: Run::Up { since: now },
             boots: 1,
             was_off_at: None,

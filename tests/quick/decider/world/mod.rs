@@ -7,6 +7,7 @@ mod ceph;
 pub(crate) mod cloud;
 mod collector;
 mod daemon;
+mod event_log;
 pub(crate) mod faults;
 pub(crate) mod invariants;
 pub(crate) mod machine;

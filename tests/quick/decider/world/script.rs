@@ -338,6 +338,14 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["uuid", number] => machine.index = number.parse().unwrap(),
         ["slots", count] => machine.slots = count.parse().unwrap(),
         ["kdump"] => machine.devices.has_kdump = true,
+        ["ceph-login"] => machine.devices.has_ceph = true,
+        ["bmc-log", ref rest @ ..] => machine.event_log.change(rest, now),
+        // A real crash that the BMC records.
+        ["crashes", ..] if !machine.runs_daemons() => {}
+        ["crashes", event, duration] => {
+            machine.event_log.change(&[event], now);
+            machine.halt(boot(time(duration)));
+        }
         ["power-loss"] => machine.halt(Run::Off),
         ["power-on"] => machine.power_on(now),
         ["resets", _] if machine.run == Run::Off => {}

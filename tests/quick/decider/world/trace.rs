@@ -96,6 +96,12 @@ impl Trace {
             if known.is_none_or(|known| known.state != instance.state) {
                 self.fact(now, format!("{id} is {}", instance.state));
             }
+            if let Some(downtime) = new
+                .downtime(instance)
+                .filter(|_| known.is_none_or(|it| it.running_at.is_none()))
+            {
+                self.fact(now, format!("{id} was down {}", downtime.as_secs()));
+            }
         }
         if let Some(closure) = &new.closed {
             self.fact(now, format!("{host} closed {}", closure.ending));
@@ -138,6 +144,7 @@ impl Trace {
             | Action::Survey { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
+            | Action::ReadBmcLog { .. }
             | Action::PowerStatus { .. } => return,
             _ => format!("{host} {name}"),
         };

@@ -1,0 +1,189 @@
+//! Lists the clients of a Ceph cluster, and blocklists single ones.
+//!
+//! The monitors' sessions show each client's address and nonce, so this needs no access to any image. A session
+//! outlasts its client's power loss by minutes. The nonce is new for every client, so its entry affects no other.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use serde::Deserialize;
+
+use super::ceph::Cluster;
+use super::ceph_maps as maps;
+use super::process::Deadline;
+use crate::failover::core::Failure;
+
+/// The time allowed for listing the clients. A later listing could show those of a host that has booted again.
+const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maximum number of concurrent `ceph` processes for the clients of one monitor. A monitor commits about once a second,
+/// so a single process would blocklist only one client per second.
+const PARALLEL_MAX: usize = 8;
+
+/// A client with a session at a monitor. QEMU has one for each disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CephClient {
+    /// The Ceph user, such as `client.cinder`.
+    pub user: String,
+    pub address: SocketAddr,
+    nonce: u32,
+    monitor_caps: String,
+}
+
+impl CephClient {
+    /// Parses the output of a monitor's `sessions` command, leaving out Ceph's daemons.
+    pub fn parse_sessions(output: &str) -> Option<Vec<CephClient>> {
+        #[derive(Deserialize)]
+        struct Session {
+            entity_name: String,
+            con_type: String,
+            addrs: maps::AddressVector,
+            caps: Caps,
+        }
+        #[derive(Deserialize)]
+        struct Caps {
+            text: String,
+        }
+        let sessions: Vec<Session> = serde_json::from_str(output).ok()?;
+        let clients = sessions
+            .into_iter()
+            .filter(|it| it.con_type == "client" && it.entity_name.starts_with("client."));
+        let clients = clients.filter_map(|session| {
+            // An entry with the nonce 0 would block the whole address.
+            let own = session.addrs.addrvec.first().filter(|it| it.nonce != 0)?;
+            Some(CephClient {
+                address: own.addr.parse().ok()?,
+                nonce: own.nonce,
+                user: session.entity_name,
+                monitor_caps: session.caps.text,
+            })
+        });
+        Some(clients.collect())
+    }
+
+    /// Whether the client may blocklist another, which librbd does before it breaks that client's lock.
+    pub fn may_break_locks(&self) -> bool {
+        self.monitor_caps.split([',', ';']).any(|grant| {
+            let words = grant.split([' ', '\t', '=', '"', '\'']);
+            let words = Vec::from_iter(words.filter(|it| !it.is_empty() && *it != "allow"));
+            match words[..] {
+                ["profile", "rbd" | "rbd-mirror", ..] | ["command", "osd", "blocklist", ..] => true,
+                ["service", "osd", access, ..] | [access] | [access, "network", ..] => {
+                    matches!(access, "*" | "all" | "rw" | "rwx")
+                }
+                _ => false,
+            }
+        })
+    }
+}
+
+/// Lists the clients of all monitors in the quorum.
+pub(super) async fn list(cluster: &Cluster) -> Result<Vec<CephClient>, Failure> {
+    let deadline = Deadline::after(LISTING_TIMEOUT);
+    let monitors = cluster
+        .query(&["mon", "dump"], maps::quorum, deadline)
+        .await?;
+    let lists = join_all(
+        monitors
+            .iter()
+            .map(|(name, _)| sessions(cluster, name, deadline)),
+    )
+    .await;
+    Ok(lists.into_iter().collect::<Result<Vec<_>, _>>()?.concat())
+}
+
+/// Blocklists the clients at these addresses for Ceph's default period, as librbd would. Returns the result of each
+/// command: a monitor that hangs delays only its own clients.
+pub(super) async fn evict(
+    cluster: &Cluster,
+    addresses: &BTreeSet<IpAddr>,
+    timeout: Duration,
+) -> Vec<Result<(), Failure>> {
+    let (listing, deadline) = (
+        Deadline::after(LISTING_TIMEOUT.min(timeout)),
+        Deadline::after(timeout),
+    );
+    let mut monitors = match cluster.query(&["mon", "dump"], maps::quorum, listing).await {
+        Ok(monitors) => monitors,
+        Err(failure) => return vec![Err(failure)],
+    };
+    let block = |client: CephClient| async move {
+        let entry = format!("{}/{}", client.address, client.nonce);
+        cluster
+            .run(&["osd", "blocklist", "add", &entry], deadline)
+            .await
+            .map(drop)
+    };
+    let of_monitor = |name: String| async move {
+        let mut clients = sessions(cluster, &name, listing).await?;
+        clients.retain(|it| addresses.contains(&it.address.ip()));
+        let results = stream::iter(clients)
+            .map(block)
+            .buffer_unordered(PARALLEL_MAX);
+        results.collect::<Vec<_>>().await.into_iter().collect()
+    };
+    // A monitor on the host itself is off too, although it may still be listed in the quorum.
+    monitors.retain(|(_, own)| own.is_disjoint(addresses));
+    let names = Vec::from_iter(monitors.into_iter().map(|(name, _)| name));
+    join_all(names.into_iter().map(of_monitor)).await
+}
+
+async fn sessions(
+    cluster: &Cluster,
+    monitor: &str,
+    deadline: Deadline,
+) -> Result<Vec<CephClient>, Failure> {
+    let target = format!("mon.{monitor}");
+    cluster
+        .query(
+            &["tell", &target, "sessions"],
+            CephClient::parse_sessions,
+            deadline,
+        )
+        .await
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn parsed(kind: &str, nonce: u32, caps: &str) -> Option<CephClient> {
+        let session = json!([{"entity_name": "client.a", "con_type": kind, "caps": {"text": caps},
+            "addrs": {"addrvec": [{"type": "any", "addr": "[fd00::1]:0", "nonce": nonce}]}}]);
+        CephClient::parse_sessions(&session.to_string())
+            .unwrap()
+            .pop()
+    }
+
+    #[test]
+    fn daemons_and_clients_without_a_nonce_are_never_listed() {
+        assert!(parsed("client", 7, "").is_some());
+        assert_eq!(parsed("osd", 7, ""), None);
+        assert_eq!(parsed("client", 0, ""), None);
+    }
+
+    #[test]
+    fn only_capabilities_that_allow_blocklisting_can_break_locks() {
+        for (caps, expected) in [
+            ("profile rbd", true),
+            ("allow profile rbd network 10.0.0.0/8", true),
+            ("allow r, allow command \"osd blocklist\"", true),
+            ("allow *", true),
+            ("allow r", false),
+            ("profile rbd-mirror-peer", false),
+            ("allow r, allow command \"osd blacklist\"", false),
+            ("", false),
+        ] {
+            assert_eq!(
+                parsed("client", 7, caps).unwrap().may_break_locks(),
+                expected,
+                "{caps}"
+            );
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! Creates the decider's Ceph user, and the login file that makes its cluster known without an entry in the devices
+//! file.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::ceph::PROGRAM;
+use super::ceph_maps as maps;
+use super::process::{self, Deadline, Invocation};
+use crate::model::Secret;
+use crate::support::text::printable;
+
+/// The name of the login file, which lies beside the devices file.
+pub(crate) const FILE_NAME: &str = "ceph_login.conf";
+
+/// The name of the login file's cluster in `ceph` levels.
+pub(super) const CLUSTER_NAME: &str = "main";
+
+pub(crate) const USER: &str = "client.compute-ha";
+
+/// The only commands that the user may run. It has no access to any data.
+const COMMANDS: [&str; 7] = [
+    "osd blocklist",
+    "osd dump",
+    "mon dump",
+    "mgr metadata",
+    "mds metadata",
+    "sessions",
+    "get_command_descriptions",
+];
+
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A Ceph cluster, reached with an administrator's `ceph.conf`.
+pub(crate) struct CephAdmin {
+    config: PathBuf,
+    mon_host: String,
+}
+
+impl CephAdmin {
+    /// Reads the monitors' addresses, which also tests the login.
+    pub(crate) async fn connect(config: &Path) -> Result<CephAdmin, String> {
+        let output = run(config, &["mon", "dump", "--format=json"]).await?;
+        let monitors = maps::monitors(&output).ok_or("ceph mon dump: unexpected output")?;
+        Ok(CephAdmin {
+            config: config.to_owned(),
+            mon_host: Vec::from_iter(monitors.iter().map(ToString::to_string)).join(","),
+        })
+    }
+
+    /// Creates the user or resets its capabilities, keeping its key. Returns the text of the login file.
+    pub(crate) async fn create_login(&self) -> Result<Secret, String> {
+        let caps = COMMANDS
+            .map(|it| format!("allow command \"{it}\""))
+            .join(", ");
+        let key = run(&self.config, &["auth", "get-or-create-key", USER]).await?;
+        run(&self.config, &["auth", "caps", USER, "mon", &caps]).await?;
+        Ok(Secret::new(format!(
+            "# Written by `compute-ha setup`.\n[{USER}]\nmon_host = {}\nkey = {}\n",
+            self.mon_host,
+            key.trim()
+        )))
+    }
+}
+
+async fn run(config: &Path, command: &[&str]) -> Result<String, String> {
+    let option = format!("--conf={}", config.display());
+    let invocation = Invocation {
+        program: PROGRAM,
+        arguments: [&[option.as_str()], command].concat(),
+        ..Invocation::default()
+    };
+    let why = match process::run(&invocation, Deadline::after(TIMEOUT)).await {
+        Ok(output) if output.code == Some(0) => return Ok(output.stdout),
+        Ok(output) => printable(output.stderr.trim().lines().last().unwrap_or("no output")),
+        Err(error) => error.to_string(),
+    };
+    let name = Vec::from_iter(command.iter().copied().take(2)).join(" ");
+    Err(format!("{PROGRAM} {name}: {why}"))
+}

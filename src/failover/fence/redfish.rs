@@ -1,0 +1,151 @@
+//! Reads a host's system resource from its BMC over Redfish, which `fence_redfish` does not pass on.
+
+use std::{env, fs};
+
+use reqwest::redirect::Policy;
+use reqwest::{Certificate, Client, StatusCode};
+use serde_json::Value;
+use tokio::time::timeout_at;
+
+use super::device::Device;
+use super::process::Deadline;
+use crate::support::log::Chain;
+
+/// Maximum size of a Redfish document; a system resource has about 10 kB.
+const DOCUMENT_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum number of redirects to follow. Only redirects to the same BMC are followed.
+const REDIRECTS_MAX: usize = 3;
+
+/// Why a Redfish request failed.
+#[derive(Debug, thiserror::Error)]
+enum RedfishError {
+    #[error("the BMC refused the login with {0}{1}; check username and password")]
+    Refused(StatusCode, String),
+    #[error("{0}")]
+    Other(String),
+}
+
+impl From<String> for RedfishError {
+    fn from(message: String) -> Self {
+        RedfishError::Other(message)
+    }
+}
+
+/// Returns a description of the error if the device's Redfish service refuses the login. `fence_redfish` prints only a
+/// traceback in that case.
+pub(super) async fn refusal(device: &Device, deadline: Deadline) -> Option<String> {
+    if !device.is_redfish() {
+        return None;
+    }
+    match timeout_at(deadline.at, read_system(device)).await {
+        Ok(Err(error @ RedfishError::Refused(..))) => Some(format!(
+            "{}: {}",
+            device.describe(),
+            device.redact(&error.to_string())
+        )),
+        _ => None,
+    }
+}
+
+/// Returns the `ComputerSystem` resource of the machine that the device controls.
+pub(super) async fn system(device: &Device, deadline: Deadline) -> Result<Value, String> {
+    match timeout_at(deadline.at, read_system(device)).await {
+        Ok(result) => result.map_err(|error| device.redact(&error.to_string())),
+        Err(_) => Err("timed out".to_owned()),
+    }
+}
+
+async fn read_system(device: &Device) -> Result<Value, RedfishError> {
+    let client = client(device).map_err(|error| Chain(&*error).to_string())?;
+    let system = match device.option("systems_uri") {
+        Some(path) => path.to_owned(),
+        None => default_system(&client, device).await?,
+    };
+    get(&client, device, &system).await
+}
+
+/// Returns the path of the last system that the service lists. `fence_redfish` controls that system if `systems_uri` is
+/// not set.
+async fn default_system(client: &Client, device: &Device) -> Result<String, RedfishError> {
+    let link = |value: Option<&Value>| {
+        let path = value.and_then(|value| value.get("@odata.id")?.as_str());
+        path.map(str::to_owned)
+            .ok_or_else(|| "the service lists no system".to_owned())
+    };
+    let root = get(
+        client,
+        device,
+        device.option("redfish_uri").unwrap_or("/redfish/v1"),
+    )
+    .await?;
+    let systems = get(client, device, &link(root.get("Systems"))?).await?;
+    let members = systems.get("Members").and_then(Value::as_array);
+    Ok(link(members.and_then(|members| members.last()))?)
+}
+
+/// Builds an HTTP client that trusts the same certificates as `fence_redfish`.
+fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + Sync>> {
+    // This fails only if a crypto provider is already installed.
+    let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
+    let redirects = Policy::custom(|attempt| {
+        let origin = attempt.previous().first().map(reqwest::Url::origin);
+        match origin == Some(attempt.url().origin()) && attempt.previous().len() <= REDIRECTS_MAX {
+            true => attempt.follow(),
+            false => attempt.stop(),
+        }
+    });
+    let mut builder = Client::builder().no_proxy().redirect(redirects);
+    if device.flag("ssl_insecure") == Some(true) {
+        builder = builder.tls_danger_accept_invalid_certs(true);
+    } else if let Some(bundle) = env::var_os("REQUESTS_CA_BUNDLE") {
+        builder = builder.tls_certs_only(Certificate::from_pem_bundle(&fs::read(bundle)?)?);
+    }
+    Ok(builder.build()?)
+}
+
+async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, RedfishError> {
+    // Accept only paths. Any other link could change the URL's host, and the password would then be sent to that host.
+    if !path.starts_with('/') {
+        return Err("the service returned a link that is not a path"
+            .to_owned()
+            .into());
+    }
+    let (ip, port) = (
+        device.option("ip").unwrap_or_default(),
+        device.option("ipport").unwrap_or("443"),
+    );
+    let url = match ip.contains(':') {
+        true => format!("https://[{ip}]:{port}{path}"),
+        false => format!("https://{ip}:{port}{path}"),
+    };
+    let request = client
+        .get(url)
+        .basic_auth(
+            device.option("username").unwrap_or_default(),
+            device.option("password"),
+        )
+        .header("Accept", "application/json")
+        .header("OData-Version", "4.0");
+    let describe = |error: reqwest::Error| Chain(&error.without_url()).to_string();
+    let mut response = request.send().await.map_err(describe)?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(describe)? {
+        body.extend_from_slice(&chunk);
+        if body.len() > DOCUMENT_BYTES_MAX {
+            return Err("the response is larger than 1 MiB".to_owned().into());
+        }
+    }
+    let document = serde_json::from_slice::<Value>(&body);
+    match response.status() {
+        status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+            let document = document.unwrap_or_default();
+            let places = ["/error/@Message.ExtendedInfo/0/Message", "/error/message"];
+            let reason = places.iter().find_map(|it| document.pointer(it)?.as_str());
+            let reason = reason.map_or(String::new(), |it| format!(" ({it:.100})"));
+            Err(RedfishError::Refused(status, reason))
+        }
+        status if !status.is_success() => Err(format!("HTTP status {status}").into()),
+        _ => Ok(document.map_err(|error| format!("invalid JSON: {error}"))?),
+    }
+}
