@@ -3,6 +3,7 @@
 //! Everything that can be checked is checked before the first change. The administrator's login is only read.
 
 mod access_rules;
+mod ceph;
 mod keystone;
 
 use std::fmt::Write as _;
@@ -64,6 +65,10 @@ pub struct SetupArgs {
     #[arg(long)]
     no_access_rules: bool,
 
+    /// A Ceph administrator's ceph.conf; also creates the decider's Ceph user, which shortens a failover
+    #[arg(long, value_name = "FILE")]
+    ceph_conf: Option<PathBuf>,
+
     /// Show what would change, and change nothing
     #[arg(long)]
     dry_run: bool,
@@ -84,7 +89,17 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
     };
     let (admin, _) = clouds::load(&args.admin_file, args.cloud.as_deref()).map_err(failed)?;
     let name = name.as_deref().unwrap_or(CLOUD);
-    signals::runtime()?.block_on(set_up(args, &admin, &output, name))
+    signals::runtime()?.block_on(async {
+        let ceph = match &args.ceph_conf {
+            Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
+            None => None,
+        };
+        set_up(args, &admin, &output, name).await?;
+        match ceph {
+            Some(step) => step.run(args.dry_run).await,
+            None => Ok(()),
+        }
+    })
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {

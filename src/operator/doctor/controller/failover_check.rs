@@ -19,6 +19,7 @@ closed_list! {
         FenceDevices = "fence devices";
         FenceDevicesFile = "fence devices file";
         FenceAgents = "fence agents";
+        CephLocks = "Ceph locks";
         Accounts = "database accounts";
     }
 }

@@ -5,6 +5,7 @@
 mod accounts;
 mod before_auto;
 mod broker;
+mod ceph_locks;
 mod collector;
 mod coverage;
 mod database;
@@ -33,6 +34,7 @@ const GROUPS: &[Group<Controller>] = &[
     (Check::Secret, keys::check),
     (Check::Host, decider::check),
     (Check::Host, fence_file::check),
+    (Check::Host, ceph_locks::check),
     (Check::Clock, |_| vec![check_ntp()]),
 ];
 

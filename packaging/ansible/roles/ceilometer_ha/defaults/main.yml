@@ -20,7 +20,8 @@ ceilometer_ha_bmcs: >-
 ceilometer_ha_bmc_arguments: []
 
 # An administrator's clouds.yaml and its entry, from which the decider's own credential is made. It stays on no host.
-# The further arguments of `compute-ha setup` can be [--no-access-rules], or [--rotate] for one run.
+# The further arguments of `compute-ha setup` can be [--no-access-rules], or [--rotate] for one run. With Ceph, add
+# [--ceph-conf, /etc/ceph/ceph.conf]; the first controller then needs ceph-common and an administrator's keyring.
 ceilometer_ha_admin_file: "{{ CONFIG_DIR ~ '/clouds.yaml' if ceilometer_ha_is_kolla else ceilometer_ha_directory ~ '/admin-clouds.yaml' }}"
 ceilometer_ha_admin_cloud: "{{ 'kolla-admin-internal' if ceilometer_ha_is_kolla else '' }}"
 ceilometer_ha_setup_arguments: []

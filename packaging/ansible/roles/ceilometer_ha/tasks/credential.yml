@@ -32,3 +32,15 @@
   ansible.builtin.include_tasks: share.yml
   vars:
     shared: {path: /etc/ceilometer/decider/clouds.yaml}
+
+- name: Give the decider the Ceph login
+  when: "'--ceph-conf' in ceilometer_ha_setup_arguments"
+  block:
+    - name: Install the ceph program
+      ansible.builtin.package:
+        name: ceph-common
+
+    - name: Copy the login
+      ansible.builtin.include_tasks: share.yml
+      vars:
+        shared: {path: /etc/ceilometer/decider/ceph_login.conf}
