@@ -15,5 +15,6 @@ mod images;
 mod install;
 mod pacemaker;
 mod packages;
+mod panic;
 mod rpm;
 mod watchdog;

@@ -78,6 +78,27 @@ impl Machine {
         Machine::boot_with(files, &bmc, "\"RESET\"")
     }
 
+    /// Boots a machine whose BMC is the `ipmi_sim` at this TCP port of the loopback.
+    pub fn boot_with_external_bmc(files: &[(&str, &str)], port: u16) -> Self {
+        // Without `reconnect`, QEMU connects before the interface exists, and crashes.
+        let socket = format!("socket,id=ipmi,host=127.0.0.1,port={port},reconnect=1");
+        let bmc = [
+            "-chardev",
+            &socket,
+            "-device",
+            "ipmi-bmc-extern,id=bmc,chardev=ipmi",
+            "-device",
+            "isa-ipmi-kcs,bmc=bmc",
+        ];
+        Machine::boot_with(files, &bmc, "\"RESET\"")
+    }
+
+    /// Makes the kernel panic.
+    pub fn panic(&mut self) {
+        let stream = self.shell.get_mut();
+        writeln!(stream, "echo c >/proc/sysrq-trigger").expect("send a command");
+    }
+
     fn boot_with(files: &[(&str, &str)], watchdog: &[&str], reset_event: &'static str) -> Self {
         run(&mut Command::new(root().join("scripts/fetch-guest-kernel")));
         let folder = tempfile::tempdir().expect("create a directory");

@@ -7,6 +7,7 @@ mod clock;
 mod gateways;
 mod libvirt;
 mod mtu;
+mod panic_event;
 mod pings;
 mod probes;
 mod publishers;
@@ -30,6 +31,7 @@ use crate::config::pipeline::{Publisher, Source};
 /// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
 const GROUPS: &[Group<Node>] = &[
     (Check::Agent, agent::check),
+    (Check::Agent, panic_event::check),
     (Check::Gateway, gateways::check),
     (Check::Mtu, mtu::check),
     (Check::Libvirt, libvirt::check),

@@ -1,0 +1,43 @@
+//! Checks that the kernel tells the BMC of a panic, which lets the decider skip the grace period.
+
+use std::fs;
+use std::path::Path;
+
+use super::Node;
+use crate::operator::doctor::{Check, Finding};
+
+pub(super) fn check(_: &Node) -> Vec<Finding> {
+    Vec::from_iter(examine(Path::new("/sys")))
+}
+
+/// Returns None for a machine without an IPMI interface.
+fn examine(sys: &Path) -> Option<Finding> {
+    let about = Check::Agent.about("panic event");
+    let read = |name: &str| {
+        fs::read_to_string(sys.join(name))
+            .map(|it| it.trim().to_owned())
+            .ok()
+    };
+    // The first appears when the driver has found a BMC. The second is the firmware's record of one.
+    let has_driver = sys.join("bus/platform/devices/ipmi_bmc.0").exists();
+    if !has_driver && !sys.join("firmware/dmi/entries/38-0").exists() {
+        return None;
+    }
+    let is_enabled =
+        read("module/ipmi_msghandler/parameters/panic_op").is_some_and(|it| it != "none");
+    let kdump_comes_first = read("kernel/kexec_crash_loaded").as_deref() == Some("1")
+        && read("module/kernel/parameters/crash_kexec_post_notifiers").as_deref() != Some("Y");
+    let advice = if !has_driver {
+        "load the module ipmi_si, and add ipmi_msghandler.panic_op=event to the kernel command line"
+    } else if !is_enabled {
+        "write `event` to /sys/module/ipmi_msghandler/parameters/panic_op, and add ipmi_msghandler.panic_op=event to the kernel command line"
+    } else if kdump_comes_first {
+        "kdump starts before the event is sent; add crash_kexec_post_notifiers=1 to the kernel command line"
+    } else {
+        return Some(about.pass("the kernel is set to log a panic in the BMC"));
+    };
+    Some(about.warn(
+        "the BMC will not learn of a kernel panic, so a failover waits for the grace period",
+        advice,
+    ))
+}
