@@ -571,6 +571,7 @@ incident-approved = Approved by { $user } until
 incident-needs = Needs an operator
 incident-next = Next step
 incident-instances-truncated = First { $shown } of { $count } instances, those with problems first
+incident-downtime = down for { $seconds } s
 incident-gates-now = Gates: all must be open for a fence
 incident-gates-then = Gates, as recorded { $age } into the incident
 incident-gate-open = open

@@ -474,6 +474,7 @@ incident-approved = 由 { $user } 批准，有效期至
 incident-needs = 需要人工处理
 incident-next = 下一步
 incident-instances-truncated = { $count } 个实例中的前 { $shown } 个，有问题的在前
+incident-downtime = 停机 { $seconds } 秒
 incident-gates-now = 门控：全部打开才会隔离
 incident-gates-then = 门控（事件开始后 { $age } 的记录）
 incident-gate-open = 打开

@@ -34,7 +34,7 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "fence": incident.fence.as_ref().map(fence_json),
         "blocklist": incident.blocklist.as_ref().map(|it| json!({"cluster": it.cluster, "addresses": it.addresses})),
         "needs": incident.needs,
-        "instances": Vec::from_iter(incident.instances.iter().map(instance_json)),
+        "instances": Vec::from_iter(incident.instances.iter().map(|it| instance_json(incident, it))),
         "closed_at": Value::from(closed.map(|it| it.at)),
         "outcome": closed.map(|it| &it.message),
     })
@@ -48,13 +48,14 @@ fn fence_json(fence: &Fence) -> Value {
     json!({"at": Value::from(fence.at), "level": level, "operator": operator})
 }
 
-fn instance_json((id, instance): (&String, &Instance)) -> Value {
+fn instance_json(incident: &Incident, (id, instance): (&String, &Instance)) -> Value {
     json!({
         "id": id,
         "name": instance.name,
         "state": instance.state,
         "since": Value::from(instance.since),
         "destination": instance.destination,
+        "downtime_seconds": incident.downtime(instance).map(|it| it.as_secs_f64()),
         "detail": instance.detail,
     })
 }
@@ -157,6 +158,9 @@ pub(super) fn instances(page: &mut Page, incident: &Incident) {
         let mut text = format!("{} {}", printable(id), printable(&instance.name));
         if let Some(destination) = &instance.destination {
             text += &format!(" -> {}", printable(destination));
+        }
+        if let Some(downtime) = incident.downtime(instance) {
+            text += &format!(", down for {:.0} s", downtime.as_secs_f64());
         }
         page.item(&format!("  {}", instance.state), INDENT, &text);
         if !instance.detail.is_empty() {

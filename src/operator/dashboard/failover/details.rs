@@ -74,6 +74,8 @@ pub(super) struct AffectedInstance {
     pub(super) since: Option<UtcTime>,
     /// The name of the destination host in Nova.
     pub(super) destination: Option<String>,
+    /// Seconds from the host's failure until the guest ran on its new host, without the guest's own boot.
+    pub(super) downtime_seconds: Option<f64>,
     /// The reason for the instance's state; may be empty.
     pub(super) detail: String,
 }
@@ -187,7 +189,11 @@ async fn instances(
 ) -> Vec<AffectedInstance> {
     let is_unplanned = [Phase::Failed, Phase::Fencing, Phase::Fenced].contains(&incident.phase);
     if !incident.instances.is_empty() || incident.closed.is_some() || !is_unplanned {
-        return incident.instances.iter().map(planned).collect();
+        return incident
+            .instances
+            .iter()
+            .map(|it| planned(incident, it))
+            .collect();
     }
     if let Some(preview) = preview.filter(|preview| !preview.instances.is_empty()) {
         return preview.instances.iter().map(prospective).collect();
@@ -204,13 +210,14 @@ async fn instances(
         .collect()
 }
 
-fn planned((id, instance): (&String, &Instance)) -> AffectedInstance {
+fn planned(incident: &Incident, (id, instance): (&String, &Instance)) -> AffectedInstance {
     AffectedInstance {
         id: id.clone(),
         name: instance.name.clone(),
         state: instance.state.as_str(),
         since: Some(instance.since),
         destination: instance.destination.clone(),
+        downtime_seconds: incident.downtime(instance).map(|it| it.as_secs_f64()),
         detail: instance.detail.clone(),
     }
 }
@@ -230,6 +237,7 @@ fn unplanned(id: &str, name: &str, state: &'static str) -> AffectedInstance {
         state,
         since: None,
         destination: None,
+        downtime_seconds: None,
         detail: String::new(),
     }
 }

@@ -178,7 +178,12 @@ fn instances(cx: Context, details: &Details) -> Markup {
                     (printable(&instance.name)) " " code .faint { (printable(short(&instance.id))) }
                 }
                 td { span .badge.(instance_class(instance)) { (label(cx, "evacuation", instance.state)) } }
-                td .text { (sanitize(&instance.detail)) }
+                td .text {
+                    (sanitize(&instance.detail))
+                    @if let Some(seconds) = instance.downtime_seconds {
+                        " (" (tr!(cx.language, "incident-downtime", seconds = format!("{seconds:.0}"))) ")"
+                    }
+                }
                 td { @if let Some(since) = instance.since { (elapsed(&details.incident, since)) } }
             }
         }
