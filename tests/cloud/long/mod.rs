@@ -8,3 +8,4 @@ mod operations;
 mod outlets;
 mod rights;
 mod runbooks;
+mod speed;

@@ -10,7 +10,8 @@ from .layout import CONTROL_PLANE, Failed, address
 # Service type: name, port and path.
 CATALOG = {"identity": ("keystone", 5000, "/v3"), "compute": ("nova", 8774, "/v2.1"),
            "placement": ("placement", 8778, ""), "image": ("glance", 9292, ""), "network": ("neutron", 9696, ""),
-           "block-storage": ("cinder", 8776, "/v3"), "key-manager": ("barbican", 9311, "")}
+           "block-storage": ("cinder", 8776, "/v3"), "key-manager": ("barbican", 9311, ""),
+           "instance-ha": ("masakari", 15868, "/v1")}
 MICROVERSIONS = {"compute": "compute 2.94", "placement": "placement 1.39", "block-storage": "volume 3.64"}
 IMAGE = "0a0a0a0a-0000-4000-8000-000000000001"
 NETWORK_NAME = "tenant"

@@ -119,7 +119,8 @@ def identity(lab: Lab) -> None:
     for user, project, role in [("service", "service", "admin"), ("service", "service", "service"),
                                 ("admin", TENANT, "admin")]:
         client.request("PUT", "identity", f"/projects/{projects[project]}/users/{users[user]}/roles/{roles[role]}")
-    for kind in CATALOG.keys() - {"identity"}:
+    # The product would warn about Masakari, which only the benchmark starts.
+    for kind in CATALOG.keys() - {"identity", "instance-ha"}:
         service = client.create("identity", "service", type=kind, name=CATALOG[kind][0])
         for interface in "public", "internal":
             client.create("identity", "endpoint", service_id=service, interface=interface, region_id="RegionOne",
@@ -209,7 +210,7 @@ def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
             marker.touch()
 
 
-def reset_product(lab: Lab) -> None:
+def reset_product(lab: Lab, with_deciders: bool = True) -> None:
     """Restarts the product with an empty database, so that earlier fences no longer close the decider's gates."""
     for controller in CONTROLLERS:
         services.stop(lab, controller, "decider", "agent", "collector")
@@ -217,5 +218,5 @@ def reset_product(lab: Lab) -> None:
     for node in NODES:
         services.stop(lab, node, "agent")
     product(lab)
-    for controller in CONTROLLERS:
+    for controller in CONTROLLERS if with_deciders else []:
         services.start(lab, controller, "decider")

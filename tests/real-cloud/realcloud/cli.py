@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from . import (bringup, configure, credentials, faults, init, install, instances, kolla, machines, services, verify,
-               witness)
+from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, services,
+               verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab
 
@@ -49,6 +49,11 @@ def parser() -> argparse.ArgumentParser:
     wait = add("wait", "wait until these instances write again")
     wait.add_argument("names", nargs="+")
     add("verify", "report lost writes, double writers and downtime").add_argument("names", nargs="*")
+    timing = add("bench", "time failovers; this deletes other instances, and empties the product's database")
+    timing.add_argument("kinds", nargs="+", choices=faults.FAULTS, metavar="FAULT")
+    timing.add_argument("--runs", type=int, default=5)
+    timing.add_argument("--guests", type=int, default=1)
+    timing.add_argument("--masakari", action="store_true", help="let Masakari evacuate; use only power-loss")
     add("reset-product", "restart the product with an empty database")
     credential = add("credential", "give the deciders another credential, and the services its policy files")
     credential.add_argument("kind", choices=credentials.KINDS)
@@ -128,6 +133,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
             verify.wait_for_writes(lab, [it["id"] for it in Client().servers(options.names)])
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
+        case "bench":
+            bench.run(lab, options.kinds, options.runs, options.guests, options.masakari)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":

@@ -21,7 +21,8 @@ CEPH_USERS = {
     "osd.0": {"mon": "allow profile osd", "osd": "allow *", "mgr": "allow profile osd"},
     "client.openstack": {"mon": "profile rbd", "osd": "profile rbd", "mgr": "profile rbd"},
     "client.compute-ha": {"mon": ", ".join(f'allow command \\"{command}\\"' for command in [
-        "osd blocklist", "osd dump", "mon dump", "mgr metadata", "mds metadata"])}}
+        "osd blocklist", "osd dump", "mon dump", "mgr metadata", "mds metadata", "sessions",
+        "get_command_descriptions"])}}
 
 
 def roles_of(machine: str) -> list[str]:
@@ -101,7 +102,8 @@ def write_bmc(lab: Lab, node: str) -> None:
         f"guid {stable_uuid(node).hex}", "endlan",
         f'chassis_control "{" ".join(lab.command("_chassis", node))}"',
         'user 2 true "fencer" "fencer" admin 10 md5', ""]))
-    write(directory / "commands", "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 1 1 0 0x80 0 0\nmc_enable 0x20\n")
+    write(directory / "commands", "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 1 1 0 0x84 0 0\n"
+                                  "sel_enable 0x20 1000 0x0a\nmc_enable 0x20\n")
 
 
 def install_product(lab: Lab, programs: Path) -> None:

@@ -3,7 +3,7 @@ import signal
 from collections.abc import Callable
 
 from . import machines, services
-from .layout import NODES, RACK, Lab, networks_of
+from .layout import NODES, RACK, Lab, address, networks_of, run
 
 
 def power_loss(lab: Lab, node: str) -> None:
@@ -37,6 +37,14 @@ def freeze(lab: Lab, node: str) -> None:
     hang(lab, node)
 
 
+def panic(lab: Lab, node: str) -> None:
+    """the node locks up, and its BMC logs the event that Linux sends in a panic"""
+    freeze(lab, node)
+    add_entry = "raw 0x0a 0x44 0 0 2 0 0 0 0 0x41 0 4 0x20 0x46 0x6f 0xa1 0x61 0x74"
+    run("ipmitool", "-I", "lanplus", "-C", "3", "-H", address(node, "bmc"), "-U", "fencer", "-P", "fencer",
+        *add_entry.split())
+
+
 def bmc_loss(lab: Lab, node: str) -> None:
     """the BMC stops answering; combine it with another fault"""
     services.stop(lab, RACK, f"bmc-{node}")
@@ -63,4 +71,4 @@ def reconnect(lab: Lab, node: str) -> None:
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
-    for fault in [power_loss, storage_cut, management_cut, isolate, hang, freeze, bmc_loss, qemu_crash]}
+    for fault in [power_loss, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss, qemu_crash]}

@@ -55,6 +55,7 @@ class Lab:
         self.venv = INSTALLED / "venv"
         self.image = INSTALLED / "guest.raw"
         self.schemas = INSTALLED / "schemas"
+        self.masakari = INSTALLED / "masakari"
         self.run = self.dir / "run"
         self.acks = self.run / "acks"
         self.events = self.run / "events.log"

@@ -44,6 +44,8 @@ def scripts(lab: Lab) -> dict[str, str]:
         "neutron-rpc-server": "export OS_NEUTRON_CONFIG_FILES=neutron.conf\nexec neutron-rpc-server",
         "nova-api": api("compute", "nova.wsgi.osapi_compute", str(lab.events)),
         "barbican": api("key-manager", "barbican.wsgi.api"),
+        "masakari-api": f"export PYTHONPATH={lab.masakari}\n" + api("instance-ha", "masakari.wsgi.api"),
+        "masakari-engine": f"export PYTHONPATH={lab.masakari}\nexec {lab.masakari}/bin/masakari-engine",
         "cinder-api": api("block-storage", "cinder.wsgi.api"),
         **{name: f"exec {name}" for name in [
             "nova-conductor", "nova-scheduler", "nova-compute", "cinder-scheduler", "cinder-volume", "virtlogd"]},

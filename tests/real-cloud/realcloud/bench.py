@@ -1,0 +1,152 @@
+"""Times failovers, from the fault until the guests write again. The product supplies only two of the steps."""
+import contextlib
+import json
+import random
+import statistics
+import subprocess
+import time
+from datetime import datetime, timezone
+
+from . import bringup, faults, instances, machines, masakari, services, verify
+from .api import HOST, TENANT, Client, Json
+from .layout import CONTROL_PLANE, CONTROLLERS, NODES, Failed, Lab, wait_for
+
+STEPS = ["verdict", "fenced", "request", "QEMU", "kernel", "first write", "last guest"]
+FEATURES = frozenset({"port", "boot-volume"})
+# Nova's services report at this interval, so the faults are spread over it.
+REPORT_SECONDS = 10
+
+
+def query(lab: Lab, *words: str) -> Json:
+    """The JSON output of compute-ha, whatever its exit code."""
+    command = [*machines.enter(lab, CONTROL_PLANE), "compute-ha", *words, "--format=json"]
+    return dict(json.loads(subprocess.run(command, env=lab.environment(), capture_output=True).stdout or "{}"))
+
+
+def wait_for_gates(lab: Lab, node: str) -> None:
+    def are_open() -> bool:
+        assessment = query(lab, "explain", node).get("assessment", {})
+        return assessment.get("verdict") == "healthy" and all(gate["is_open"] for gate in assessment["gates"])
+
+    wait_for(f"the gates of {node}", are_open, period=2)
+
+
+def compute_service(client: Client, node: str) -> Json:
+    return dict(client.get("compute", f"/os-services?host={node}&binary=nova-compute")["services"][0])
+
+
+def set_status(client: Client, node: str, status: str) -> None:
+    client.request("PUT", "compute", f"/os-services/{compute_service(client, node)['id']}", {"status": status})
+
+
+def warm_up(node: str) -> None:
+    """Starts and deletes an instance. A node's first one takes seconds longer, while Nova starts its helpers."""
+    client = Client(project=TENANT)
+
+    def has_booted() -> bool:
+        server = instances.create(client, instances.Wish("warm-up", node, FEATURES))
+        try:
+            instances.wait_for_build(client, server)
+        finally:
+            client.request("DELETE", "compute", f"/servers/{server}")
+            wait_for("the instance to go", lambda: server not in [it["id"] for it in client.servers()])
+        return True
+
+    # Placement may learn up to a minute late that the node is enabled.
+    wait_for(f"an instance on {node}", has_booted, period=5)
+
+
+def return_node(lab: Lab, node: str) -> None:
+    """Returns the node to service without the decider, which would first watch the guests for 30 s."""
+    for controller in CONTROLLERS:
+        services.stop(lab, controller, "decider")
+    client = Client()
+    wait_for("Nova's tasks", lambda: not any(it["OS-EXT-STS:task_state"] for it in client.servers()))
+    machines.power_off(lab, node)
+    machines.power_on(lab, node)
+    wait_for(f"{node} to clean up", lambda: not client.get("compute", "/os-migrations?status=done")["migrations"])
+    path = f"/os-services/{compute_service(client, node)['id']}"
+    client.request("PUT", "compute", path, {"forced_down": False})
+    wait_for(f"the service of {node}", lambda: compute_service(client, node)["state"] == "up")
+    set_status(client, node, "enabled")
+    warm_up(node)
+
+
+def seconds_of(text: str) -> float:
+    return datetime.fromisoformat(text).replace(tzinfo=timezone.utc).timestamp()
+
+
+def fail_over(lab: Lab, fault: str, servers: list[Json], uses_masakari: bool) -> dict[str, float]:
+    """Breaks the instances' node, and returns the seconds until each step of the first guest to write."""
+    node = servers[0][HOST]
+    boots = {it["id"]: verify.read_acks(lab, it["id"])[-1].boot for it in servers}
+    time.sleep(REPORT_SECONDS * (0.5 + random.random()))
+    began = time.time()
+    lab.record(fault, node)
+    faults.FAULTS[fault](lab, node)
+    if uses_masakari:
+        masakari.notify(node)
+    firsts: dict[str, verify.Ack] = {}
+
+    def have_written() -> bool:
+        for server in boots.keys() - firsts.keys():
+            if new := [it for it in verify.read_acks(lab, server) if it.time > began and it.boot != boots[server]]:
+                firsts[server] = new[0]
+        return len(firsts) == len(boots)
+
+    wait_for("the guests to write", have_written, period=2 + len(servers) / 5)
+    server = min(servers, key=lambda it: firsts[it["id"]].time)
+    first = firsts[server["id"]]
+    times = {"request": min(it.time for it in verify.read_events(lab) if it.action == "evacuate" and it.time > began),
+             "QEMU": verify.qemu_start(lab, server, first)[0], "kernel": first.time - first.uptime,
+             "first write": first.time}
+    if len(servers) > 1:
+        times["last guest"] = max(it.time for it in firsts.values())
+    if not uses_masakari:
+        incident = query(lab, "incidents", "1")["incident"]
+        times |= {"verdict": seconds_of(incident["opened_at"]), "fenced": seconds_of(incident["fenced_at"])}
+    return {step: at - began for step, at in times.items()}
+
+
+def show(label: str, times: dict[str, float]) -> None:
+    print(f"{label:24}", *(f"{times[step]:11.1f}" if step in times else " " * 11 for step in STEPS), flush=True)
+
+
+def gather_guests(lab: Lab, count: int) -> list[Json]:
+    """Returns `count` instances on one node, and creates new ones unless those of the last run are on one."""
+    client = Client()
+    servers = client.servers()
+    if len(servers) == count and len({it[HOST] for it in servers}) == 1:
+        return servers
+    for server in servers:
+        client.request("DELETE", "compute", f"/servers/{server['id']}")
+    wait_for("the old instances to go", lambda: not client.servers(), period=2)
+    for node in NODES[1:]:
+        warm_up(node)
+    instances.boot(lab, [instances.Wish(f"guest-{number:02}", NODES[0], FEATURES) for number in range(count)])
+    return client.servers()
+
+
+def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool) -> None:
+    if uses_masakari:
+        masakari.start(lab)
+    print(f"{'seconds after the fault':24}", *(f"{step:>11}" for step in STEPS))
+    for fault in kinds:
+        results = []
+        for number in range(1, runs + 1):
+            servers = gather_guests(lab, guests)
+            node = servers[0][HOST]
+            # The gates would close after earlier fences.
+            bringup.reset_product(lab, with_deciders=not uses_masakari)
+            if not uses_masakari:
+                wait_for_gates(lab, node)
+            results.append(fail_over(lab, fault, servers, uses_masakari))
+            show(f"{fault} {number}", results[-1])
+            with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
+                if not verify.verify(lab, []):
+                    raise Failed(f"a write was lost, or a disk had two writers; see {log.name}")
+            return_node(lab, node)
+            if uses_masakari:
+                masakari.end_maintenance(node)
+        show(f"{fault}, median", {step: statistics.median(it[step] for it in results) for step in results[0]})
+    print("No write was lost, and no disk had two writers.")
