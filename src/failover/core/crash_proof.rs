@@ -39,7 +39,7 @@ impl LogMark {
 }
 
 impl Case {
-    /// Returns the recorded crash, unless the host has shown a sign of life since.
+    /// Returns the recorded crash, unless a heartbeat, ping reply or Nova report is newer.
     pub(super) fn proven_crash(&self) -> Option<CrashKind> {
         let crash = self
             .crash

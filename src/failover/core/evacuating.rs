@@ -29,6 +29,10 @@ const FAST_POLL_PERIOD: Duration = seconds(120);
 /// How often recovered guests are checked once all instances are settled.
 const REVIEW_INTERVAL: Duration = seconds(15);
 
+/// How many recovered guests a survey includes while others are being evacuated. Each costs Nova a request, and the
+/// next evacuation waits for the survey.
+const REVIEWS_PER_SURVEY: usize = 4;
+
 pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     take_answers(turn, incident);
     let is_forced_down = fencing::force_down(turn, incident);
@@ -128,9 +132,21 @@ pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
         .filter(|guest| guest.host == incident.host)
         .map(|guest| &guest.instance);
     let untracked = guests.filter(|id| !incident.instances.contains_key(*id));
-    let is_watched = |one: &Instance| !one.is_settled() || one.is_under_review(turn.timer);
-    let watched = || incident.instances.iter().filter(|(_, one)| is_watched(one));
-    let further = BTreeSet::from_iter(watched().map(|(id, _)| id).chain(untracked));
+    let watched = || {
+        incident
+            .instances
+            .iter()
+            .filter(|(_, one)| !one.is_settled())
+    };
+    let reviewed = incident
+        .instances
+        .iter()
+        .filter(|(_, one)| one.is_under_review(turn.timer));
+    let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));
+    if incident.instances.values().any(Instance::is_in_flight) {
+        keep_next(&mut reviewed, &turn.watch.surveyed);
+    }
+    let further = BTreeSet::from_iter(watched().map(|(id, _)| id).chain(reviewed).chain(untracked));
     let traced = watched().filter(|(_, one)| match one.state {
         State::Moving => turn.timer.age(one.since) >= TRACE_AFTER,
         // Tracing the instance shows whether the destination of a live migration has the guest.
@@ -139,6 +155,14 @@ pub(super) fn survey(turn: &mut Turn<'_>, incident: &Incident, pace: Pace) {
     });
     let traced = traced.map(|(id, _)| id.clone()).collect();
     turn.poll_survey(pace, further.into_iter().cloned().collect(), traced);
+}
+
+/// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey.
+fn keep_next(instances: &mut Vec<&String>, surveyed: &[String]) {
+    let mut pairs = instances.iter().zip(instances.iter().cycle().skip(1));
+    let last = pairs.position(|(one, next)| surveyed.contains(one) && !surveyed.contains(next));
+    instances.rotate_left(last.map_or(0, |index| index + 1));
+    instances.truncate(REVIEWS_PER_SURVEY);
 }
 
 /// Applies the answers to evacuation requests.
@@ -290,4 +314,25 @@ fn summary(incident: &Incident) -> String {
         "{text}; the host stays {state} until `compute-ha recover {}`",
         incident.id
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successive_surveys_review_every_recovered_instance() {
+        for count in 0..14_usize {
+            let all = Vec::from_iter((0..count).map(|number| number.to_string()));
+            let (mut surveyed, mut seen) = (Vec::new(), BTreeSet::new());
+            for _ in 0..count.div_ceil(REVIEWS_PER_SURVEY) {
+                let mut next = Vec::from_iter(&all);
+                keep_next(&mut next, &surveyed);
+                assert!(next.len() <= REVIEWS_PER_SURVEY);
+                surveyed = next.into_iter().cloned().collect();
+                seen.extend(surveyed.clone());
+            }
+            assert_eq!(seen.len(), count);
+        }
+    }
 }

@@ -84,7 +84,7 @@ pub(super) enum Attempt {
 pub(super) struct FenceRound {
     /// The levels that failed in this round, with the reason.
     pub(super) failed: Vec<(String, String)>,
-    /// When the current level first reported off.
+    /// When the current level first reported off after its `off`. Unlike `Watch::off_since`, this dates a contradiction.
     pub(super) off_at: Option<UtcTime>,
     /// When the last remaining level of this round failed.
     pub(super) exhausted_at: Option<UtcTime>,
