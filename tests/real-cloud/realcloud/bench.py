@@ -2,6 +2,8 @@
 import contextlib
 import json
 import random
+import re
+
 import statistics
 import subprocess
 import time
@@ -88,13 +90,16 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], uses_masakari: bool) ->
         masakari.notify(node)
     firsts: dict[str, verify.Ack] = {}
 
-    def have_written() -> bool:
+    def read_first_writes() -> bool:
+        before = len(firsts)
         for server in boots.keys() - firsts.keys():
             if new := [it for it in verify.read_acks(lab, server) if it.time > began and it.boot != boots[server]]:
                 firsts[server] = new[0]
-        return len(firsts) == len(boots)
+        return len(firsts) > before
 
-    wait_for("the guests to write", have_written, period=2 + len(servers) / 5)
+    # On two cores, 30 guests take longer than one wait may last.
+    while len(firsts) < len(boots):
+        wait_for("another guest to write", read_first_writes, period=2 + len(servers) / 5)
     server = min(servers, key=lambda it: firsts[it["id"]].time)
     first = firsts[server["id"]]
     times = {"request": min(it.time for it in verify.read_events(lab) if it.action == "evacuate" and it.time > began),
@@ -112,30 +117,55 @@ def show(label: str, times: dict[str, float]) -> None:
     print(f"{label:24}", *(f"{times[step]:11.1f}" if step in times else " " * 11 for step in STEPS), flush=True)
 
 
+def make_room(client: Client, count: int) -> None:
+    """Lifts the default limits of ten volumes, and of eight guests on two cores."""
+    client.request("PUT", "block-storage", "/os-quota-class-sets/default", {"quota_class_set": {"volumes": -1}})
+    for provider in client.get("placement", "/resource_providers")["resource_providers"]:
+        path = f"/resource_providers/{provider['uuid']}/inventories/VCPU"
+        inventory = client.get("placement", path)
+        if inventory["allocation_ratio"] < count:
+            client.request("PUT", "placement", path, inventory | {"allocation_ratio": count})
+
+
 def gather_guests(lab: Lab, count: int) -> list[Json]:
-    """Returns `count` instances on one node, and creates new ones unless those of the last run are on one."""
+    """Returns `count` instances on one node. Those of the last run are reused if they are on one."""
     client = Client()
-    servers = client.servers()
-    if len(servers) == count and len({it[HOST] for it in servers}) == 1:
-        return servers
-    for server in servers:
-        client.request("DELETE", "compute", f"/servers/{server['id']}")
-    wait_for("the old instances to go", lambda: not client.servers(), period=2)
-    for node in NODES[1:]:
-        warm_up(node)
-    instances.boot(lab, [instances.Wish(f"guest-{number:02}", NODES[0], FEATURES) for number in range(count)])
+    make_room(client, count)
+    servers = [it for it in client.servers() if it[HOST]]
+    if len(servers) > count or len({it[HOST] for it in servers}) != 1:
+        servers = []
+    for server in {it["id"] for it in client.servers()} - {it["id"] for it in servers}:
+        client.request("DELETE", "compute", f"/servers/{server}")
+    wait_for("the old instances to go", lambda: len(client.servers()) == len(servers), period=2)
+    for other in [] if servers else NODES[1:]:
+        warm_up(other)
+    node = servers[0][HOST] if servers else NODES[0]
+    instances.boot(lab, [instances.Wish(f"guest-{number:02}", node, FEATURES) for number in range(len(servers), count)])
     return client.servers()
 
 
-def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool) -> None:
+def set_parallelism(lab: Lab, evacuations: int) -> None:
+    for controller in CONTROLLERS:
+        path = lab.root(controller) / "etc/ceilometer/ceilometer_ha.conf"
+        text = re.sub(r"parallel_evacuations = \d+\n", "", path.read_text())
+        path.write_text(text.replace("[decider]\n", f"[decider]\nparallel_evacuations = {evacuations}\n", 1))
+
+
+def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool, parallel: int | None) -> None:
     if uses_masakari:
         masakari.start(lab)
+    if parallel:
+        set_parallelism(lab, parallel)
     print(f"{'seconds after the fault':24}", *(f"{step:>11}" for step in STEPS))
     for fault in kinds:
         results = []
         for number in range(1, runs + 1):
             servers = gather_guests(lab, guests)
             node = servers[0][HOST]
+            # With a single target, the guests stay together for the next run.
+            spares = [it for it in NODES if it != node][1:] if guests > 1 else []
+            for spare in spares:
+                set_status(Client(), spare, "disabled")
             # The gates would close after earlier fences.
             bringup.reset_product(lab, with_deciders=not uses_masakari)
             if not uses_masakari:
@@ -145,6 +175,8 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool)
             with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
                 if not verify.verify(lab, []):
                     raise Failed(f"a write was lost, or a disk had two writers; see {log.name}")
+            for spare in spares:
+                set_status(Client(), spare, "enabled")
             return_node(lab, node)
             if uses_masakari:
                 masakari.end_maintenance(node)

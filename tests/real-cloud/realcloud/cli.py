@@ -53,6 +53,7 @@ def parser() -> argparse.ArgumentParser:
     timing.add_argument("kinds", nargs="+", choices=faults.FAULTS, metavar="FAULT")
     timing.add_argument("--runs", type=int, default=5)
     timing.add_argument("--guests", type=int, default=1)
+    timing.add_argument("--parallel", type=int, help="set parallel_evacuations, also for later runs")
     timing.add_argument("--masakari", action="store_true", help="let Masakari evacuate; use only power-loss")
     add("reset-product", "restart the product with an empty database")
     credential = add("credential", "give the deciders another credential, and the services its policy files")
@@ -134,7 +135,7 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
         case "bench":
-            bench.run(lab, options.kinds, options.runs, options.guests, options.masakari)
+            bench.run(lab, options.kinds, options.runs, options.guests, options.masakari, options.parallel)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":
