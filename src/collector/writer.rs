@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
 use crate::app::Stop;
-use crate::db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
+use crate::db::{
+    Database, HeldBack, IdentityConflict, Repeats, RowRefusal, StoreError, StoreReport,
+    WaitingFrames,
+};
 use crate::model::Authentication;
 use crate::model::{Received, Shared, Standing};
 use crate::support::clock;
@@ -77,24 +80,59 @@ impl BatchWriter {
     /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
     pub(super) async fn run(self, from: Outlet) {
         QUARANTINED.set(&[], 0_u32);
+        let mut waiting = WaitingFrames::default();
+        if self.store_all(&from, &mut waiting).await.is_none() {
+            record_shutdown_loss(from.only_here() + waiting.readings());
+        }
+        self.database.close().await;
+    }
+
+    /// Returns `None` if a write was abandoned.
+    async fn store_all(&self, from: &Outlet, waiting: &mut WaitingFrames) -> Option<()> {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
         while let Some(job) = from.next_job(|| self.limits(thins)).await {
+            if let Job::Work(work) = &job {
+                self.store_frames_before(work, waiting).await?;
+            }
             let report = match job {
                 Job::Work(Work::States(states)) => {
-                    self.store_states(states, &from, &mut pause).await;
+                    self.store_states(states, from, &mut pause).await;
                     continue;
                 }
-                Job::Work(Work::Batch(batch)) => self.store(batch).await,
-                Job::Repeats(batch) => self.store_repeats(batch).await,
-            };
-            let Some(report) = report else {
-                record_shutdown_loss(from.only_here());
-                break;
+                Job::Work(Work::Batch(batch)) => self.store(batch).await?,
+                Job::Repeats(RepeatBatch { frames, since }) => {
+                    let repeats = waiting.before_frames(frames, clock::now());
+                    self.store_repeats(repeats, since, waiting).await?
+                }
             };
             from.committed(clock::now());
             thins = report.thins;
         }
-        self.database.close().await;
+        self.store_waited(waiting.before_shutdown(), waiting).await
+    }
+
+    /// Stores the waiting frames of the work's hosts, and before a heartbeat also those that are due.
+    async fn store_frames_before(&self, work: &Work, waiting: &mut WaitingFrames) -> Option<()> {
+        let (queued, alone, heartbeat) = match work {
+            Work::Batch(batch) => (&batch.messages, &[][..], batch.sign),
+            Work::States(states) => (&states.waiting, &states.alone[..], states.sign),
+        };
+        let messages = queued.iter().chain(alone.iter().map(|it| &it.message));
+        let hosts = messages.filter_map(|it| Some(it.identity.as_ref()?.observer.as_str()));
+        let of_hosts = waiting.before_messages(hosts);
+        self.store_waited(of_hosts, waiting).await?;
+        if heartbeat.is_some() {
+            let due = waiting.before_frames(Vec::new(), clock::now());
+            self.store_waited(due, waiting).await?;
+        }
+        Some(())
+    }
+
+    async fn store_waited(&self, repeats: Repeats, waiting: &mut WaitingFrames) -> Option<()> {
+        if !repeats.frames.is_empty() {
+            self.store_repeats(repeats, clock::now(), waiting).await?;
+        }
+        Some(())
     }
 
     /// Returns the current batch limits. If history is downsampled (`thins`), batches consist mostly of current-state
@@ -132,22 +170,30 @@ impl BatchWriter {
         Some(report)
     }
 
-    async fn store_repeats(&self, batch: RepeatBatch) -> Option<StoreReport> {
-        let RepeatBatch { frames, since } = batch;
-        let frames: Arc<[_]> = frames.into();
+    async fn store_repeats(
+        &self,
+        repeats: Repeats,
+        since: Instant,
+        waiting: &mut WaitingFrames,
+    ) -> Option<StoreReport> {
+        let (frames, began_at) = (&repeats.frames, clock::now());
         let size = frames.iter().map(|frame| frame.measurements.len()).sum();
-        let stored = self.persist((size, size), since, || self.database.store_repeats(&frames));
-        let (report, decoded) = stored.await?;
+        let stored = self.persist((size, size), since, || {
+            self.database.store_repeats(&repeats)
+        });
+        let stored = stored.await?;
+        waiting.keep(&repeats, &stored.waiting, began_at);
         let (now, mut observers) = (clock::now(), self.health.observers());
-        for frame in frames.iter() {
+        for frame in frames.iter().skip(repeats.waited) {
             if let Some((last, arrived_at)) = frame.measurements.last() {
                 observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
             }
         }
         drop(observers);
+        let (report, decoded) = (stored.report, stored.decoded);
         record_report(&report, &decoded, &self.health, now);
         // Freeing the frames takes a tenth as long as storing them, so do it on another thread.
-        tokio::task::spawn_blocking(move || drop((frames, decoded)));
+        tokio::task::spawn_blocking(move || drop((repeats, decoded)));
         Some(report)
     }
 

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use super::connection::ManagedConnection;
 use super::database::{Database, with_writer};
 use super::error::StoreError;
+use super::plan::ownership::Repeats;
 use super::session::Access;
 #[cfg(feature = "collector")]
 use super::write::cross_check;
 use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
-use super::write::report::StoreReport;
+use super::write::report::{StoreReport, StoredRepeats};
 use crate::model::{NovaNotification, Received};
-use crate::transport::wire::RepeatedFrame;
 
 impl Database {
     /// Stores a batch atomically, except for individual messages that are rejected.
@@ -24,13 +24,12 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Like [`Database::store`], for frames that repeat earlier ones. Also returns the readings that had to be decoded.
-    /// The indexes in the report refer to those readings.
+    /// Like [`Database::store`], for frames that repeat earlier ones.
     pub(crate) async fn store_repeats(
         &self,
-        frames: &Arc<[RepeatedFrame]>,
-    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
-        self.writer()?.await.store_repeats(frames).await
+        repeats: &Repeats,
+    ) -> Result<StoredRepeats, StoreError> {
+        self.writer()?.await.store_repeats(repeats).await
     }
 
     /// Updates current state from these readings before their history is stored. Returns the number of states updated.

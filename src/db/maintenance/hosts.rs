@@ -346,7 +346,7 @@ impl Transaction {
         }
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
-        self.cache.forget();
+        self.invalidate_caches();
         Ok(count)
     }
 }

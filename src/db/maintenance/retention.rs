@@ -406,7 +406,7 @@ impl Transaction {
             Stage::Samples | Stage::Changes | Stage::Notifications | Stage::Messages
         ) {
             // The cache is stale: deleted IDs may be reused, and deduplication records are gone.
-            self.cache.forget();
+            self.invalidate_caches();
         }
         Ok(deleted)
     }

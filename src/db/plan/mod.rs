@@ -11,6 +11,7 @@ pub(super) mod identity;
 pub(super) mod instance_lists;
 pub(super) mod instance_rounds;
 pub(super) mod listening;
+pub(super) mod ownership;
 pub(super) mod probed_host;
 pub(super) mod quarantine_row;
 pub(super) mod rounds;

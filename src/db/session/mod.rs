@@ -8,6 +8,7 @@ mod sqlite;
 mod statements;
 mod value;
 mod write_marks;
+mod writer_log;
 
 use std::path::PathBuf;
 
@@ -25,6 +26,7 @@ use self::statements::{
 };
 use self::value::{EngineRow, arguments};
 pub(crate) use self::value::{FromRow, SqlRow, SqlValue, intact, values};
+pub(crate) use self::writer_log::OtherWriters;
 use super::error::{StoreError, during};
 use crate::config::{Connection, MysqlConnection};
 use crate::model::Secret;
@@ -155,13 +157,34 @@ impl DbSession {
         .map_err(during("failed to start a write transaction"))
     }
 
-    /// Begins a transaction that excludes other collectors' writes. Returns whether another connection has written
-    /// since this session's last transaction, in which case cached rows and IDs may be stale.
+    /// Begins a transaction that excludes other collectors' writes. Returns who has written since this session's last
+    /// transaction, and may have made cached rows and IDs stale.
     pub(crate) async fn begin_write(
         &mut self,
         operation: &'static str,
-    ) -> Result<bool, StoreError> {
-        either!(self.begin_write()).map_err(during(operation))
+    ) -> Result<OtherWriters, StoreError> {
+        let begun = match self {
+            DbSession::Sqlite(session) => {
+                session
+                    .begin_write()
+                    .await
+                    .map(|others_wrote| match others_wrote {
+                        true => OtherWriters::Unknown,
+                        false => OtherWriters::Nobody,
+                    })
+            }
+            DbSession::Mysql(session) => session.begin_write().await,
+        };
+        begun.map_err(during(operation))
+    }
+
+    /// Lets other collectors keep their caches, because this transaction has changed only hosts that it has claimed.
+    pub(crate) async fn mark_as_collector(&mut self, collector: &str) -> Result<(), StoreError> {
+        match self {
+            DbSession::Sqlite(_) => Ok(()),
+            DbSession::Mysql(session) => session.mark_as_collector(collector).await,
+        }
+        .map_err(during("failed to commit the transaction"))
     }
 
     /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs concurrently with
@@ -395,6 +418,25 @@ impl DbSession {
         Ok(())
     }
 
+    /// Runs a query in which `(*)` stands for a list of names. The `leading` values are bound before them.
+    pub(crate) async fn fetch_for<T: FromRow>(
+        &mut self,
+        operation: &'static str,
+        text: &str,
+        leading: Vec<SqlValue>,
+        names: &[&str],
+    ) -> Result<Vec<T>, StoreError> {
+        let mut rows = Vec::new();
+        for (text, values) in with_lists(text, names) {
+            let values = leading.iter().cloned().chain(values).collect();
+            rows.extend(
+                self.fetch_all(operation, AssertSqlSafe(text), values)
+                    .await?,
+            );
+        }
+        Ok(rows)
+    }
+
     /// Runs a statement in which `(*)` stands for a list of values. Returns the number of affected rows.
     pub(crate) async fn run_for<V: Copy + Into<SqlValue>>(
         &mut self,
@@ -402,13 +444,8 @@ impl DbSession {
         text: &str,
         values: &[V],
     ) -> Result<u64, StoreError> {
-        let rows = values.iter().map(|value| vec![("", (*value).into())]);
-        let text = |_: &[SqlColumn], count| {
-            let marks = format!("({})", vec!["?"; count].join(","));
-            text.replace("(*)", &marks)
-        };
         let mut changed = 0;
-        for (text, values) in statements(rows.collect(), ROWS_PER_STATEMENT, REPEAT_ROW, text) {
+        for (text, values) in with_lists(text, values) {
             changed += self
                 .run(operation, AssertSqlSafe(text), values)
                 .await?
@@ -416,6 +453,16 @@ impl DbSession {
         }
         Ok(changed)
     }
+}
+
+/// Builds the statements in which `(*)` is replaced by a part of the values.
+fn with_lists<V: Copy + Into<SqlValue>>(text: &str, values: &[V]) -> Vec<(String, Vec<SqlValue>)> {
+    let rows = values.iter().map(|value| vec![("", (*value).into())]);
+    let text = |_: &[SqlColumn], count| {
+        let marks = format!("({})", vec!["?"; count].join(","));
+        text.replace("(*)", &marks)
+    };
+    statements(rows.collect(), ROWS_PER_STATEMENT, REPEAT_ROW, text)
 }
 
 /// The maximum number of queries combined with `UNION ALL`. SQLite allows 500, but prepares short statements faster.

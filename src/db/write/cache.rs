@@ -26,7 +26,7 @@ const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 const ENTRY_BYTES: usize = 240;
 /// A host's cached layouts are cleared when, on average, more than this many of them refer to each state.
 const SLOTS_PER_STATE: usize = 3;
-/// The approximate size of a cached resource.
+/// The approximate size of a cached resource or timeout.
 const RESOURCE_BYTES: usize = 50;
 /// The size of one range of sequence numbers.
 const RUN_BYTES: usize = 16;
@@ -34,8 +34,8 @@ const RUN_BYTES: usize = 16;
 /// The minimum interval between writes that record a host's key use. Without it, every reading would cost a write.
 const KEY_USES_EVERY_MICROS: i64 = 60 * 1_000_000;
 
-/// Cached rows and IDs. They are valid only while no other connection writes, because an expirer may delete resources
-/// without samples, and SQLite reuses their IDs.
+/// Cached rows and IDs. They are valid only while no other program writes, because an expirer may delete resources
+/// without samples, and SQLite reuses their IDs. Another collector makes only the hosts stale that it has claimed.
 #[derive(Debug, Default)]
 pub(crate) struct WriterCache {
     /// Meter IDs.
@@ -50,7 +50,11 @@ pub(crate) struct WriterCache {
     pub(crate) is_migrated: bool,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
+    /// By frame layout, how long its readings are valid. Only frames of other collectors' hosts need this.
+    pub(crate) timeouts: HashMap<u64, i64>,
     observers: HashMap<String, Observer>,
+    /// Counts the transactions before which another collector had written.
+    generation: u64,
     /// Interned meter names.
     meter_names: HashSet<Arc<str>>,
     /// Interned path lists.
@@ -66,6 +70,8 @@ pub(crate) type ResourceHash = u64;
 /// The cached data of one observer.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
+    /// The cache's generation in which this collector was last seen to own the observer.
+    owned_in: Option<u64>,
     /// The newest epoch, if the observer has a row in `ha_observer`.
     pub(crate) current_epoch: Option<ObserverEpoch>,
     /// The paths that have a row in `ha_path`.
@@ -178,11 +184,45 @@ impl WriterCache {
         };
     }
 
+    /// Records that another collector has written, so that each host's owner must be read again.
+    pub(crate) fn doubt_ownership(&mut self) {
+        self.generation += 1;
+        self.is_quarantine_counted = false;
+    }
+
+    /// Whether this collector is known to own the observer.
+    pub(crate) fn owns(&self, observer: &str) -> bool {
+        let known = self.observer(observer);
+        known.is_some_and(|it| it.owned_in == Some(self.generation))
+    }
+
+    /// Records that no other collector owns the observer.
+    pub(crate) fn confirm_ownership(&mut self, observer: &str) {
+        // Without a row in `ha_observer`, another collector's writes leave no claim.
+        if self
+            .observer(observer)
+            .is_some_and(|it| it.current_epoch.is_none())
+        {
+            self.forget_observer(observer);
+        }
+        self.observer_mut(observer).owned_in = Some(self.generation);
+    }
+
+    /// Clears the cached data of one observer.
+    pub(crate) fn forget_observer(&mut self, observer: &str) {
+        if let Some(known) = self.observers.remove(observer) {
+            let runs: usize = known.windows.values().map(|it| it.seen.weight()).sum();
+            let bytes = known.states.len() * ENTRY_BYTES + runs * RUN_BYTES;
+            self.bytes = self.bytes.saturating_sub(bytes);
+        }
+    }
+
     /// Clears the cache if it is full.
     pub(crate) fn clear_if_full(&mut self) {
         let entries =
             self.meters.len() + self.observers.len() + self.key_uses.len() + self.paths.len();
-        let bytes = self.bytes + entries * ENTRY_BYTES + self.resources.len() * RESOURCE_BYTES;
+        let hashes = self.resources.len() + self.timeouts.len();
+        let bytes = self.bytes + entries * ENTRY_BYTES + hashes * RESOURCE_BYTES;
         if bytes > REMEMBERED_BYTES_MAX {
             *self = WriterCache::default();
         }

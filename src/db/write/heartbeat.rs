@@ -404,7 +404,10 @@ impl Transaction {
                 ));
                 let operation = "failed to take over hosts from an unresponsive collector";
                 let values = values![collector, stopped, path];
-                self.session.run(operation, text, values).await?;
+                if self.session.run(operation, text, values).await?.changed > 0 {
+                    // What is cached about these hosts predates the stopped collector's writes.
+                    self.cache.forget();
+                }
             }
         }
         Ok(())

@@ -13,6 +13,10 @@ pub(super) mod history;
 mod instance_lists;
 mod lost_storage;
 mod notifications;
+mod ownership;
+#[cfg(test)]
+#[cfg(feature = "publisher")]
+mod ownership_tests;
 mod postdated;
 mod quarantine;
 mod repeat_planner;

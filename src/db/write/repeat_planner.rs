@@ -77,10 +77,9 @@ impl RepeatPlanner {
     /// the cache is inconsistent.
     pub(super) fn plan(
         mut self,
-        frames: &[RepeatedFrame],
+        mut frames: Vec<&RepeatedFrame>,
         write: impl Fn(Chunk) -> Option<()>,
     ) -> Option<Self> {
-        let mut frames = Vec::from_iter(frames);
         // Sort by newest reading, because the rows must reflect the newest reading of each host.
         let seq = |frame: &RepeatedFrame| frame.measurements.iter().map(|(it, _)| it.seq).max();
         frames.sort_by(|a, b| {

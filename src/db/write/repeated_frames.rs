@@ -10,10 +10,13 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use super::repeat_planner::{Chunk, RepeatPlanner};
-use super::report::StoreReport;
+use super::report::{StoreReport, StoredRepeats};
 use super::state::{KEY_USES, OBSERVERS, PATHS, SHARED_ROUNDS, STATES};
 use super::transaction::{SEEN, Transaction};
 use crate::db::error::StoreError;
+use crate::db::plan::bisect::BatchParts;
+use crate::db::plan::downsampling::Downsampling;
+use crate::db::plan::ownership::Repeats;
 use crate::db::plan::rows;
 use crate::db::session::intact;
 use crate::model::Received;
@@ -23,10 +26,33 @@ use crate::transport::wire::RepeatedFrame;
 const CHUNKS_AHEAD: usize = 8;
 
 impl Transaction {
-    /// Stores the frames that only refresh their states, and returns the decoded readings of all other frames.
+    /// Stores the frames that are not left to other collectors.
     pub(super) async fn store_repeats(
         &mut self,
+        repeats: &Repeats,
+    ) -> Result<StoredRepeats, StoreError> {
+        let remaining = self.leave_to_owners(repeats).await?;
+        let frames = Arc::clone(&repeats.frames);
+        let (mut report, decoded) = self.refresh(frames, remaining.to_store).await?;
+        let batch = Vec::from_iter(&decoded);
+        if let Some(whole) = BatchParts::of(batch.len()).take() {
+            self.store(&batch, &whole, &mut report).await?;
+        }
+        report.duplicates += remaining.duplicates;
+        report.thins = self.downsampling != Downsampling::default();
+        Ok(StoredRepeats {
+            report,
+            decoded,
+            waiting: remaining.waiting,
+        })
+    }
+
+    /// Of the frames at these indexes, stores those that only refresh their states. Returns the decoded readings of the
+    /// others.
+    async fn refresh(
+        &mut self,
         frames: Arc<[RepeatedFrame]>,
+        indexes: Vec<usize>,
     ) -> Result<(StoreReport, Vec<Received>), StoreError> {
         // After an error the cache is not put back. A failed transaction discards it anyway.
         let planner = RepeatPlanner {
@@ -43,7 +69,8 @@ impl Transaction {
         };
         let (sender, mut chunks) = mpsc::channel(CHUNKS_AHEAD);
         let planning = tokio::task::spawn_blocking(move || {
-            planner.plan(&frames, |chunk| sender.blocking_send(chunk).ok())
+            let frames = indexes.iter().filter_map(|index| frames.get(*index));
+            planner.plan(frames.collect(), |chunk| sender.blocking_send(chunk).ok())
         });
         while let Some(chunk) = chunks.recv().await {
             self.put_chunk(chunk).await?;

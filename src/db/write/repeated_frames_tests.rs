@@ -7,9 +7,11 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
+use super::report::StoredRepeats;
 use crate::config::HistorySettings;
 use crate::config::pipeline::Emitter;
 use crate::db::Database;
+use crate::db::plan::ownership::WaitingFrames;
 use crate::model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
 use crate::support::clock;
 use crate::transport::wire::{self, Frame, RepeatedFrame, Signing, Verifier, Via};
@@ -150,6 +152,27 @@ impl Agent {
     }
 }
 
+pub(super) fn repeated_frame(
+    readings: &[Reading],
+    path: &str,
+    arrived_at: UtcTime,
+    hasher: &RandomState,
+) -> RepeatedFrame {
+    let signing = Signing::new("openstack", Secret::new("secret"));
+    let bytes = wire::frames(readings, path, &signing, 1200).remove(0).bytes;
+    let frame = Frame::open(&bytes).unwrap();
+    let measurements = frame.measurements().unwrap().into_iter();
+    RepeatedFrame {
+        observer: frame.observer.to_owned(),
+        epoch: frame.epoch,
+        path: frame.path.to_owned(),
+        proof: Proof::SharedSecret,
+        layout: frame.layout_id(hasher),
+        measurements: measurements.map(|it| (it, arrived_at)).collect(),
+        datagram: bytes.into(),
+    }
+}
+
 /// Two databases that get the same readings: one as frames, the other as messages and without a cache.
 struct Pair {
     directory: tempfile::TempDir,
@@ -215,20 +238,7 @@ impl Pair {
         let (mut frames, mut messages) = (Vec::new(), Vec::<Received>::new());
         for ((readings, path), second) in batch {
             let arrived_at = UtcTime::from_unix_micros(second * SECOND);
-            let bytes = wire::frames(readings, path, &self.signing, 1200)
-                .remove(0)
-                .bytes;
-            let frame = Frame::open(&bytes).unwrap();
-            let measurements = frame.measurements().unwrap().into_iter();
-            frames.push(RepeatedFrame {
-                observer: frame.observer.to_owned(),
-                epoch: frame.epoch,
-                path: frame.path.to_owned(),
-                proof: Proof::SharedSecret,
-                layout: frame.layout_id(&self.hasher),
-                measurements: measurements.map(|it| (it, arrived_at)).collect(),
-                datagram: bytes.into(),
-            });
+            frames.push(repeated_frame(readings, path, arrived_at, &self.hasher));
             for reading in readings {
                 let datagram = wire::encode(reading, path, &self.signing);
                 let mut message = wire::receive(&datagram, &verifier, Via::Anywhere)
@@ -238,8 +248,10 @@ impl Pair {
                 messages.push(message);
             }
         }
-        let frames = frames.into();
-        let (report, decoded) = self.databases[0].store_repeats(&frames).await.unwrap();
+        let repeats = WaitingFrames::default().before_frames(frames, clock::now());
+        let StoredRepeats {
+            report, decoded, ..
+        } = self.databases[0].store_repeats(&repeats).await.unwrap();
         self.undecoded += messages.len() - decoded.len();
         self.databases[1].close().await;
         let expected = self.databases[1].store(&messages).await.unwrap();

@@ -29,7 +29,7 @@ impl FromRow for Overdue {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let (name, path, delivered_at) = (row.read()?, row.read()?, row.read()?);
         let timeout = row.read()?;
-        let seen: [Option<i64>; 3] = [row.read()?, row.read()?, row.read()?];
+        let seen: [Option<i64>; 4] = [row.read()?, row.read()?, row.read()?, row.read()?];
         let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
         let host = OverdueHost {
             last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
@@ -53,7 +53,8 @@ pub(super) async fn overdue_hosts(
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
         "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, agent.clock_off_at, \
-         liveness.unusable_at, liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
+         liveness.unusable_at, CASE WHEN (path.epoch, path.seq) > (agent.epoch, agent.seq) THEN path.received_at END, \
+         liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
          LEFT JOIN ha_path AS path ON path.observer = agent.observer \
          WHERE agent.received_at < ? - 3000000 AND agent.received_at + {TIMEOUT} < ? \
          AND path.received_at >= agent.received_at - {TIMEOUT} ORDER BY agent.observer"
@@ -74,7 +75,9 @@ impl Transaction {
     ) -> Result<(), StoreError> {
         let (mut doubts, mut proofs) = (Vec::new(), Vec::new());
         for paths in overdue.chunk_by(|a, b| a.name == b.name) {
-            let Some(Overdue { name, host, .. }) = paths.first() else {
+            // A path may have delivered a frame that still waits for the host's owner.
+            let Some(Overdue { name, host, .. }) = paths.iter().max_by_key(|it| it.host.last_seen)
+            else {
                 continue;
             };
             let receptions = self.receptions.lock();

@@ -60,6 +60,10 @@ pub(crate) struct Transaction {
     pub(crate) cache: WriterCache,
     /// The name of the collector that received the readings; empty if the writer is not a collector.
     pub(crate) collector: String,
+    /// Whether the transaction has changed cached rows without claiming their hosts.
+    pub(super) invalidates_caches: bool,
+    /// Whether this collector has recently waited long for another collector's transaction.
+    pub(super) is_contended: bool,
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
     /// The downsampling period for history.
@@ -69,6 +73,12 @@ pub(crate) struct Transaction {
 }
 
 impl Transaction {
+    /// Clears the cache, and at the commit those of all other collectors.
+    pub(crate) fn invalidate_caches(&mut self) {
+        self.cache.forget();
+        self.invalidates_caches = true;
+    }
+
     /// Stores one part of a batch, and adds the outcome to the report.
     pub(crate) async fn store(
         &mut self,
@@ -90,6 +100,7 @@ impl Transaction {
             .await?;
         self.set_arrival_times(&mut rows);
 
+        report.duplicates += self.claim(&mut rows).await?;
         let mut windows = self.windows(&rows).await?;
         let mut fresh = self.fresh_messages(&rows).await?;
         let sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
@@ -146,6 +157,7 @@ impl Transaction {
             rows::retain_finite(&mut rows, &mut Vec::new());
         }
         self.set_arrival_times(&mut rows);
+        self.claim(&mut rows).await?;
         let mut windows = self.windows(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
         sorted.new.append(&mut sorted.duplicates);

@@ -8,22 +8,27 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
-use super::report::StoreReport;
+use super::report::{StoreReport, StoredRepeats};
 use super::transaction::Transaction;
 use crate::config::HistorySettings;
 use crate::db::connection::ManagedConnection;
 use crate::db::error::{StoreError, is_data_error, is_foreign_key_error};
 use crate::db::plan::bisect::BatchParts;
-use crate::db::plan::downsampling::Downsampling;
 use crate::db::plan::first_samples::FirstSamples;
 use crate::db::plan::listening::Receptions;
+use crate::db::plan::ownership::Repeats;
 use crate::db::plan::rows::RowRefusal;
 use crate::db::schema;
-use crate::db::session::{Access, DbSession, DbTarget, Durability};
+use crate::db::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 use crate::model::{Received, Shared};
 use crate::support::clock;
 use crate::support::log::Chain;
 use crate::transport::wire::RepeatedFrame;
+
+/// A longer wait for another collector's transaction shows that the write lock is contended. It then counts as
+/// contended for `CONTENTION_PERIOD`.
+const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
+const CONTENTION_PERIOD: Duration = Duration::from_secs(2);
 
 /// The writer connection and its cache.
 pub(crate) struct Writer {
@@ -39,6 +44,7 @@ pub(crate) struct Writer {
     /// When the last transaction began and ended.
     began_at: Instant,
     ended_at: Instant,
+    contended_until: Instant,
 }
 
 impl Writer {
@@ -59,6 +65,7 @@ impl Writer {
             first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
+            contended_until: now,
         }
     }
 
@@ -95,25 +102,21 @@ impl Writer {
     /// Stores repeated frames in one transaction, or as an ordinary batch if the engine refuses some data.
     pub(crate) async fn store_repeats(
         &mut self,
-        frames: &Arc<[RepeatedFrame]>,
-    ) -> Result<(StoreReport, Vec<Received>), StoreError> {
+        repeats: &Repeats,
+    ) -> Result<StoredRepeats, StoreError> {
         // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
         // synchronously.
         let mut transaction = self.begin_with(Durability::Deferred).await?;
-        let stored = async {
-            let (mut report, others) = transaction.store_repeats(Arc::clone(frames)).await?;
-            let batch = Vec::from_iter(&others);
-            if let Some(whole) = BatchParts::of(batch.len()).take() {
-                transaction.store(&batch, &whole, &mut report).await?;
-            }
-            report.thins = transaction.downsampling != Downsampling::default();
-            Ok((report, others))
-        };
-        let stored = stored.await;
+        let stored = transaction.store_repeats(repeats).await;
         match self.end(transaction, stored).await {
             Err(error) if is_data_error(&error) => {
-                let all = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
-                Ok((self.store(&Vec::from_iter(&all)).await?, all))
+                let decoded =
+                    Vec::from_iter(repeats.frames.iter().flat_map(RepeatedFrame::readings));
+                Ok(StoredRepeats {
+                    report: self.store(&Vec::from_iter(&decoded)).await?,
+                    decoded,
+                    waiting: Vec::new(),
+                })
             }
             result => result,
         }
@@ -130,23 +133,34 @@ impl Writer {
         let idle = self.began_at.saturating_duration_since(self.ended_at);
         let (mut session, is_reused) = self.connection.take().await?;
         let known = self.is_taken_over.filter(|_| is_reused);
-        let (others_wrote, now, is_taken_over) = match begin(&mut session, durability, known).await
-        {
+        let (others, now, is_taken_over) = match begin(&mut session, durability, known).await {
             Ok(begun) => begun,
             Err(error) => {
-                // Clear the cache, because the failed call may have missed writes by another connection.
-                self.cache.forget();
+                // SQLite reports another connection's writes only once, perhaps to the failed call.
+                if session.engine() == Engine::Sqlite {
+                    self.cache.forget();
+                }
                 return self.connection.put_back(session, Err(error)).await;
             }
         };
         self.is_taken_over = Some(is_taken_over);
         let mut cache = std::mem::take(&mut self.cache);
-        if !is_reused {
-            cache = WriterCache::default();
-        } else if others_wrote {
-            cache.forget();
+        match others {
+            _ if !is_reused => cache = WriterCache::default(),
+            OtherWriters::Nobody => {}
+            OtherWriters::Collectors => cache.doubt_ownership(),
+            OtherWriters::Unknown => cache.forget(),
         }
         cache.clear_if_full();
+        let locked_at = clock::now();
+        match others {
+            OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
+                self.contended_until = locked_at + CONTENTION_PERIOD;
+            }
+            // A collector of an earlier release would take a waiting frame's host for silent.
+            OtherWriters::Unknown => self.contended_until = locked_at,
+            OtherWriters::Collectors | OtherWriters::Nobody => {}
+        }
         Ok(Transaction {
             engine: session.engine(),
             session,
@@ -156,6 +170,8 @@ impl Writer {
             ahead: now.saturating_sub(clock::utc().unix_micros()),
             cache,
             collector: self.collector.clone(),
+            invalidates_caches: self.collector.is_empty(),
+            is_contended: locked_at < self.contended_until,
             receptions: Arc::clone(&self.receptions),
             downsampling: self.history.get().interval(is_taken_over).into(),
             first_samples: self.first_samples.after(busy, idle),
@@ -170,13 +186,7 @@ impl Writer {
         result: Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let result = match result {
-            Ok(value) => {
-                let committed = transaction
-                    .session
-                    .commit("failed to commit the transaction")
-                    .await;
-                committed.map(|()| value)
-            }
+            Ok(value) => commit(&mut transaction).await.map(|()| value),
             Err(error) => Err(error),
         };
         (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
@@ -206,21 +216,28 @@ impl Writer {
     }
 }
 
-/// Begins a write transaction and returns three values: whether other connections have written, the database's clock
-/// after the lock was acquired, and whether the database was adopted. The last value is queried only if `is_taken_over`
-/// is None.
+async fn commit(transaction: &mut Transaction) -> Result<(), StoreError> {
+    let session = &mut transaction.session;
+    if !transaction.invalidates_caches {
+        session.mark_as_collector(&transaction.collector).await?;
+    }
+    session.commit("failed to commit the transaction").await
+}
+
+/// Begins a write transaction and returns three values: who else has written, the database's clock after the lock was
+/// acquired, and whether the database was adopted. The last value is queried only if `is_taken_over` is None.
 async fn begin(
     session: &mut DbSession,
     durability: Durability,
     is_taken_over: Option<bool>,
-) -> Result<(bool, i64, bool), StoreError> {
+) -> Result<(OtherWriters, i64, bool), StoreError> {
     session.set_durability(durability).await?;
-    let others_wrote = session
+    let others = session
         .begin_write("failed to start a write transaction")
         .await?;
     let is_taken_over = match is_taken_over {
         Some(known) => known,
         None => schema::is_taken_over(session).await?,
     };
-    Ok((others_wrote, session.now().await?, is_taken_over))
+    Ok((others, session.now().await?, is_taken_over))
 }

@@ -9,4 +9,5 @@ mod keys;
 mod listening;
 mod liveness;
 mod overload;
+mod ownership;
 mod secret_rotation;

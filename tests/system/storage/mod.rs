@@ -17,4 +17,5 @@ mod quarantine;
 mod queries;
 mod retention;
 mod rounds;
+mod shared_writers;
 mod silence;

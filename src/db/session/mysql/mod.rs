@@ -23,6 +23,7 @@ use sqlx::{
 };
 
 use self::migration_lock::MigrationLock;
+use super::writer_log::{self, OtherWriters};
 use super::{Access, SqlDone, SqlValue, arguments};
 use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
 use crate::db::error::{StoreError, StoreErrorKind};
@@ -150,7 +151,9 @@ impl MysqlServers {
             is_mariadb,
             is_broken: false,
             name: format!("{:016x}{:016x}", name(), name()),
-            turn: 0,
+            turn: u32::try_from(name() >> 32).unwrap_or_default(),
+            found: String::new(),
+            writing: None,
             written: None,
             used_at: clock::now(),
             migration_lock: None,
@@ -331,10 +334,13 @@ pub(crate) struct MysqlSession {
     is_broken: bool,
     /// The session's name in `ha_writer`.
     name: String,
-    /// The number of write transactions that the session has begun.
-    turn: u64,
-    /// The number of the last committed write transaction, if known.
-    written: Option<u64>,
+    /// Counts the session's write transactions, from a random start.
+    turn: u32,
+    /// The text in `ha_writer` before the open transaction, and within it.
+    found: String,
+    writing: Option<String>,
+    /// The text in `ha_writer` after the session's last commit, if known.
+    written: Option<String>,
     /// When the last statement finished.
     used_at: Instant,
     migration_lock: Option<MigrationLock>,
@@ -355,11 +361,18 @@ impl MysqlSession {
         self.record_result(result).is_ok()
     }
 
-    pub(super) async fn begin_write(&mut self) -> Result<bool, sqlx::Error> {
+    pub(super) async fn begin_write(&mut self) -> Result<OtherWriters, sqlx::Error> {
         match self.access {
-            Access::Migrate => self.lock_migration().await.map(|()| true),
+            Access::Migrate => self.lock_migration().await.map(|()| OtherWriters::Unknown),
             Access::Write | Access::Read => self.lock_writer().await,
         }
+    }
+
+    pub(super) async fn mark_as_collector(&mut self, collector: &str) -> Result<(), sqlx::Error> {
+        let log = writer_log::append(&self.found, collector, self.turn);
+        let text = format!("UPDATE ha_writer SET writer = '{log}' WHERE id = 1");
+        self.writing = Some(log);
+        self.run_text(AssertSqlSafe(text)).await
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
@@ -369,7 +382,7 @@ impl MysqlSession {
             return self.unlock_migration().await;
         }
         self.end_transaction("COMMIT").await?;
-        self.written = Some(self.turn);
+        self.written = self.writing.take();
         Ok(())
     }
 
@@ -456,22 +469,26 @@ impl MysqlSession {
         self.record_result(result).map(|_| ())
     }
 
-    /// Begins a transaction, locks `ha_writer` and records this session as the writer. Returns whether another session
-    /// has written since this session's last commit. The stored value differs each time, so that Galera detects
-    /// concurrent writes on two nodes as a conflict.
-    async fn lock_writer(&mut self) -> Result<bool, sqlx::Error> {
-        let written = self.written.map(|turn| format!("{} {turn}", self.name));
-        self.turn += 1;
-        let start = self.start_transaction();
+    /// Begins a transaction, locks `ha_writer` and records this session as the writer. The stored value differs each
+    /// time, so that Galera detects concurrent writes on two nodes as a conflict.
+    async fn lock_writer(&mut self) -> Result<OtherWriters, sqlx::Error> {
+        self.turn = self.turn.wrapping_add(1);
+        let (start, own) = (
+            self.start_transaction(),
+            format!("{} {}", self.name, self.turn),
+        );
         let texts = format!(
             "{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
-             UPDATE ha_writer SET writer = '{} {}' WHERE id = 1",
-            self.name, self.turn
+             UPDATE ha_writer SET writer = '{own}' WHERE id = 1"
         );
+        self.writing = Some(own);
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
         let result = within(STATEMENT_LIMIT, work).await;
-        let last: String = self.record_result(result)?.try_get_unchecked(0)?;
-        Ok(written != Some(last))
+        self.found = self.record_result(result)?.try_get_unchecked(0)?;
+        Ok(writer_log::other_writers(
+            &self.found,
+            self.written.as_deref(),
+        ))
     }
 
     /// The statements that start a write transaction, which the server ends if it stays idle.

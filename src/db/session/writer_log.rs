@@ -1,0 +1,102 @@
+//! Tells a collector from the text in `ha_writer` whether only other collectors have written since its last commit.
+//!
+//! A collector appends an entry for its transaction, and removes the earlier one with its name. Every other writer,
+//! including a collector of an earlier release, replaces the whole text. A collector's entry is therefore gone after
+//! such a write, after a write by a collector with the same name, and after a restore.
+//!
+//! Pure: no I/O and no clock.
+
+use sha2::{Digest, Sha256};
+
+/// An entry is a hash of the collector's name, followed by a number that differs for each of its transactions.
+const NAME_DIGITS: usize = 4;
+const ENTRY_DIGITS: usize = NAME_DIGITS + 8;
+
+/// As many entries as fit in the column. Any further collector loses its cache at each turn.
+const ENTRIES_MAX: usize = 5;
+
+/// Who has written since a session's last commit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OtherWriters {
+    Nobody,
+    /// Only collectors that claim each host before they change its rows.
+    Collectors,
+    Unknown,
+}
+
+/// Compares the stored text with the one that this session last committed.
+pub(super) fn other_writers(stored: &str, committed: Option<&str>) -> OtherWriters {
+    let own = committed.and_then(|text| entries(text).next_back());
+    if committed == Some(stored) {
+        OtherWriters::Nobody
+    } else if entries(stored).any(|entry| Some(entry) == own) {
+        OtherWriters::Collectors
+    } else {
+        OtherWriters::Unknown
+    }
+}
+
+/// Returns the text after a collector's transaction. It has only hexadecimal digits and commas.
+pub(super) fn append(stored: &str, collector: &str, transaction: u32) -> String {
+    let digest = Sha256::digest(collector);
+    let name = base16ct::lower::encode_string(digest.get(..NAME_DIGITS / 2).unwrap_or_default());
+    let others = entries(stored).filter(|entry| !entry.starts_with(&name));
+    let own = format!("{name}{transaction:08x}");
+    let mut all = Vec::from_iter(others.rev().take(ENTRIES_MAX - 1));
+    all.reverse();
+    all.push(&own);
+    all.join(",")
+}
+
+fn entries(text: &str) -> impl DoubleEndedIterator<Item = &str> {
+    let is_entry =
+        |it: &&str| it.len() == ENTRY_DIGITS && it.bytes().all(|it| it.is_ascii_hexdigit());
+    text.split(',').filter(is_entry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// What `a` finds after its own commit and those of `writers`. An empty name stands for any other program.
+    fn seen_after(writers: &[&str]) -> OtherWriters {
+        let committed = append(&append("", "b", 1), "a", 2);
+        let stored = writers
+            .iter()
+            .fold(committed.clone(), |text, name| match *name {
+                "" => "00112233445566778899aabbccddeeff 7".to_owned(),
+                name => append(&text, name, 3),
+            });
+        assert!(stored.len() <= 64, "{stored}");
+        other_writers(&stored, Some(&committed))
+    }
+
+    #[test]
+    fn only_other_collectors_leave_an_entry_in_place() {
+        assert_eq!(seen_after(&[]), OtherWriters::Nobody);
+        assert_eq!(
+            seen_after(&["b", "c", "b", "d", "e", "c"]),
+            OtherWriters::Collectors
+        );
+        for writers in [
+            &[""][..],
+            &["", "b"],
+            &["a", "b"],
+            &["b", "c", "d", "e", "f"],
+        ] {
+            assert_eq!(seen_after(writers), OtherWriters::Unknown, "{writers:?}");
+        }
+    }
+
+    #[test]
+    fn a_restored_text_and_a_new_session_trust_nothing() {
+        let backup = append("", "a", 1);
+        let committed = append(&backup, "a", 2);
+        let restored = append(&backup, "b", 3);
+        assert_eq!(
+            other_writers(&restored, Some(&committed)),
+            OtherWriters::Unknown
+        );
+        assert_eq!(other_writers(&restored, None), OtherWriters::Unknown);
+    }
+}

@@ -1,0 +1,218 @@
+//! Simulates collectors that leave frames to each other, on a real database with a virtual clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::RandomState;
+use std::ops::Range;
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
+
+use super::repeated_frames_tests::repeated_frame;
+use crate::config::pipeline::Emitter;
+use crate::db::plan::ownership::WaitingFrames;
+use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
+use crate::model::{Metadata, Sample, Secret, UtcTime, meters};
+use crate::support::clock;
+use crate::transport::wire::RepeatedFrame;
+
+/// Hosts report every four steps, and collectors write every three.
+const STEP_MICROS: i64 = 250_000;
+const SECOND: i64 = 4;
+const FLUSH: i64 = 3;
+const TIMEOUT: i64 = 3 * SECOND;
+const STEPS: i64 = 24 * SECOND;
+const START_MICROS: i64 = 1_800_000_000_000_000;
+const HOSTS: usize = 4;
+
+struct Collector {
+    name: String,
+    database: Database,
+    listener: ListeningCollector,
+    phase: i64,
+    killed_at: i64,
+    /// The steps in which host 1 cannot reach this collector.
+    cut: Range<i64>,
+    queue: Vec<RepeatedFrame>,
+    waiting: WaitingFrames,
+    /// Each received frame's host and step.
+    arrivals: BTreeSet<(String, i64)>,
+}
+
+impl Collector {
+    /// Does what the collector's writer does at a heartbeat.
+    async fn flush(&mut self, now: Instant, is_contended: bool) {
+        let repeats = self
+            .waiting
+            .before_frames(std::mem::take(&mut self.queue), now);
+        let mut writer = self.database.writer().unwrap().await;
+        let mut transaction = writer.begin().await.unwrap();
+        // The frames' arrival times are already by the database's virtual clock.
+        (transaction.ahead, transaction.is_contended) = (0, is_contended);
+        let stored = transaction.store_repeats(&repeats).await;
+        let stored = writer.end(transaction, stored).await.unwrap();
+        drop(writer);
+        self.waiting.keep(&repeats, &stored.waiting, now);
+        let heartbeat = CollectorHeartbeat {
+            age: Duration::ZERO,
+            lost: None,
+            clocks_off: Vec::new(),
+            refused: BTreeMap::new(),
+        };
+        let proved = self.database.prove_listening(&mut self.listener, heartbeat);
+        proved.await.unwrap();
+    }
+}
+
+fn micros(step: i64) -> i64 {
+    START_MICROS + step * STEP_MICROS
+}
+
+/// Runs a query that yields a text and a number.
+async fn rows(connection: &mut SqliteConnection, text: &str) -> Vec<(String, i64)> {
+    let query = sqlx::query_as(AssertSqlSafe(text.to_owned()));
+    query.fetch_all(connection).await.unwrap()
+}
+
+/// Runs three collectors while host 0 dies. With faults, the first collector is killed, frames are lost, and host 1 is
+/// cut off from each collector for a while. The write lock counts as contended until the given step.
+async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
+    let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
+    let directory = tempfile::tempdir().unwrap();
+    let file = format!("{}/ha", directory.path().display());
+    let url = Secret::new(format!("sqlite:///{file}"));
+    Database::dbsync(&url).await.unwrap();
+    let sql = &mut SqliteConnection::connect(&file).await.unwrap();
+    let test_clock = "CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \
+         DROP VIEW ha_clock; CREATE VIEW ha_clock AS SELECT now FROM test_clock";
+    sqlx::raw_sql(test_clock).execute(&mut *sql).await.unwrap();
+
+    let mut collectors = Vec::new();
+    for number in 0..3 {
+        let name = format!("ctl-{number}");
+        let cut_at = random.random_range(2 * SECOND..12 * SECOND);
+        collectors.push(Collector {
+            database: Database::open(&url).await.unwrap().of_collector(&name),
+            listener: ListeningCollector::new(&name, &name),
+            name,
+            phase: random.random_range(0..FLUSH),
+            killed_at: match has_faults && number == 0 {
+                true => random.random_range(4 * SECOND..14 * SECOND),
+                false => STEPS,
+            },
+            cut: cut_at..cut_at + i64::from(has_faults) * 5 * SECOND,
+            queue: Vec::new(),
+            waiting: WaitingFrames::default(),
+            arrivals: BTreeSet::new(),
+        });
+    }
+    let dies_at = random.random_range(6 * SECOND..14 * SECOND);
+    let agents =
+        Vec::from_iter((0..HOSTS).map(|host| Emitter::new(&host.to_string(), 1, Metadata::new())));
+    let (hasher, began) = (RandomState::new(), clock::now());
+    let (mut silent, mut owners) = (Vec::new(), BTreeMap::new());
+    for step in 0..STEPS {
+        rows(
+            sql,
+            &format!("UPDATE test_clock SET now = {}", micros(step)),
+        )
+        .await;
+        let host = usize::try_from(step % SECOND).unwrap();
+        if host != 0 || step < dies_at {
+            let (name, at) = (host.to_string(), UtcTime::from_unix_micros(micros(step)));
+            let samples = vec![Sample::of_host(meters::HEARTBEAT, 0, &name, at)];
+            let mut readings = Vec::new();
+            agents[host].emit(Duration::from_secs(1), samples, |it| readings = it);
+            for collector in &mut collectors {
+                let is_lost = has_faults && host < 2 && random.random_bool(0.3);
+                let is_cut = host == 1 && collector.cut.contains(&step);
+                if !is_lost && !is_cut {
+                    let path = format!("udp://{}", collector.name);
+                    collector
+                        .queue
+                        .push(repeated_frame(&readings, &path, at, &hasher));
+                    collector.arrivals.insert((name.clone(), step));
+                }
+            }
+        }
+        for collector in &mut collectors {
+            if step < collector.killed_at && step % FLUSH == collector.phase {
+                let now = began + Duration::from_micros((step * STEP_MICROS).unsigned_abs());
+                collector.flush(now, step < contended_until).await;
+            }
+        }
+
+        let context = format!("step {step} of seed {seed}");
+        for (host, owner) in rows(
+            sql,
+            "SELECT observer, CAST(substr(collector, 5) AS INTEGER) FROM ha_observer",
+        )
+        .await
+        {
+            let first = *owners.entry(host).or_insert(owner);
+            assert!(has_faults || owner == first, "a new owner at {context}");
+        }
+        let survivors = || collectors.iter().filter(|it| it.killed_at == STEPS);
+        silent = rows(
+            sql,
+            "SELECT host, since FROM ha_host WHERE state = 'silent'",
+        )
+        .await;
+        for (host, since) in &silent {
+            let from = (since - START_MICROS) / STEP_MICROS + 1;
+            let period = (host.clone(), from + 1)..(host.clone(), from + TIMEOUT - 1);
+            let is_received =
+                survivors().any(|it| it.arrivals.range(period.clone()).next().is_some());
+            assert!(
+                !is_received,
+                "{host} was received but is silent at {context}"
+            );
+        }
+        let overdue = "SELECT host, 0 FROM ha_host WHERE state <> 'up' AND host IN ('2', '3')";
+        if step > contended_until + FLUSH {
+            assert_eq!(rows(sql, overdue).await, [], "{context}");
+        }
+        let stale = "SELECT path, 0 FROM ha_path, ha_clock \
+             WHERE observer IN ('2', '3') AND path <> 'udp://ctl-0' AND received_at < now - 2000000";
+        assert_eq!(rows(sql, stale).await, [], "{context}");
+    }
+    assert!(silent.iter().any(|(host, _)| host == "0"), "seed {seed}");
+
+    let history = "SELECT resource.resource_id, CAST(round(unixepoch(timestamp, 'subsec') * 1e3) AS INTEGER) * 1000 \
+         FROM sample JOIN resource ON internal_id = sample.resource_id";
+    let history = rows(sql, history).await;
+    for collector in collectors.iter().filter(|it| it.killed_at == STEPS) {
+        for (host, step) in collector
+            .arrivals
+            .iter()
+            .filter(|it| it.1 < STEPS - TIMEOUT)
+        {
+            let copies = history
+                .iter()
+                .filter(|it| it.0 == *host && it.1 == micros(*step));
+            assert_eq!(copies.count(), 1, "{host} at step {step} of seed {seed}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn no_received_frame_is_lost_or_taken_for_silence_when_owners_change() {
+    for seed in 0..4 {
+        simulate(seed, true, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn hosts_keep_their_owners_while_nothing_fails() {
+    for seed in 0..2 {
+        simulate(seed, false, 0).await;
+    }
+}
+
+#[tokio::test]
+async fn a_host_whose_frames_wait_during_contention_is_not_silent() {
+    for seed in 0..4 {
+        simulate(seed, true, 17 * SECOND).await;
+    }
+}
