@@ -20,7 +20,7 @@ use super::{guard, telemetry};
 use crate::config::Settings;
 use crate::db::{Database, StoreError};
 use crate::failover::core::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
-use crate::failover::evidence::Evidence;
+use crate::failover::evidence::{Evidence, lacks_readings};
 use crate::failover::journal::{Journal, JournalError};
 use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
 use crate::support::clock;
@@ -246,8 +246,16 @@ impl Driver {
 
     /// Returns the hosts whose evidence must be reread for the next step.
     fn wanted(&self) -> BTreeSet<String> {
-        let term = self.leadership.term.iter();
-        let mut wanted = BTreeSet::from_iter(term.flat_map(|it| &it.relied_on).cloned());
+        let mut wanted = BTreeSet::new();
+        if let Some(term) = &self.leadership.term {
+            let incidents = term.state.as_ref().map(|it| &it.stored().incidents);
+            // The reader covers these hosts in rotation.
+            let can_wait = |name: &String| {
+                self.facts.hosts.get(name).is_some_and(lacks_readings)
+                    && incidents.is_some_and(|it| !it.contains_key(name))
+            };
+            wanted.extend(term.relied_on.iter().filter(|it| !can_wait(it)).cloned());
+        }
         for command in &self.facts.commands {
             if let Order::Explain { host } | Order::ConfirmIdentity { host } = &command.order {
                 let names: HostNames<'_> = self.facts.hosts.keys().map(String::as_str).collect();

@@ -16,12 +16,18 @@ const REORDER_SECONDS: f64 = 5.0;
 /// Maximum number of changes that one pass reads. With more changes than this, it is just as fast to read every host.
 const CHANGES_MAX: i64 = 20_000;
 
-/// Selects the changes after a given ID, each with the host that it affects.
+/// Selects the changes after a given ID, each with the host that it affects and whether it is urgent. A host's first
+/// readings and those after a gap are not, unless they report a loss or a shutdown.
 const CHANGES: &str = "SELECT changed.id, CASE WHEN changed.meter = 'host.connectivity' \
-     THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END \
+     THEN coalesce(alias.observer, changed.resource_id) ELSE changed.observer END, \
+     CASE WHEN changed.before_volume <> changed.volume OR changed.meter = 'compute.shutdown' \
+     OR changed.meter = 'storage_connectivity' AND changed.volume = 0 THEN 1 ELSE 0 END \
      FROM ha_change AS changed LEFT JOIN ha_host_alias AS alias ON alias.alias = changed.resource_id \
      WHERE changed.id > ? AND changed.meter IN ('compute.heartbeat', 'compute.host', 'compute.shutdown', \
      'storage_connectivity', 'storage_gateway.status', 'host.connectivity', 'pollster.failed') LIMIT ?";
+
+/// A host whose evidence may have changed, and whether it must be read at once.
+pub(super) type Hint = (String, bool);
 
 /// A position in `ha_change`.
 #[derive(Debug)]
@@ -44,9 +50,11 @@ impl Cursor {
     }
 
     /// Returns the hosts named by the rows that have not been seen before, and advances the cursor.
-    fn advance(&mut self, rows: Vec<(i64, String)>, newest: i64, now: UtcTime) -> BTreeSet<String> {
-        let unseen = rows.into_iter().filter(|(id, _)| self.seen.insert(*id));
-        let hosts = unseen.map(|(_, host)| host).collect();
+    fn advance(&mut self, rows: Vec<(i64, String, i64)>, newest: i64, now: UtcTime) -> Vec<Hint> {
+        let unseen = rows.into_iter().filter(|(id, ..)| self.seen.insert(*id));
+        let hosts = unseen
+            .map(|(_, host, is_urgent)| (host, is_urgent != 0))
+            .collect();
         self.recent.push_back((now, newest));
         while let Some(&(at, id)) = self.recent.front()
             && now.seconds_since(at).abs() > REORDER_SECONDS
@@ -59,12 +67,12 @@ impl Cursor {
     }
 }
 
-/// Returns the next cursor and the set of changed hosts. The set is None if every host must be read.
+/// Returns the next cursor and the changed hosts. They are None if every host must be read.
 pub(super) async fn read(
     session: &mut DbSession,
     cursor: Option<Cursor>,
     now: UtcTime,
-) -> Result<(Cursor, Option<BTreeSet<String>>), StoreError> {
+) -> Result<(Cursor, Option<Vec<Hint>>), StoreError> {
     let operation = "failed to read state changes";
     let text = "SELECT coalesce(max(id), 0) FROM ha_change";
     let newest: i64 = session.fetch_one(operation, text, vec![]).await?;
@@ -73,7 +81,7 @@ pub(super) async fn read(
         return Ok((Cursor::at(newest), None));
     };
     let values = values![cursor.floor, CHANGES_MAX];
-    let rows: Vec<(i64, String)> = session.fetch_all(operation, CHANGES, values).await?;
+    let rows: Vec<(i64, String, i64)> = session.fetch_all(operation, CHANGES, values).await?;
     if i64::try_from(rows.len()) == Ok(CHANGES_MAX) {
         return Ok((Cursor::at(newest), None));
     }
@@ -82,22 +90,28 @@ pub(super) async fn read(
 }
 
 /// Lists the hosts whose readings are overdue or dated in the future, and the hosts that have an identity conflict or
-/// are in maintenance. These conditions can begin without adding a row to `ha_change`.
+/// are in maintenance. These conditions can begin without adding a row to `ha_change`. A host that is merely overdue
+/// is not urgent until a collector has proven its silence.
 pub(super) async fn overdue_or_excused(
     session: &mut DbSession,
     now: UtcTime,
-) -> Result<Vec<String>, StoreError> {
+) -> Result<Vec<Hint>, StoreError> {
     // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
     let text = AssertSqlSafe(format!(
-        "SELECT agent.observer FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
+        "SELECT agent.observer, CASE WHEN liveness.silent_until >= clock.now OR {shared} THEN 1 ELSE 0 END \
+         FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          WHERE (agent.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
          AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
-         UNION ALL SELECT observer FROM ha_maintenance WHERE expires_at > ?",
+         UNION ALL SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?",
         shared = is_shared()
     ));
     let values = values![now.unix_micros(), now.unix_micros()];
     let operation = "failed to list hosts with overdue readings";
-    session.fetch_all(operation, text, values).await
+    let rows: Vec<(String, i64)> = session.fetch_all(operation, text, values).await?;
+    Ok(Vec::from_iter(
+        rows.into_iter()
+            .map(|(host, is_urgent)| (host, is_urgent != 0)),
+    ))
 }
 
 #[cfg(test)]
@@ -106,10 +120,10 @@ mod tests {
 
     fn advance(cursor: &mut Cursor, second: i64, visible: &[i64]) -> Vec<String> {
         let rows = visible.iter().filter(|id| **id > cursor.floor);
-        let rows = rows.map(|id| (*id, format!("host-{id}"))).collect();
+        let rows = rows.map(|id| (*id, format!("host-{id}"), 0)).collect();
         let now = UtcTime::from_unix_micros(second * 1_000_000);
         let newest = visible.iter().copied().max().unwrap_or(0);
-        Vec::from_iter(cursor.advance(rows, newest, now))
+        Vec::from_iter(cursor.advance(rows, newest, now).into_iter().map(|it| it.0))
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! | module | job |
 //! |---|---|
 //! | `changes` | finds the hosts whose evidence may have changed |
+//! | `backlog` | defers those that no decision is waiting for |
 //! | `rows` | reads what is stored about some hosts |
 //! | `host` | turns those rows into a [`Host`] |
 //! | `guests` | reads the agents' reports of instances |
@@ -13,6 +14,7 @@
 //! the probes of the whole fleet even when a query selects one host. Instead, the `host` module applies that view's
 //! rules for excused silence and for probes to individual hosts.
 
+mod backlog;
 mod changes;
 mod coverage;
 mod crashes;
@@ -22,6 +24,7 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use self::backlog::Backlog;
 use self::changes::Cursor;
 pub use self::host::Topology;
 use crate::db::database::{Database, with_reader};
@@ -42,6 +45,8 @@ pub struct Evidence {
     topology: Topology,
     /// None if the next pass must read every host.
     cursor: Option<Cursor>,
+    backlog: Backlog,
+
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,
@@ -68,6 +73,7 @@ impl Evidence {
         Evidence {
             topology,
             cursor: None,
+            backlog: Backlog::default(),
             unrefreshed: Vec::new(),
             refreshed_at: UtcTime::from_unix_micros(0),
             similar_names: Vec::new(),
@@ -107,13 +113,20 @@ impl Evidence {
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         let is_full = changed.is_none();
-        if let Some(changed) = changed {
-            wanted.extend(changed);
-            wanted.extend(changes::overdue_or_excused(session, began_at).await?);
+        if let Some(mut hints) = changed {
+            hints.extend(changes::overdue_or_excused(session, began_at).await?);
             let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
-            wanted.extend(unhealthy.map(|(name, _)| name.clone()));
+            hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
+            for (name, is_urgent) in hints {
+                match is_urgent {
+                    true => drop(wanted.insert(name)),
+                    false => self.backlog.add(name),
+                }
+            }
+            wanted.extend(self.backlog.take());
             wanted.extend(self.due(session, hosts, began_at).await?);
         } else {
+            self.backlog = Backlog::default();
             wanted = every_name(session, hosts).await?;
             self.refreshed_at = began_at;
         }
@@ -206,6 +219,15 @@ fn is_unremarkable(host: &Host) -> bool {
         && has_storage
         && host.excuse.is_none()
         && !host.is_agent_stopped
+}
+
+/// Whether nothing can be decided about the host, because its readings are not current and it is not known to be silent.
+pub(crate) fn lacks_readings(host: &Host) -> bool {
+    match host.heartbeat {
+        Heartbeat::Unusable { .. } => true,
+        Heartbeat::Alive => host.is_compute && host.storage == Storage::Unknown,
+        Heartbeat::Silent { .. } => false,
+    }
 }
 
 /// Returns the names of all agents in the database and of all hosts in `hosts`. The latter may have been deleted from

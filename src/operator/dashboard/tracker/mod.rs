@@ -35,6 +35,11 @@ const ROSTER_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// a rebuild takes 20 µs per host.
 const REBUILD_PAUSE_PER_HOST: Duration = Duration::from_micros(500);
 
+/// The database counts as overloaded if a collector's heartbeat within the last minute took longer than this many
+/// seconds to be stored. All read budgets are then divided by `OVERLOAD_DIVISOR`, to leave it to the collectors.
+const OVERLOAD_LAG_SECONDS: f64 = 2.0;
+const OVERLOAD_DIVISOR: u32 = 20;
+
 /// The status of the fleet, excluding healthy instances, together with the data needed to read those instances on
 /// demand.
 #[derive(Debug)]
@@ -51,6 +56,8 @@ pub(super) struct Tracker {
     schedule: Schedule,
     summary: FleetSummary,
     silent_collectors: BTreeSet<String>,
+    is_overloaded: bool,
+
     /// Whether changed hosts were read since the last overview.
     has_changes: bool,
     /// The times of the last step, roster read and rebuild. `None` before the first step.
@@ -124,7 +131,12 @@ impl Tracker {
         let hosts = u32::try_from(self.schedule.hosts().len()).unwrap_or(u32::MAX);
         let roster_pause =
             (ROSTER_PAUSE_PER_HOST * hosts).clamp(ROSTER_PAUSE_MIN, ROSTER_PAUSE_MAX);
-        let (pause, since_roster) = (now - times.stepped_at, now - times.listed_at);
+        let divisor = if self.is_overloaded {
+            OVERLOAD_DIVISOR
+        } else {
+            1
+        };
+        let (pause, since_roster) = ((now - times.stepped_at) / divisor, now - times.listed_at);
         let mut wanted = self.schedule.waiting(Priority::Urgent, pause);
         let is_urgent = !wanted.is_empty();
         // If a change is urgent, skip the roster read so that it does not delay the change, unless the roster read is
@@ -134,7 +146,9 @@ impl Tracker {
             times.listed_at = now;
             let roster = self.feed.roster(database).await?;
             self.apply(roster);
-            let due = self.schedule.due(self.summary.unsettled(), since_roster);
+            let due = self
+                .schedule
+                .due(self.summary.unsettled(), since_roster / divisor);
             self.schedule.request(due, Priority::Refresh);
         }
         wanted.extend(self.schedule.waiting(Priority::Changed, pause));
@@ -192,6 +206,9 @@ impl Tracker {
         self.has_changes = false;
         let liveness = database.liveness().await?;
         let current = database.fleet_of(&[]).await?;
+        let is_late =
+            |it: &CollectorRow| it.lag_seconds > OVERLOAD_LAG_SECONDS && it.age_seconds < 60.0;
+        self.is_overloaded = current.collectors.iter().any(is_late);
         let status = || (self.summary).status(current.now, &current.collectors, liveness);
         Ok(Overview {
             status: tokio::task::block_in_place(status),

@@ -225,3 +225,29 @@ async fn roster_updates_last_seen_times() {
     let last_seen = Vec::from_iter(status.hosts.iter().map(|host| host.heard_seconds));
     assert_eq!(last_seen, [Some(0.0), Some(7.0), Some(7.0)]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fewer_hosts_are_read_while_a_collector_lags() {
+    let mut fixture = Fixture::start().await;
+    for (lag, is_complete) in [(3_000_000, false), (0, true)] {
+        let (now, sent_at) = (fixture.now(), fixture.now() - lag);
+        let heartbeat = format!(
+            "REPLACE INTO ha_collector VALUES ('ctl', {sent_at}, {now}, 0, {sent_at}, 3, '{{}}')"
+        );
+        fixture.run(&heartbeat).await;
+        let tracker = &mut fixture.tracker;
+        tracker.overview(&fixture.database).await.unwrap();
+        let hosts = (0..20).map(|number| format!("new-{number}"));
+        tracker.schedule.request(hosts, Priority::Changed);
+        let mut times = tracker.times.unwrap();
+        let now = times.stepped_at + STEP;
+        tracker
+            .update(&fixture.database, now, &mut times)
+            .await
+            .unwrap();
+        assert_eq!(
+            tracker.schedule.waiting(Priority::Changed, STEP).is_empty(),
+            is_complete
+        );
+    }
+}

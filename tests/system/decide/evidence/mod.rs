@@ -450,3 +450,41 @@ async fn probes_record_whether_a_host_answers_on_the_storage_network(scratch: Sc
     assert!(fleet.hosts["filtered"].probes[0].answers_on_storage);
     assert!(!fleet.hosts["cut"].probes[0].answers_on_storage);
 }
+
+#[tokio::test]
+async fn overdue_hosts_are_read_in_rotation_but_a_lost_storage_at_once() {
+    const HOSTS: usize = 300;
+    let mut fleet = Fleet::new(Scratch::sqlite(), "").await;
+    for number in 0..HOSTS {
+        fleet.node(&format!("node-{number}"));
+    }
+    fleet.run(1).await;
+    fleet.has_collector = false;
+    assert!(fleet.run(8).await < HOSTS / 2);
+    assert!(
+        fleet
+            .hosts
+            .values()
+            .all(|it| matches!(it.heartbeat, Heartbeat::Unusable { .. }))
+    );
+
+    fleet.has_collector = true;
+    let lost = ["node-0", "node-150", "node-250", "node-99"];
+    for name in lost {
+        fleet
+            .agent(name)
+            .set("storage_connectivity", name, 0.0, json!({}));
+    }
+    assert!(fleet.run(1).await < HOSTS / 2);
+    assert!(
+        lost.iter()
+            .all(|it| matches!(fleet.hosts[*it].storage, Storage::Lost { .. }))
+    );
+    fleet.run(3).await;
+    assert!(
+        fleet
+            .hosts
+            .values()
+            .all(|it| it.heartbeat == Heartbeat::Alive)
+    );
+}

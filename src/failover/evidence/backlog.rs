@@ -1,0 +1,50 @@
+//! Spreads the reads that no decision is waiting for over several passes.
+//!
+//! When the database is overloaded, the readings of every host become overdue. Reading all those hosts in each pass
+//! would prolong the overload, and make the pass too slow for a failover to act on.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+
+/// The maximum number of hosts that one pass takes from the backlog.
+const HOSTS_PER_PASS: usize = 128;
+
+/// The hosts that wait to be read. They are taken in rotation.
+#[derive(Debug, Default)]
+pub(super) struct Backlog {
+    hosts: BTreeSet<String>,
+    last_taken: String,
+}
+
+impl Backlog {
+    pub(super) fn add(&mut self, host: String) {
+        self.hosts.insert(host);
+    }
+
+    pub(super) fn take(&mut self) -> Vec<String> {
+        let later = self.hosts.iter().filter(|it| **it > self.last_taken);
+        let earlier = self.hosts.iter().filter(|it| **it <= self.last_taken);
+        let taken = Vec::from_iter(later.chain(earlier).take(HOSTS_PER_PASS).cloned());
+        for host in &taken {
+            self.hosts.remove(host);
+        }
+        self.last_taken = taken.last().cloned().unwrap_or_default();
+        taken
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_that_are_added_again_do_not_starve_the_others() {
+        let (mut backlog, mut taken) = (Backlog::default(), BTreeSet::new());
+        for _ in 0..3 {
+            (0..3 * HOSTS_PER_PASS).for_each(|number| backlog.add(number.to_string()));
+            taken.extend(backlog.take());
+        }
+        assert_eq!(taken.len(), 3 * HOSTS_PER_PASS);
+    }
+}
