@@ -91,8 +91,14 @@ impl BatchWriter {
     async fn store_all(&self, from: &Outlet, waiting: &mut WaitingFrames) -> Option<()> {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
         while let Some(job) = from.next_job(|| self.limits(thins)).await {
-            if let Job::Work(work) = &job {
-                self.store_frames_before(work, waiting).await?;
+            if let Job::Work(work) = &job
+                && self.store_frames_before(work, waiting).await.is_none()
+            {
+                record_shutdown_loss(match work {
+                    Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
+                    Work::States(states) => states.alone.len(),
+                });
+                return None;
             }
             let report = match job {
                 Job::Work(Work::States(states)) => {

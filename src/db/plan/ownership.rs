@@ -4,8 +4,8 @@
 //! only record the arrival on their own paths. One that finds the frame still missing stores it and becomes the owner.
 //!
 //! Collectors write in turn, so a takeover cannot help an owner that is late because the database is overloaded. It
-//! would only add work. While the write lock is contended, frames therefore wait longer, even if their hosts become
-//! overdue. The recorded arrival keeps such a host from being proven silent.
+//! would only add work. Under overload, the others therefore discard their copies of a host's datagrams while its owner
+//! keeps storing it, even if the owner has lost some. The recorded arrival keeps such a host from being proven silent.
 //!
 //! Pure: no I/O and no clock.
 
@@ -24,8 +24,11 @@ const OWNER_WAIT_MICROS: i64 = 1_200_000;
 /// How long before its host is overdue a frame is due. The next heartbeat, which stores it, comes within 0.75 s.
 const OVERDUE_MARGIN_MICROS: i64 = 900_000;
 
-/// How long a frame waits for its owner while the write lock is contended.
-const CONTENDED_WAIT_MICROS: i64 = 10_000_000;
+/// How far an owner may be behind a reading for the others to discard it under overload.
+const OWNER_LAG_MAX_MICROS: i64 = 10_000_000;
+
+/// A collector that stores a datagram this long after its arrival is overloaded. Waiting for an owner takes less.
+pub(crate) const BACKLOG_AGE_MICROS: i64 = 2_500_000;
 
 /// What the database shows of a host that another collector owns. Times are Unix microseconds by the database's clock.
 #[derive(Debug)]
@@ -41,7 +44,8 @@ pub(crate) struct ForeignHost {
 /// What to do with a frame of another collector's host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Decision {
-    AlreadyStored,
+    /// The owner has stored the frame, or keeps the host during an overload.
+    Discard,
     Wait(Duration),
     Store,
 }
@@ -52,6 +56,12 @@ impl ForeignHost {
         self.is_current_run(order)
             && order <= self.newest
             && self.seen.contains(order.seq.unsigned_abs())
+    }
+
+    /// Whether the owner was still storing this run of the agent when the reading arrived.
+    pub(crate) fn keeps_up_with(&self, reading: &AgentReading<'_>) -> bool {
+        self.is_current_run(reading.order)
+            && reading.received_at - self.received_at < OWNER_LAG_MAX_MICROS
     }
 
     fn is_current_run(&self, order: ReadingOrder) -> bool {
@@ -69,18 +79,17 @@ impl ForeignHost {
         if !readings.iter().all(|it| self.is_current_run(*it)) {
             return Decision::Store;
         }
-        if readings.iter().all(|it| self.has_stored(*it)) {
-            return Decision::AlreadyStored;
+        if readings.iter().all(|it| self.has_stored(*it))
+            || (is_contended && self.keeps_up_with(newest))
+        {
+            return Decision::Discard;
         }
         let due_at = newest.received_at + OWNER_WAIT_MICROS;
         let overdue_at = self.received_at + newest.believed_for;
-        let wait = match due_at.min(overdue_at - OVERDUE_MARGIN_MICROS) - now {
-            // The frame is due again at each heartbeat, when the contention may have ended.
-            ..=0 if is_contended && now - newest.received_at < CONTENDED_WAIT_MICROS => 0,
-            ..=0 => return Decision::Store,
-            micros => micros,
-        };
-        Decision::Wait(Duration::from_micros(wait.unsigned_abs()))
+        match due_at.min(overdue_at - OVERDUE_MARGIN_MICROS) - now {
+            ..=0 => Decision::Store,
+            micros => Decision::Wait(Duration::from_micros(micros.unsigned_abs())),
+        }
     }
 }
 

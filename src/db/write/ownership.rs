@@ -13,7 +13,7 @@ use super::state_rows::path_row;
 use super::transaction::{Transaction, received_at};
 use crate::db::error::StoreError;
 use crate::db::plan::batch::distinct;
-use crate::db::plan::ownership::{Decision, ForeignHost, Repeats};
+use crate::db::plan::ownership::{BACKLOG_AGE_MICROS, Decision, ForeignHost, Repeats};
 use crate::db::plan::rows::{self, AgentReading, ReadingOrder, Row};
 use crate::db::plan::seq_set::SeqSet;
 use crate::db::session::{FromRow, SqlRow, values};
@@ -27,21 +27,22 @@ pub(super) struct Remaining {
     pub(super) to_store: Vec<usize>,
     /// The indexes of the frames that are left to their owners, and how long each may wait.
     pub(super) waiting: Vec<(usize, Duration)>,
-    /// The number of readings that their owners have stored.
+    /// The number of readings that are discarded in favour of their owners' copies.
     pub(super) duplicates: usize,
 }
 
 impl Transaction {
-    /// Makes this collector the owner of the rows' hosts. While the write lock is contended, a host is left to its owner
-    /// if that has stored all its rows. Those rows are removed, and their number is returned.
+    /// Makes this collector the owner of the rows' hosts. Under overload, a host is left to its owner if that can do
+    /// without all its rows. Those rows are removed, and their number is returned.
     pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
         let mut foreign = self.foreign_hosts(hosts).await?;
         let mut copies = Vec::new();
+        let datagrams = rows.iter().filter(|row| is_datagram(row));
+        self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
         if self.is_contended {
-            let unstored = rows.iter().filter(|row| !is_copy(row, &foreign));
-            let claimed =
-                HashSet::from_iter(unstored.filter_map(|row| Some(row.reading?.observer)));
+            let needed = rows.iter().filter(|row| !is_dispensable(row, &foreign));
+            let claimed = HashSet::from_iter(needed.filter_map(|row| Some(row.reading?.observer)));
             let is_left =
                 |row: &mut Row<'_>| row.reading.is_some_and(|it| !claimed.contains(it.observer));
             copies.extend(rows.extract_if(.., is_left));
@@ -80,6 +81,9 @@ impl Transaction {
         let foreign = self
             .foreign_hosts(frames.iter().map(|it| it.observer.as_str()))
             .await?;
+        let (ahead, now) = (self.ahead, self.now);
+        let arrivals = frames.iter().filter_map(|it| it.measurements.last());
+        self.observe_backlog(arrivals.map(|(_, at)| received_at(Some(*at), ahead, now)));
         let decisions = Vec::from_iter(frames.iter().map(|frame| {
             let (host, newest) = (foreign.get(&frame.observer)?, self.newest_reading(frame)?);
             let order = |(it, _): &(Measurement, _)| {
@@ -110,7 +114,7 @@ impl Transaction {
         let (mut remaining, mut arrivals) = (Remaining::default(), Vec::new());
         for (index, (frame, decision)) in frames.iter().zip(decisions).enumerate() {
             let newest = match decision {
-                Some((Decision::AlreadyStored, newest)) => {
+                Some((Decision::Discard, newest)) => {
                     remaining.duplicates += frame.measurements.len();
                     newest
                 }
@@ -129,6 +133,13 @@ impl Transaction {
         }
         self.record_arrivals(arrivals).await?;
         Ok(remaining)
+    }
+
+    /// Notes an overload if a datagram has waited long while another collector is writing.
+    fn observe_backlog(&mut self, mut arrivals: impl Iterator<Item = i64>) {
+        self.is_backlogged |=
+            self.follows_collector && arrivals.any(|at| self.now - at > BACKLOG_AGE_MICROS);
+        self.is_contended |= self.is_backlogged;
     }
 
     /// Records that readings arrived on these paths, without storing them.
@@ -203,15 +214,19 @@ impl Transaction {
     }
 }
 
-/// Whether the host's owner has stored this row. A shutdown never counts, because it also ends this collector's
-/// expectation of further readings.
-fn is_copy(row: &Row<'_>, foreign: &HashMap<String, ForeignHost>) -> bool {
-    let is_stored = |it: AgentReading<'_>| {
-        foreign
-            .get(it.observer)
-            .is_some_and(|host| host.has_stored(it.order))
+/// Whether the host's owner has stored this row, or is likely to have its own copy. RabbitMQ delivers each message to
+/// only one collector. A shutdown never counts, because it also ends this collector's expectation of further readings.
+fn is_dispensable(row: &Row<'_>, foreign: &HashMap<String, ForeignHost>) -> bool {
+    let has_copy = |it: AgentReading<'_>| {
+        foreign.get(it.observer).is_some_and(|host| {
+            host.has_stored(it.order) || (is_datagram(row) && host.keeps_up_with(&it))
+        })
     };
-    row.live().is_some_and(is_stored) && row.received.meter.name != *meters::SHUTDOWN.name
+    row.live().is_some_and(has_copy) && row.received.meter.name != *meters::SHUTDOWN.name
+}
+
+fn is_datagram(row: &Row<'_>) -> bool {
+    (row.received.path.as_deref()).is_some_and(|path| path.starts_with("udp:"))
 }
 
 struct ForeignRow(String, ForeignHost);

@@ -170,7 +170,7 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
             );
         }
         let overdue = "SELECT host, 0 FROM ha_host WHERE state <> 'up' AND host IN ('2', '3')";
-        if step > contended_until + FLUSH {
+        if step > contended_until + SECOND + FLUSH || contended_until == 0 && step > FLUSH {
             assert_eq!(rows(sql, overdue).await, [], "{context}");
         }
         let stale = "SELECT path, 0 FROM ha_path, ha_clock \
@@ -186,7 +186,7 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
         for (host, step) in collector
             .arrivals
             .iter()
-            .filter(|it| it.1 < STEPS - TIMEOUT)
+            .filter(|it| it.1 < STEPS - TIMEOUT && it.1 >= contended_until)
         {
             let copies = history
                 .iter()
@@ -211,7 +211,7 @@ async fn hosts_keep_their_owners_while_nothing_fails() {
 }
 
 #[tokio::test]
-async fn a_host_whose_frames_wait_during_contention_is_not_silent() {
+async fn a_host_whose_frames_are_discarded_during_contention_is_not_silent() {
     for seed in 0..4 {
         simulate(seed, true, 17 * SECOND).await;
     }

@@ -17,7 +17,7 @@ pub struct StoreReport {
     pub thinned: usize,
     /// Whether downsampling is enabled.
     pub thins: bool,
-    /// Rows that were already stored. Only their paths were recorded.
+    /// Rows that were already stored, or left to another collector under overload. Only their paths were recorded.
     pub duplicates: usize,
     /// Stored rows that arrived after a newer reading of their meter and resource, and so updated no state.
     pub late: usize,

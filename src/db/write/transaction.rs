@@ -62,8 +62,12 @@ pub(crate) struct Transaction {
     pub(crate) collector: String,
     /// Whether the transaction has changed cached rows without claiming their hosts.
     pub(super) invalidates_caches: bool,
-    /// Whether this collector has recently waited long for another collector's transaction.
+    /// Whether another collector has written since this one's last transaction.
+    pub(super) follows_collector: bool,
+    /// Whether the collectors have recently competed for an overloaded database.
     pub(super) is_contended: bool,
+    /// Whether this transaction has found a backlog that shows such an overload.
+    pub(super) is_backlogged: bool,
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
     /// The downsampling period for history.

@@ -25,10 +25,10 @@ use crate::support::clock;
 use crate::support::log::Chain;
 use crate::transport::wire::RepeatedFrame;
 
-/// A longer wait for another collector's transaction shows that the write lock is contended. It then counts as
-/// contended for `CONTENTION_PERIOD`.
+/// A longer wait for another collector's transaction shows that they compete for an overloaded database, as does a
+/// backlog. They then count as competing for `CONTENTION_PERIOD`.
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
-const CONTENTION_PERIOD: Duration = Duration::from_secs(2);
+const CONTENTION_PERIOD: Duration = Duration::from_secs(3);
 
 /// The writer connection and its cache.
 pub(crate) struct Writer {
@@ -157,7 +157,7 @@ impl Writer {
             OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
                 self.contended_until = locked_at + CONTENTION_PERIOD;
             }
-            // A collector of an earlier release would take a waiting frame's host for silent.
+            // A collector of an earlier release would take a discarded frame's host for silent.
             OtherWriters::Unknown => self.contended_until = locked_at,
             OtherWriters::Collectors | OtherWriters::Nobody => {}
         }
@@ -171,7 +171,9 @@ impl Writer {
             cache,
             collector: self.collector.clone(),
             invalidates_caches: self.collector.is_empty(),
+            follows_collector: others == OtherWriters::Collectors,
             is_contended: locked_at < self.contended_until,
+            is_backlogged: false,
             receptions: Arc::clone(&self.receptions),
             downsampling: self.history.get().interval(is_taken_over).into(),
             first_samples: self.first_samples.after(busy, idle),
@@ -190,6 +192,9 @@ impl Writer {
             Err(error) => Err(error),
         };
         (self.first_samples, self.ended_at) = (transaction.first_samples, clock::now());
+        if transaction.is_backlogged {
+            self.contended_until = self.ended_at + CONTENTION_PERIOD;
+        }
         if result.is_ok() {
             self.cache = transaction.cache;
         }

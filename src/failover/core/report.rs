@@ -24,7 +24,8 @@ pub struct Report {
     pub answers: Vec<Answer>,
     /// The verdicts of all compute hosts that are not healthy or have an incident.
     pub verdicts: Vec<(String, Verdict)>,
-    /// The hosts whose evidence must be reread for the next step: those in `verdicts`, and their witnesses.
+    /// The hosts whose evidence the next step relies on: those in `verdicts`, and their witnesses. The daemon may defer
+    /// those that have no incident and only lack readings.
     pub relied_on: BTreeSet<String>,
     /// The hosts that this step's actions fence while they may still be running.
     pub powered_off: BTreeSet<String>,
