@@ -238,7 +238,7 @@ groups:
           severity: critical
         annotations:
           summary: 'An incident needs an operator: {{ $labels.code }}'
-          description: 'Instances may be down until you act. `compute-ha incidents` shows what to do.'
+          description: 'Unless it is a drain, instances may be down until you act. `compute-ha incidents` shows what to do.'
       - alert: CeilometerHaDeciderSharedStorageOutage
         expr: 'max(ceilometer_ha_decider_hosts{verdict="shared_storage_outage"}) > 0'
         for: 30s

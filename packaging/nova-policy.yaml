@@ -57,6 +57,14 @@
 "os_compute_api:os-instance-actions:events": "role:admin or role:evacuator"
 "os_compute_api:os-instance-actions:events:details": "role:admin or role:evacuator"
 
+# Only to drain hosts. The last three move stopped instances. The rules that end in ":host" exist only in recent
+# releases, and let the decider name a host that has the instance's storage.
+"os_compute_api:os-migrate-server:migrate_live": "role:admin or rule:project_manager_or_admin or role:evacuator"
+"os_compute_api:os-migrate-server:migrate_live:host": "role:admin or role:evacuator"
+"os_compute_api:os-migrate-server:migrate": "role:admin or rule:project_manager_or_admin or role:evacuator"
+"os_compute_api:os-migrate-server:migrate:host": "role:admin or role:evacuator"
+"os_compute_api:servers:confirm_resize": "rule:project_member_or_admin or role:evacuator"
+
 # Only to restart instances that a failed evacuation left in error, and for [decider] crash_restarts_per_hour.
 # It allows rebooting any instance.
 # "os_compute_api:servers:reboot": "rule:project_member_or_admin or role:evacuator"

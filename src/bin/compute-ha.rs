@@ -106,6 +106,9 @@ enum Command {
     /// Rehearse a failover: power a healthy host off, evacuate the named instances, and bring the host back
     Drill(failover::DrillArgs),
 
+    /// Live-migrate a host's instances and put it into maintenance, or return it to service
+    Drain(failover::DrainArgs),
+
     /// Remove a decommissioned host's current state; its history is kept
     Forget(forget::ForgetArgs),
 
@@ -171,6 +174,7 @@ const TASKS: [(&str, &[&str]); 7] = [
     (
         "Maintain",
         &[
+            "drain",
             "maintenance",
             "confirm-identity",
             "forget",
@@ -244,6 +248,7 @@ fn main() -> ExitCode {
         Command::ConfirmOff(args) => failover::confirm_off(&config, &args),
         Command::Recover(args) => failover::recover(&config, &args),
         Command::Abandon(args) => failover::abandon(&config, &args),
+        Command::Drain(args) => failover::drain(&config, &args),
         Command::Drill(args) => failover::drill(&config, &args),
         Command::ConfirmIdentity(args) => failover::confirm_identity(&config, &args),
         Command::Forget(args) => forget::run(&config, &args),

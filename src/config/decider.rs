@@ -19,6 +19,19 @@ words! {
         Auto = "auto",
     }
 
+    /// What the decider does with a degraded host.
+    DrainMode {
+        /// Ignores it.
+        #[default]
+        Off = "off",
+        /// Records that it would have drained the host.
+        Observe = "observe",
+        /// Drains it after an operator's approval.
+        Approve = "approve",
+        /// Drains it.
+        Auto = "auto",
+    }
+
     /// How the connection to the SMTP server is encrypted.
     SmtpTls {
         /// STARTTLS is required.

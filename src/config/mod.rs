@@ -57,7 +57,7 @@ pub use compat::Purpose;
 pub use connection::{
     Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
 };
-pub use decider::{ClusterMode, DeciderMode, SmtpTls};
+pub use decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
 pub use draft::{Draft, Inputs};
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,

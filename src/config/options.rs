@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::command::{CommandLine, PluginSpec};
-use super::decider::{ClusterMode, DeciderMode, SmtpTls};
+use super::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
 use super::quorum::Quorum;
 use super::rules::{database_url, http_url, interface, keystone_url, sources};
 use super::spec::Form::Multi;
@@ -620,6 +620,11 @@ options! {
         /// How often per hour a guest is restarted in place after libvirt reports a crash; 0 never restarts one.
         /// Needs the right to reboot instances.
         crash_restarts_per_hour: u16 = "0", range: 0.0..=60.0;
+        /// Whether a host that alone has lost one of its storage paths is drained by live migration. The cluster's
+        /// mode is the upper limit.
+        drain_mode: DrainMode = "off";
+        /// Seconds for which the path must be lost or lossy before that.
+        drain_after: Duration = "300", range: 10.0..=86_400.0;
         /// Seconds allowed for one request to a fence level. Before it returns a host, a new leader waits out the
         /// longer of this and api_timeout, so use the same values on all deciders.
         fence_timeout: Duration = "60", range: 1.0..=600.0;

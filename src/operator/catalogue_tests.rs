@@ -22,7 +22,13 @@ const SOURCES: [&str; 6] = [
 /// The keys that the dashboard derives from the decider's codes.
 fn decider_keys() -> Vec<String> {
     let failures = Verdict::ALL.into_iter().filter(|it| it.is_failure());
-    let causes = failures.chain([Verdict::Drill, Verdict::Rebooted, Verdict::Unknown]);
+    let causes = failures.chain([
+        Verdict::Drill,
+        Verdict::Drain,
+        Verdict::Degraded,
+        Verdict::Rebooted,
+        Verdict::Unknown,
+    ]);
     let keys = causes.map(|name| format!("verdict-{name}"));
     keys.chain(Mode::ALL.map(|name| format!("mode-{name}")))
         .chain(Phase::ALL.map(|name| format!("phase-{name}")))

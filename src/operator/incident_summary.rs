@@ -42,7 +42,8 @@ pub(crate) fn summarize(open: &[Incident], problems: &[Problem]) -> Vec<OpenInci
         OpenIncident {
             id: incident.id,
             state: incident.state(),
-            urgent: !incident.needs.is_empty() || incident.phase < Phase::Evacuated,
+            urgent: !incident.needs.is_empty() && !incident.is_draining()
+                || incident.phase < Phase::Evacuated,
             words: tr!(
                 language,
                 key,
@@ -79,9 +80,13 @@ pub(crate) fn title(language: Language, incident: &Incident) -> String {
 pub(crate) fn situation(language: Language, incident: &Incident) -> String {
     let instances = || incident.instances.values();
     let total = instances().filter(|it| it.state != InstanceState::Deleted);
-    let recovered = instances().filter(|it| it.state == InstanceState::Recovered);
+    let is_drain = incident.is_drain();
+    let total = total.filter(|it| !is_drain || it.state != InstanceState::OptedOut);
+    let recovered = instances()
+        .filter(|it| matches!(it.state, InstanceState::Recovered | InstanceState::Migrated));
     let (total, count) = (total.count(), recovered.count());
     let key = match (incident.closed.as_ref().map(|it| it.ending), incident.phase) {
+        (Some(Ending::Cancelled | Ending::Recovered), _) if is_drain => "situation-drain-ended",
         (Some(Ending::Cancelled), _) if incident.drill.is_some() => "situation-drill-stopped",
         (Some(Ending::Cancelled), _) => "situation-cancelled",
         (Some(Ending::Recovered), _) => "situation-recovered",
@@ -101,6 +106,9 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         (None, Phase::Evacuated) => "situation-evacuated",
         (None, Phase::Recovering) => "situation-recovering",
         (None, Phase::Releasing) => "situation-releasing",
+        (None, Phase::Degraded) => "situation-degraded",
+        (None, Phase::Draining) => "situation-draining",
+        (None, Phase::Drained) => "situation-drained",
     };
     tr!(language, key, count = count, total = total)
 }

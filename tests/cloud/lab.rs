@@ -257,6 +257,19 @@ impl Lab {
         self.wait_for_state("recovered");
     }
 
+    /// Returns the longest time in seconds between a guest's last write on one node and its first on the next.
+    pub(crate) fn pause_at_migration(&self, id: &str) -> f64 {
+        let log = fs::read_to_string(self.directory.path().join(format!("run/acks/{id}"))).unwrap();
+        let acks = log.lines().map(|line| Vec::from_iter(line.split(' ')));
+        let acks = Vec::from_iter(acks.filter(|words| words.get(2) == Some(&"ack")));
+        let time = |words: &[&str]| words[0].parse::<f64>().unwrap();
+        let moves = acks.windows(2).filter(|pair| pair[0][1] != pair[1][1]);
+        moves
+            .map(|pair| time(&pair[1]) - time(&pair[0]))
+            .reduce(f64::max)
+            .unwrap()
+    }
+
     /// Checks that these guests are writing, that no acknowledged write was lost, and that no disk had two writers.
     #[track_caller]
     pub(crate) fn verify(&self, names: &[&str]) {

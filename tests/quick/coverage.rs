@@ -83,6 +83,7 @@ fn service(host: &str) -> Service {
         updated_at: None,
         zone: None,
         may_be_ironic: false,
+        aggregates: [].into(),
     }
 }
 
@@ -94,9 +95,9 @@ fn workload(host: &str, id: String) -> Workload {
             host: Some(format!("{host}.cloud")),
             vm_state: "active".to_owned(),
             has_vtpm: Some(false),
+            size: SIZE,
             ..Server::default()
         },
-        size: SIZE,
         is_bare_metal: false,
         has_launched: true,
     }
@@ -275,6 +276,13 @@ impl Site {
     fn add_level(&mut self) {
         let devices = self.input.facts.devices.get_mut("a").unwrap();
         devices.levels.push("pdu".to_owned());
+    }
+
+    fn reserve_others(&mut self, reason: &str, zone: Option<&str>) {
+        for service in &mut self.input.cloud.services[1..] {
+            (service.is_enabled, service.disabled_reason) = (false, Some(reason.to_owned()));
+            service.zone = zone.map(str::to_owned);
+        }
     }
 
     /// Leaves capacity for this many instances on `b`, and none on `c` and `d`. The free capacity of `a` itself must
@@ -469,7 +477,9 @@ const GAPS: &[(Protection, &str, Inject)] = &[
     }),
     (Unverified, ":right_unverified", |site| drop(site.input.preflight.rights.insert(Right::Evacuate, Access::Unverified("500".into())))),
     (Unprotected, ":no_capacity_estimated", |site| site.leave_room(0)),
-    (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.workloads[0].size.memory_mb += 1),
+    (Unprotected, ":no_capacity_estimated", |site| site.input.cloud.workloads[0].server.size.memory_mb += 1),
+    (Protected, ":", |site| site.reserve_others("reserved", None)),
+    (Unprotected, "no_target_host:no_capacity_estimated", |site| site.reserve_others("reserved", Some("far"))),
     (Protected, ":", |site| site.leave_room(1)),
     (Unprotected, ":no_capacity_estimated", |site| { site.leave_room(1); site.tag("ha_priority", "-1"); }),
     (Protected, ":", |site| {

@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::BmcLog;
-use super::cloud::{Crash, Guest, Inventory, Service};
+use super::cloud::{Crash, Guest, Inventory, Resources, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
 use crate::model::UtcTime;
@@ -73,6 +73,8 @@ pub enum Action {
     CheckRights {
         samples: Samples,
     },
+    /// Reads the free resources of all hosts from Placement: [`Outcome::Room`].
+    MeasureRoom,
     /// Powers off every device of a fence level.
     PowerOff {
         level: String,
@@ -114,6 +116,20 @@ pub enum Action {
         /// The only host that the scheduler may choose, by its name in Nova.
         target: Option<String>,
     },
+    /// Migrates an instance of a running host. A stopped one then needs [`Action::ConfirmMigration`].
+    Migrate {
+        instance: String,
+        /// As in [`Action::Evacuate`].
+        target: Option<String>,
+        is_live: bool,
+    },
+    ConfirmMigration {
+        instance: String,
+    },
+    /// Starts or ends the host's maintenance.
+    SetMaintenance {
+        is_on: bool,
+    },
     /// Stops an instance that an evacuation has started.
     Stop {
         instance: String,
@@ -145,6 +161,7 @@ impl Action {
             | Action::AwaitKdump
             | Action::ListCrashes
             | Action::CheckRights { .. }
+            | Action::MeasureRoom
             | Action::HandOver => false,
             Action::PowerOff { .. }
             | Action::PowerOn { .. }
@@ -155,9 +172,20 @@ impl Action {
             | Action::Enable { .. }
             | Action::ForceDown { .. }
             | Action::Evacuate { .. }
+            | Action::Migrate { .. }
+            | Action::ConfirmMigration { .. }
+            | Action::SetMaintenance { .. }
             | Action::Start { .. }
             | Action::Stop { .. }
             | Action::Reboot { .. } => true,
+        }
+    }
+
+    /// The instance that the action moves to another host.
+    pub(super) fn moved_instance(&self) -> Option<&String> {
+        match self {
+            Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => Some(instance),
+            _ => None,
         }
     }
 
@@ -192,6 +220,10 @@ impl Action {
             Action::Unblocklist { .. } => ActionKind::Unblocklist,
             Action::ReadBmcLog { .. } => ActionKind::ReadBmcLog,
             Action::EvictCephClients { .. } => ActionKind::EvictCephClients,
+            Action::MeasureRoom => ActionKind::MeasureRoom,
+            Action::Migrate { .. } => ActionKind::Migrate,
+            Action::ConfirmMigration { .. } => ActionKind::ConfirmMigration,
+            Action::SetMaintenance { .. } => ActionKind::SetMaintenance,
         }
     }
 }
@@ -222,6 +254,8 @@ pub enum Outcome {
     Kdump(bool),
     Crashes(Vec<Crash>),
     Preflight(Preflight),
+    /// The free resources by provider name.
+    Room(BTreeMap<String, Resources>),
 }
 
 /// Why an action failed.
@@ -265,6 +299,10 @@ codes! {
         ListGuests = "list_guests",
         ReadBmcLog = "read_bmc_log",
         EvictCephClients = "evict_ceph_clients",
+        MeasureRoom = "measure_room",
+        Migrate = "migrate",
+        ConfirmMigration = "confirm_migration",
+        SetMaintenance = "set_maintenance",
     }
 
     /// Whether a failed action may have taken effect.

@@ -62,6 +62,9 @@ pub struct NovaView {
     pub resumed_at: Option<UtcTime>,
     /// The number of other hosts that are up and enabled.
     pub targets: usize,
+    /// The number of reserved hosts that a failover could enable.
+    #[serde(default)]
+    pub reserves: usize,
 }
 
 /// The state of the wait for a kdump notice.

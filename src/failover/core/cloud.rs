@@ -4,7 +4,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -29,6 +29,9 @@ pub struct Service {
     /// Whether the cloud has Ironic, whose compute services look like hypervisor services.
     #[serde(default)]
     pub may_be_ironic: bool,
+    /// The names of the host's aggregates. They are read only if some host is reserved.
+    #[serde(default)]
+    pub aggregates: BTreeSet<String>,
 }
 
 /// Indexes the services by the name of the agent on their host. A service without a unique matching agent is indexed by
@@ -100,6 +103,28 @@ pub struct Server {
     /// Whether an outage prevented reading some of the `marks`.
     #[serde(default)]
     pub has_unread_marks: bool,
+    #[serde(default)]
+    pub size: Resources,
+}
+
+/// An amount of the resources that the estimates of capacity consider.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Resources {
+    /// The number of shared and dedicated CPUs combined.
+    pub cpus: u64,
+    pub memory_mb: u64,
+}
+
+impl Resources {
+    /// Subtracts `size` if it fits, and returns whether it did.
+    pub(super) fn take(&mut self, size: Resources) -> bool {
+        let fits = self.cpus >= size.cpus && self.memory_mb >= size.memory_mb;
+        if fits {
+            self.cpus -= size.cpus;
+            self.memory_mb -= size.memory_mb;
+        }
+        fits
+    }
 }
 
 /// A row of `os-migrations`.

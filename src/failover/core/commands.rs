@@ -5,6 +5,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::explanation::{HostReport, Prospect};
+use super::records::InstanceState;
 use crate::model::UtcTime;
 
 /// An operator's command. It is answered in the step that receives it, except that `Explain` may wait a few seconds for
@@ -53,6 +54,44 @@ pub enum Order {
         host: String,
     },
     Drill(DrillOrder),
+    Drain(DrainOrder),
+    /// Cancels the host's drain, or returns the drained host to service.
+    EndDrain {
+        host: String,
+    },
+}
+
+/// The emptying of a running host by migration.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DrainOrder {
+    pub host: String,
+    pub moves_stopped: bool,
+    /// Whether to stop after the plan.
+    pub is_dry_run: bool,
+}
+
+/// The plan of a drain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainReport {
+    /// The agent's name.
+    pub host: String,
+    /// What prevents the whole drain.
+    pub problem: Option<String>,
+    /// Why the room on the other hosts was not estimated.
+    pub unknown_capacity: Option<String>,
+    pub instances: Vec<DrainProspect>,
+    /// The drain's incident, if it has begun.
+    pub incident: Option<u64>,
+}
+
+/// What a drain would do with one instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainProspect {
+    pub id: String,
+    pub name: String,
+    /// `planned`, `opted_out` if it does not run and stays, `ineligible` or `no_capacity`.
+    pub state: InstanceState,
+    pub detail: String,
 }
 
 /// A rehearsal of a failover.
@@ -94,6 +133,7 @@ impl Response {
         match self {
             Response::Done(_) => true,
             Response::Drill(report) => report.incident.is_some(),
+            Response::Drain(report) => report.incident.is_some(),
             Response::Refused(_) | Response::Explanation(_) | Response::Pending => false,
         }
     }
@@ -121,7 +161,8 @@ pub enum Response {
     /// The command changed nothing; the text gives the reason.
     Refused(String),
     Explanation(Box<HostReport>),
-    /// The checks of a drill are still running. Send the same command again to fetch their result.
+    /// The checks of a drill or drain are still running. Send the same command again to fetch their result.
     Pending,
     Drill(Box<DrillReport>),
+    Drain(Box<DrainReport>),
 }

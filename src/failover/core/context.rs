@@ -8,9 +8,11 @@ use super::case::{Case, NovaView};
 use super::census::Census;
 use super::eligibility::{Fences, Surroundings, Tenancy};
 use super::facts::{Decider, Facts, Heartbeat, Host, Hosting, Storage};
+use super::faulty_paths::FaultyPaths;
 use super::outages::has_companion;
 use super::policy::Policy;
 use super::records::Incident;
+use super::reserves;
 use super::state::State;
 use super::timer::{Timer, seconds};
 use super::watch::Watch;
@@ -52,6 +54,10 @@ impl Context<'_> {
         let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
         watch.observe(&host, timer.now);
         watch.losses.update(&host, timer.now);
+        match policy.drain_mode {
+            Some(_) => watch.faulty_paths.update(&host, timer),
+            None => watch.faulty_paths = FaultyPaths::default(),
+        }
         if let Some(began) = watch.follow_outage(&host, incident) {
             state.returns.add((&host.cluster, name), began, timer.now);
         }
@@ -114,6 +120,14 @@ impl Context<'_> {
                 other_report: state.services.other_report(name),
                 resumed_at: state.services.resumed_at,
                 targets: targets.count(&host.hosting, history.map(|it| &it.service)),
+                reserves: history.map_or(0, |it| {
+                    reserves::matching(
+                        state.services.reserves(),
+                        &facts.hosts,
+                        (&host, &it.service),
+                    )
+                    .len()
+                }),
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             crash,

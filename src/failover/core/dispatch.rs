@@ -212,7 +212,7 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
 
 /// Returns None if the scheduler may choose the target. Otherwise returns a host that has access to the guest's
 /// storage. The scheduler still validates that host.
-fn choose_target(
+pub(super) fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,

@@ -20,7 +20,7 @@ use super::sampling;
 use super::selection::{OptOut, boolean};
 use super::storage_loss::LostDisks;
 use super::targets::{Candidates, Fit, Targets};
-use crate::model::UtcTime;
+use crate::model::{UtcTime, is_same_host};
 
 const PRIORITY_KEY: &str = "ha_priority";
 
@@ -60,6 +60,9 @@ pub struct Stakes {
     /// The number of guests that may still be running although Nova has evacuated them.
     #[serde(default)]
     pub duplicates: usize,
+    /// The number of unfinished live migrations to the host, from hosts that have an incident.
+    #[serde(default)]
+    pub incoming: usize,
 }
 
 /// Why an instance is not evacuated.
@@ -91,6 +94,11 @@ impl<'a> Fences<'a> {
             records: &stored.hosts,
             incidents: &stored.incidents,
         }
+    }
+
+    /// The open incident of a host, by its name in Nova.
+    pub(super) fn incident_on(self, nova_host: &str) -> Option<&'a Incident> {
+        (self.incidents.values()).find(|it| is_same_host(&it.host, nova_host))
     }
 
     /// Whether a fence has terminated the guest since its host last reported it.
@@ -245,7 +253,13 @@ impl<'a> Tenancy<'a> {
             return Some(Obstacle::State(server.vm_state.clone()));
         }
         let disk = disks::obstacle(server, guest).filter(|_| !policy.evacuate_local_disks);
-        disk.or_else(|| self.missing_storage(guest?)).or_else(|| {
+        disk.or_else(|| self.placement_obstacle(server, policy))
+    }
+
+    /// Returns why Nova could not place the instance on another host, by any kind of move.
+    pub(super) fn placement_obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+        let guest = self.own_guest(&server.id);
+        guest.and_then(|it| self.missing_storage(it)).or_else(|| {
             let preflight = self.preflight?;
             if let Some(group) = preflight.group(&server.id).filter(|it| it.is_affine) {
                 return Some(Obstacle::Affinity(group.id.clone()));
@@ -282,6 +296,7 @@ impl<'a> Tenancy<'a> {
             .filter(|guest| guest.state != GuestState::Stopped);
         let mut stakes = Stakes {
             instances: self.residents().count().max(active.count()),
+            incoming: self.incoming_migrations().count(),
             ..Stakes::default()
         };
         // The recoverable instances that were running and may need the lost storage, with their projects.

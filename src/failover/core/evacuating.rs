@@ -165,12 +165,12 @@ fn keep_next(instances: &mut Vec<&String>, surveyed: &[String]) {
     instances.truncate(REVIEWS_PER_SURVEY);
 }
 
-/// Applies the answers to evacuation requests.
+/// Applies the answers to evacuation and migration requests.
 pub(super) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_evacuation = |action: &&Action| matches!(action, Action::Evacuate { .. });
-    for action in Vec::from_iter(turn.watch.attempts.keys().filter(is_evacuation).cloned()) {
+    let is_move = |action: &&Action| action.moved_instance().is_some();
+    for action in Vec::from_iter(turn.watch.attempts.keys().filter(is_move).cloned()) {
         let result = turn.ended(&action).map(|ended| ended.result.clone());
-        if let (Action::Evacuate { instance: id, .. }, Some(result)) = (&action, result) {
+        if let Some((id, result)) = action.moved_instance().zip(result) {
             turn.watch.attempts.remove(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
                 let change = instance.answered(result);
@@ -232,6 +232,11 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             None => Some((State::Deleted, String::new())),
         };
         apply(turn, (id, instance), change);
+        let has_new_target = has_new_target
+            || incident
+                .reserves
+                .iter()
+                .any(|it| it.is_untried_by(instance));
         if instance.is_retry_due((id, tenancy), has_new_target, turn.timer) {
             let change = instance.retry(id, tenancy);
             apply(turn, (id, instance), change);
@@ -253,6 +258,7 @@ pub(super) fn apply(
     };
     let change = match (state, detail.as_str()) {
         (_, "") => format!("is {state}"),
+        (State::OptedOut, _) => format!("is not moved: {detail}"),
         (State::Planned, _) => format!("will be retried after: {detail}"),
         _ => format!("is {state}: {detail}"),
     };

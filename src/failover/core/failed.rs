@@ -8,7 +8,7 @@ use super::actions::{Action, Power};
 use super::causes::{Cause, Opener};
 use super::explanation::{Assessment, Gate, GateReport};
 use super::policy::Mode;
-use super::records::{Ending, Incident, NeedCode, Phase, Verdict};
+use super::records::{Ending, Incident, InstanceState, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::services::disabled_reason;
 use super::timer::{between, seconds};
@@ -34,6 +34,26 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         turn.watch.held_by.clear();
         consider_cancelling(turn, incident);
     }
+}
+
+/// Handles a repeated failure, or one during a drain, by returning the same incident to the `failed` phase. Reusing the incident lets the
+/// decider recognise its own earlier changes in Nova.
+pub(super) fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    incident.boot_id.clone_from(&turn.case.host.boot_id);
+    // Keep the records of stopped instances that a failed evacuation left in `error`. Nova no longer shows that they
+    // had been stopped.
+    (incident.instances).retain(|_, one| one.was_stopped && one.state == InstanceState::NoCapacity);
+    incident.failed_at = turn.failed_at();
+    incident.drill = None;
+    if !incident.resumes_drain() {
+        incident.drain = None;
+    }
+    incident.reserves.retain(|it| !it.is_released);
+    (incident.approval, incident.fenced_at) = (None, None);
+    (incident.kdump_at, incident.migration_floor) = (None, None);
+    turn.watch.survey = None;
+    turn.case.stakes = None;
+    turn.enter(incident, Phase::Failed, why);
 }
 
 impl Turn<'_> {
@@ -222,7 +242,7 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     let has_changed =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
-    match has_changed || !incident.running.is_empty() {
+    match has_changed || !incident.running.is_empty() || incident.resumes_drain() {
         true => turn.enter(incident, Phase::Releasing, &why),
         false => turn.close(incident, Ending::Cancelled, why),
     }

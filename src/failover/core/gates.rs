@@ -266,12 +266,21 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
         "{recoverable} of {} instances can be evacuated; target hosts: {targets}",
         stakes.instances
     );
+    if case.nova.reserves > 0 {
+        detail += &format!("; reserved hosts: {}", case.nova.reserves);
+    }
     if stakes.without_rights > 0 {
         detail += &format!("; without proven rights: {}", stakes.without_rights);
     }
     match recoverable {
+        // Until the fence, its last report of a migrating guest would block that guest's evacuation.
+        _ if is_off && stakes.incoming > 0 => {
+            Ok(format!("{detail}; a live migration to it was cut short"))
+        }
         0 if stakes.without_rights > 0 => closed_with(Cause::MissingRights, detail),
-        _ if targets == 0 && recoverable > 0 => closed_with(Cause::NoTarget, detail),
+        _ if targets + case.nova.reserves == 0 && recoverable > 0 => {
+            closed_with(Cause::NoTarget, detail)
+        }
         0 => closed_with(Cause::NothingEvacuable, detail),
         _ if stakes.stopped == recoverable && !is_off => {
             closed_with(Cause::NothingRunning, format!("{detail}; none was running"))

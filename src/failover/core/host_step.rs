@@ -17,7 +17,9 @@ use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
 use super::state::State;
 use super::timer::seconds;
 use super::turn::{Pace, Turn};
-use super::{crashes, drill, incident, observing, orders, resuming, verdict};
+use super::{
+    crashes, degradation, drain_order, drill, incident, observing, orders, resuming, verdict,
+};
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
@@ -74,7 +76,8 @@ pub(super) fn run(
     observing::note_verdict(&mut turn, incident.as_ref());
     let next_id = turn.fleet.last_incident + 1;
     if incident.is_none() {
-        incident = incident::open(&mut turn, next_id);
+        incident =
+            incident::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
     }
     if let Some(stopped) = resuming::stopped_guests(&mut turn) {
         incident::resume(&mut turn, (&mut incident, next_id), stopped);
@@ -86,8 +89,9 @@ pub(super) fn run(
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
-    let has_crashes =
-        !crashes.is_empty() && incident.is_none() && turn.finding.verdict == Verdict::Healthy;
+    let has_crashes = !crashes.is_empty()
+        && incident.as_ref().is_none_or(Incident::is_draining)
+        && turn.finding.verdict == Verdict::Healthy;
     if has_crashes {
         crashes::handle(&mut turn, &crashes);
     }
@@ -140,15 +144,16 @@ fn summarize(
     if is_troubled {
         report.verdicts.push((name.clone(), verdict));
     }
-    turn.watch
-        .drill_since
-        .take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
+    for checks in [&mut turn.watch.drill_since, &mut turn.watch.planning_since] {
+        checks.take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
+    }
     let is_waiting = has_crashes
         || turn.case.record.is_abandoned
         || turn
             .watch
             .explaining_since
             .or(turn.watch.drill_since)
+            .or(turn.watch.planning_since)
             .or(turn.watch.booted_at)
             .is_some();
     if is_troubled || is_waiting {
@@ -161,7 +166,8 @@ fn summarize(
             .extend(incident.and_then(|one| preview(turn, one)));
     }
     // The watch is dropped when its incident closes.
-    (is_troubled || is_waiting) && (is_open || incident.is_none())
+    (is_troubled || is_waiting || !turn.watch.faulty_paths.is_empty())
+        && (is_open || incident.is_none())
 }
 
 fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
@@ -221,8 +227,12 @@ fn apply_command(
     (incident, next_id): (&mut Option<Incident>, u64),
     command: &Command,
 ) -> Response {
-    if let Order::Drill(order) = &command.order {
-        return drill::order(turn, (command, order), (incident, next_id));
+    match &command.order {
+        Order::Drill(order) => return drill::order(turn, (command, order), (incident, next_id)),
+        Order::Drain(order) => {
+            return drain_order::start(turn, (command, order), (incident, next_id));
+        }
+        _ => {}
     }
     let position = turn.events.len();
     match orders::apply(turn, incident.as_mut(), command) {

@@ -19,6 +19,8 @@
 //! - `recovering` → `releasing`: the host has booted and passed its probation.
 //! - `releasing` → `failed`: it has failed again.
 //!
+//! `draining` describes the phases of a drain.
+//!
 //! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +28,13 @@ use std::time::Duration;
 
 use super::actions::Action;
 use super::policy::Mode;
-use super::records::{Incident, InstanceState, NeedCode, Phase, Verdict};
+use super::records::{Incident, NeedCode, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{backoff, seconds};
 use super::turn::{Pace, Turn};
 use super::{
-    drill, evacuating, failed, fencing, grace, justification, recovering, releasing, storage_fence,
+    draining, drill, evacuating, failed, fencing, grace, justification, recovering, releasing,
+    reserves, storage_fence,
 };
 use crate::model::UtcTime;
 
@@ -45,8 +48,7 @@ const GRACE_SLACK: Duration = seconds(60);
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let case = &turn.case;
-    let is_unexplained = turn.is_unreachable() && turn.has_waited(UNFENCED_MAX);
-    if case.record.is_abandoned || !(turn.must_be_fenced() || is_unexplained) {
+    if case.record.is_abandoned || !turn.needs_incident() {
         return None;
     }
     let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
@@ -98,7 +100,11 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             break;
         }
     }
-    if !matches!(incident.phase, Phase::Failed | Phase::Evacuated) {
+    reserves::advance(turn, incident);
+    if !matches!(
+        incident.phase,
+        Phase::Failed | Phase::Evacuated | Phase::Degraded | Phase::Drained
+    ) {
         turn.report_suspension();
         if let Some(cause) = turn.case.inability() {
             turn.waits = BTreeSet::from([cause.summary().to_owned()]);
@@ -134,6 +140,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
 
 fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     let phase = incident.phase;
+    incident.drain.take_if(|_| incident.fenced_at.is_some());
     let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
     if is_fenced && incident.is_storage_fenced() {
         if storage_fence::maintain(turn, incident) && justification::holds(turn, incident) {
@@ -189,8 +196,11 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
         Phase::Evacuated => keep_off(turn, incident),
         Phase::Recovering => recovering::advance(turn, incident),
-        Phase::Releasing if turn.finding.verdict.is_failure() => fail_again(turn, incident),
+        Phase::Releasing if turn.finding.verdict.is_failure() => {
+            failed::fail_again(turn, incident, "the host has failed again")
+        }
         Phase::Releasing => releasing::advance(turn, incident),
+        Phase::Degraded | Phase::Draining | Phase::Drained => draining::advance(turn, incident),
     }
 }
 
@@ -231,22 +241,6 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Handles a repeated failure by returning the same incident to the `failed` phase. Reusing the incident lets the
-/// decider recognise its own earlier changes in Nova.
-fn fail_again(turn: &mut Turn<'_>, incident: &mut Incident) {
-    incident.boot_id.clone_from(&turn.case.host.boot_id);
-    // Keep the records of stopped instances that a failed evacuation left in `error`. Nova no longer shows that they
-    // had been stopped.
-    (incident.instances).retain(|_, one| one.was_stopped && one.state == InstanceState::NoCapacity);
-    incident.failed_at = turn.failed_at();
-    incident.drill = None;
-    (incident.approval, incident.fenced_at) = (None, None);
-    (incident.kdump_at, incident.migration_floor) = (None, None);
-    turn.watch.survey = None;
-    turn.case.stakes = None;
-    turn.enter(incident, Phase::Failed, "the host has failed again");
-}
-
 impl Turn<'_> {
     pub(super) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
         let (case, now) = (&self.case, self.timer.now);
@@ -277,11 +271,17 @@ impl Turn<'_> {
             migration_floor: None,
             instances: BTreeMap::new(),
             drill: None,
+            drain: None,
+            reserves: Vec::new(),
             closed: None,
         }
     }
 
-    fn failed_at(&self) -> UtcTime {
+    pub(super) fn needs_incident(&self) -> bool {
+        self.must_be_fenced() || self.is_unreachable() && self.has_waited(UNFENCED_MAX)
+    }
+
+    pub(super) fn failed_at(&self) -> UtcTime {
         let since = self.case.trouble_since().unwrap_or(self.watch.since);
         since.min(self.timer.now)
     }

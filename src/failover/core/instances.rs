@@ -82,7 +82,7 @@ impl Instance {
     /// Whether the instance needs no further action.
     pub(super) fn is_settled(&self) -> bool {
         match self.state {
-            State::Recovered | State::OptedOut | State::Deleted => true,
+            State::Recovered | State::Migrated | State::OptedOut | State::Deleted => true,
             State::DiskReplaced => self.are_disks_accepted,
             _ => false,
         }

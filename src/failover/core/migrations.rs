@@ -19,7 +19,11 @@ const FAILURES: [&str; 3] = ["error", "failed", "cancelled"];
 impl Migration {
     /// Whether the migration is still in progress, according to its status.
     pub fn is_open(&self) -> bool {
-        !self.has_succeeded() && !FAILURES.contains(&self.status.as_str())
+        !self.has_succeeded() && !self.has_failed()
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        FAILURES.contains(&self.status.as_str())
     }
 
     fn has_succeeded(&self) -> bool {
@@ -90,8 +94,33 @@ impl<'a> Tenancy<'a> {
     /// by which all guests on the source host had stopped.
     pub(super) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
         let target = row.destination.as_ref();
-        row.is_live()
-            && (server.task_state.is_none() || target.is_none_or(|it| self.has_listed(it, since)))
+        let has_no_guest = |host: &String| self.has_listed(host, since) || self.is_fenced_off(host);
+        row.is_live() && (server.task_state.is_none() || target.is_none_or(has_no_guest))
+    }
+
+    fn is_fenced_off(self, nova_host: &str) -> bool {
+        let incident = self.fences.and_then(|it| it.incident_on(nova_host));
+        incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
+    }
+
+    /// The live migrations to the host that are open or may have left a guest on it, and whose source has an incident.
+    pub(super) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
+        self.migrations.iter().filter(move |row| {
+            let source = self.fences.zip(row.source.as_deref());
+            let has_guest = || {
+                self.own_guest(&row.instance)
+                    .is_some_and(|it| it.state != GuestState::Stopped)
+            };
+            row.is_live()
+                && self.is_host(row.destination.as_deref())
+                && (row.is_open() || row.has_failed() && has_guest())
+                && source.is_some_and(|(fences, host)| fences.incident_on(host).is_some())
+        })
+    }
+
+    pub(super) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {
+        let rows = self.migrations.iter().filter(|row| row.instance == id);
+        rows.max_by_key(|row| row.id)
     }
 
     /// Returns a host on which an unsuccessful live migration may have left the guest running. That host is the
@@ -105,11 +134,7 @@ impl<'a> Tenancy<'a> {
         server: &Server,
         since: UtcTime,
     ) -> Option<&'a String> {
-        let rows = self
-            .migrations
-            .iter()
-            .filter(|row| row.instance == server.id);
-        let row = rows.max_by_key(|row| row.id)?;
+        let row = self.last_migration_of(&server.id)?;
         let was_here = self
             .own_guest(&server.id)
             .is_some_and(|it| it.state != GuestState::Stopped);
@@ -155,9 +180,7 @@ impl<'a> Tenancy<'a> {
     /// Returns the instance's latest migration if it is an unresolved evacuation: one that is still open, or that
     /// failed and left the instance in `error`.
     pub(super) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
-        let rows = self.migrations.iter();
-        let rows = rows.filter(|row| row.instance == server.id);
-        rows.max_by_key(|row| row.id).filter(|row| {
+        self.last_migration_of(&server.id).filter(|row| {
             let has_failed = row.status == "failed" && server.vm_state == "error";
             row.is_evacuation() && (row.is_open() || has_failed)
         })

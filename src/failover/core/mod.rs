@@ -17,6 +17,9 @@
 //! | `resuming` | which guests a reboot has stopped |
 //! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
 //! | `ceph_clients` | how an evacuated guest gets its Ceph locks early |
+//! | `reserves` | spare hosts that a failover enables |
+//! | `faulty_paths`, `degradation`, `drain_order`, `drain_plan` | when a running host is drained, and what can move |
+//! | `draining`, `migrating` | the phases of a drain, and its migrations |
 //! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
 //! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
 
@@ -35,14 +38,19 @@ mod context;
 pub mod coverage;
 mod crash_proof;
 mod crashes;
+mod degradation;
 mod disks;
 mod dispatch;
+mod drain_order;
+mod drain_plan;
+mod draining;
 mod drill;
 mod eligibility;
 mod evacuating;
 mod explanation;
 mod facts;
 mod failed;
+mod faulty_paths;
 mod fencing;
 mod gates;
 mod grace;
@@ -53,6 +61,7 @@ mod instance_needs;
 mod instances;
 mod justification;
 mod legacy;
+mod migrating;
 mod migrations;
 mod moved;
 mod notable;
@@ -67,6 +76,7 @@ mod recovering;
 mod releasing;
 mod report;
 mod requests;
+mod reserves;
 mod resuming;
 mod sampling;
 mod selection;

@@ -60,7 +60,8 @@ impl Watch {
             _ => return None,
         };
         // A new leader learns from the incident when the outage began.
-        let inherited = incident.filter(|it| self.verdict.is_none() && it.returned_at.is_none());
+        let inherited = incident
+            .filter(|it| self.verdict.is_none() && it.returned_at.is_none() && !it.is_draining());
         let began = inherited.map_or(since, |it| it.failed_at);
         self.down_since.get_or_insert(began);
         None

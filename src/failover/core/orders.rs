@@ -7,7 +7,7 @@ use super::facts::Facts;
 use super::policy::{Mode, Policy};
 use super::records::{Approval, Ending, FencedBy, Incident, Phase, Stored};
 use super::turn::Turn;
-use super::{evacuating, fencing, recovering};
+use super::{drain_order, evacuating, fencing, recovering};
 use crate::model::{HostNames, Resolved, UtcTime};
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
@@ -46,7 +46,10 @@ pub(super) fn hosts(
                 .map(|id| approvable(active(id)?, now))
                 .collect();
         }
-        Order::Explain { host } | Order::ConfirmIdentity { host } => compute_host(facts, host)?,
+        Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
+            compute_host(facts, host)?
+        }
+        Order::Drain(drain) => compute_host(facts, &drain.host)?,
         Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
             active(incident)?.host.clone()
         }
@@ -71,7 +74,9 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
 
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.instances.values().any(|one| one.is_retryable(now));
-    match incident.phase == Phase::Failed || can_retry && incident.phase == Phase::Evacuating {
+    match matches!(incident.phase, Phase::Failed | Phase::Degraded)
+        || can_retry && incident.phase == Phase::Evacuating
+    {
         true => Ok(incident.host.clone()),
         false => Err(format!(
             "incident {} is {} and has nothing to approve",
@@ -80,7 +85,7 @@ fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     }
 }
 
-/// Applies a command other than `Explain` and `Drill` to the turn's host, and describes the result.
+/// Applies a command other than `Explain`, `Drill` and `Drain` to the turn's host, and describes the result.
 pub(super) fn apply(
     turn: &mut Turn<'_>,
     incident: Option<&mut Incident>,
@@ -89,6 +94,10 @@ pub(super) fn apply(
     let incident = incident.filter(|incident| incident.closed.is_none());
     match (&command.order, incident) {
         (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, &command.by),
+        (Order::EndDrain { .. }, incident) => drain_order::end(turn, incident, &command.by),
+        (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
+            drain_order::end(turn, Some(incident), &command.by)
+        }
         (Order::Approve { until, .. }, Some(incident)) => approve(turn, incident, command, *until),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
         (Order::Recover { accepts_disks, .. }, Some(incident)) => {
@@ -106,7 +115,12 @@ fn approve(
     until: UtcTime,
 ) -> Result<String, String> {
     let (id, host) = (incident.id, &incident.host);
-    if incident.phase == Phase::Failed {
+    if matches!(incident.phase, Phase::Failed | Phase::Degraded) {
+        let verb = if incident.is_draining() {
+            "draining"
+        } else {
+            "fencing"
+        };
         let (by, reason) = (command.by.clone(), command.reason.clone());
         incident.approval = Some(Approval {
             by,
@@ -115,7 +129,7 @@ fn approve(
             until,
         });
         return Ok(format!(
-            "incident {id}: fencing {host} is approved until {} UTC",
+            "incident {id}: {verb} {host} is approved until {} UTC",
             until.to_second_text()
         ));
     }
@@ -206,7 +220,8 @@ fn recover(
 }
 
 fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
-    turn.case.record.is_abandoned = true;
+    turn.case.record.is_abandoned = !incident.is_draining();
+    drain_order::decline(turn, incident);
     turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
     let (id, host) = (incident.id, &incident.host);
     let mut text = format!(

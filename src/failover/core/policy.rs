@@ -77,6 +77,10 @@ pub struct Policy {
     pub recovery_probation: Duration,
     /// Maximum number of restarts of a crashed guest per hour; 0 disables restarts.
     pub crash_restarts_per_hour: u32,
+    /// How degraded hosts are drained; None if they are not. A cluster's own mode is the upper limit.
+    pub drain_mode: Option<Mode>,
+    /// How long a path must be lost or lossy before its host counts as degraded.
+    pub drain_after: Duration,
     /// The executor's timeout for one request to a fence level.
     pub fence_timeout: Duration,
     /// The executor's timeout for one request to OpenStack.
@@ -112,6 +116,8 @@ impl Default for Policy {
             auto_recover_after: None,
             recovery_probation: Duration::from_secs(300),
             crash_restarts_per_hour: 0,
+            drain_mode: None,
+            drain_after: Duration::from_secs(300),
             fence_timeout: Duration::from_secs(60),
             api_timeout: Duration::from_secs(30),
         }

@@ -26,6 +26,8 @@ codes! {
         Volumes = "volumes",
         Images = "images",
         Keys = "keys",
+        /// Live-migrating instances, which is needed only for a drain.
+        Migrate = "migrate",
     }
 }
 
@@ -80,6 +82,7 @@ impl Right {
             Right::Volumes => "attach volumes",
             Right::Images => "download images",
             Right::Keys => "read encryption keys",
+            Right::Migrate => "live-migrate instances",
         }
     }
 

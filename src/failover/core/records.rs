@@ -85,6 +85,9 @@ pub struct HostRecord {
     /// The end of the BMC's log at the last device check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_mark: Option<Box<LogMark>>,
+    /// When an operator last ended a drain of the host while it was degraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_declined_at: Option<UtcTime>,
 }
 
 impl HostRecord {
@@ -130,7 +133,7 @@ pub struct PastFence {
     pub was_off: bool,
 }
 
-/// One failure of one host.
+/// One failure or drain of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Incident {
     pub id: u64,
@@ -179,11 +182,17 @@ pub struct Incident {
     pub fence: Option<Fence>,
     /// The highest migration ID before the fence. Migrations with higher IDs belong to this incident.
     pub migration_floor: Option<u64>,
-    /// The host's instances by UUID. The map is empty until the host is fenced.
+    /// The host's instances by UUID. The map is empty until the host is fenced or drained.
     pub instances: BTreeMap<String, Instance>,
     /// Present if the incident is a drill that an operator ordered.
     #[serde(default)]
     pub drill: Option<Drill>,
+    /// Present if the incident began as a drain, until the host is fenced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+    /// The reserved hosts that were asked to make room.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserves: Vec<Reserve>,
     pub closed: Option<Closure>,
 }
 
@@ -212,6 +221,39 @@ pub struct Drill {
     pub instances: BTreeSet<String>,
     /// Why the drill was aborted.
     pub failure: Option<String>,
+}
+
+/// The emptying of a running host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drain {
+    /// The operator who ordered it; None if the decider drains a degraded host by itself.
+    pub by: Option<String>,
+    /// The storage paths that a degraded host lacks.
+    pub paths: BTreeSet<String>,
+    pub moves_stopped: bool,
+    /// In `observe` mode, when the drain would have started.
+    pub would_start_at: Option<UtcTime>,
+    pub started_at: Option<UtcTime>,
+    pub drained_at: Option<UtcTime>,
+    /// Whether a request to start the host's maintenance may have been sent.
+    pub has_set_maintenance: bool,
+    /// Whether the host is returning to service.
+    pub is_ended: bool,
+}
+
+/// A reserved host that a failover has enabled.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Reserve {
+    /// The agent's name.
+    pub host: String,
+    /// The `disabled_reason` that marked it.
+    pub reason: String,
+    pub requested_at: UtcTime,
+    /// When Nova first listed it as enabled.
+    pub enabled_at: Option<UtcTime>,
+    /// Whether it needs no further change, because it has received an instance or is disabled.
+    pub is_released: bool,
 }
 
 impl Incident {
@@ -369,6 +411,10 @@ codes! {
         Drill = "drill",
         /// A reboot has left guests stopped. The verdict table never returns this.
         Rebooted = "rebooted",
+        /// An operator opened the incident as a drain. The verdict table never returns this.
+        Drain = "drain",
+        /// The host reaches its storage, but lacks a path to it. The verdict table never returns this.
+        Degraded = "degraded",
     }
 
     /// Why an instance's evacuation is not requested.
@@ -399,6 +445,11 @@ codes! {
         Recovering = "recovering",
         /// Undoing the decider's changes in Nova, and starting guests after a reboot.
         Releasing = "releasing",
+        /// The drain of a degraded host has not started.
+        Degraded = "degraded",
+        Draining = "draining",
+        /// The host is empty, disabled and in maintenance until `recover`.
+        Drained = "drained",
     }
 
     /// How an incident ended.
@@ -435,6 +486,8 @@ codes! {
         Deleted = "deleted",
         /// The instance is on its new host, but one of its disks was replaced.
         DiskReplaced = "disk_replaced",
+        /// A drain has moved the instance.
+        Migrated = "migrated",
     }
 
     /// The reasons for escalating an incident to an operator. The guide has a runbook for each.
@@ -454,6 +507,7 @@ codes! {
         Suspended = "suspended",
         DiskReplaced = "disk_replaced",
         NotFenced = "not_fenced",
+        DrainStalled = "drain_stalled",
     }
 }
 

@@ -11,7 +11,7 @@ use super::instance_needs::name_list;
 use super::records::{Ending, Incident, NeedCode, Verdict};
 use super::timer::{backoff, between, seconds};
 use super::turn::{Pace, Turn};
-use super::{crashes, instances, recovering};
+use super::{crashes, draining, instances, recovering};
 
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);
@@ -31,7 +31,11 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !incident.levels_off.is_empty() {
         return recovering::power_on(turn, incident);
     }
+    if !draining::end_maintenance(turn, incident) {
+        return turn.wait("the host's maintenance has not ended");
+    }
     let is_restored = match turn.fresh_service() {
+        Some(_) if incident.resumes_drain() => true,
         Some(service) => restore_service(turn, incident, service),
         // A host without a Nova service has nothing to restore.
         None => incident.verdict == Verdict::Rebooted && turn.is_unknown_to_nova(),
@@ -165,8 +169,20 @@ fn start(turn: &mut Turn<'_>, incident: &Incident, server: &Server, tenancy: Ten
 }
 
 fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if incident.resumes_drain() {
+        return draining::resume(turn, incident);
+    }
+    let drain = incident.drain.as_ref();
     let drill = incident.drill.as_ref().map(|drill| &drill.failure);
     let (ending, mut message) = match (drill, incident.fenced_at, incident.returned_at) {
+        _ if drain.is_some_and(|it| it.drained_at.is_some()) => (
+            Ending::Recovered,
+            "the drained host is back in service".to_owned(),
+        ),
+        _ if drain.is_some() => (
+            Ending::Cancelled,
+            "the drain has ended before the host was empty".to_owned(),
+        ),
         (Some(Some(why)), None, _) => (Ending::Cancelled, format!("the drill failed: {why}")),
         (Some(Some(why)), ..) => (
             Ending::Recovered,

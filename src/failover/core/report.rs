@@ -87,5 +87,6 @@ codes! {
         /// A condition that would block a failover has appeared. `Unblocked` reports its end.
         Blocked = "blocked",
         Unblocked = "unblocked",
+        WouldDrain = "would_drain",
     }
 }

@@ -135,6 +135,7 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         | Action::PowerOn { .. } => policy.fence_timeout,
         Action::ListServices => policy.api_timeout + CELL_WAIT,
         Action::Survey { .. } => policy.api_timeout + 2 * CELL_WAIT,
+        Action::MeasureRoom => 2 * policy.api_timeout,
         _ => policy.api_timeout,
     }
 }

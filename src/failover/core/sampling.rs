@@ -57,8 +57,29 @@ pub(super) fn samples<'a>(
 }
 
 /// Chooses instances for each right that can be tested without the agents' reports of their disks.
-pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server>) -> Samples {
-    samples(servers.map(|it| (it, None)), &Policy::default(), true)
+pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
+    let mut samples = samples(
+        servers.clone().map(|it| (it, None)),
+        &Policy::default(),
+        true,
+    );
+    servers.for_each(|it| add(samples.entry(Right::Migrate).or_default(), it));
+    samples
+}
+
+/// Chooses sample instances for each permission that migrating `instances` needs.
+pub(super) fn drain_samples<'a>(
+    instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
+    policy: &Policy,
+) -> Samples {
+    let mut migrated = Vec::new();
+    let mut samples = samples(
+        instances.inspect(|(it, _)| add(&mut migrated, it)),
+        policy,
+        false,
+    );
+    samples.extend((!migrated.is_empty()).then_some((Right::Migrate, migrated)));
+    samples
 }
 
 /// Adds a sample. If the list is full, an instance from a new project replaces a sample whose project occurs more than

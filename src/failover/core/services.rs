@@ -40,6 +40,8 @@ pub(super) struct Services {
     /// The two services that reported most recently.
     reporters: Vec<(String, ServiceReport)>,
     pub(super) targets: Targets,
+    /// The agents whose services are reserved.
+    reserved: Vec<String>,
 }
 
 /// The request ID and times of one service listing.
@@ -118,6 +120,8 @@ impl Services {
                 reporters = [Some((name, report)), latest];
             }
         }
+        let reserved = services.iter().filter(|(_, it)| it.is_reserved());
+        self.reserved = reserved.map(|(name, _)| name.clone()).collect();
         for (name, report) in reporters.into_iter().rev().flatten() {
             self.reporters.retain(|(other, _)| other != name);
             self.reporters.insert(0, (name.clone(), report));
@@ -158,6 +162,11 @@ impl Services {
         let services = self.by_host.iter().map(|(name, it)| (name, &it.service));
         self.targets = Targets::new(services, hosts);
         self.agents = hosts.len();
+    }
+
+    pub(super) fn reserves(&self) -> impl Iterator<Item = (&String, &Service)> {
+        let listed = |name| Some((name, &self.by_host.get(name)?.service));
+        self.reserved.iter().filter_map(listed)
     }
 
     /// The latest report of any other host's service.

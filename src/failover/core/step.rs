@@ -208,8 +208,10 @@ fn has_taken_effect(state: &State, request: &Request) -> bool {
         .by_host
         .get(&request.host)
         .zip(request.incident);
-    matches!(request.action, Action::Disable { .. })
-        && known.is_some_and(|(history, incident)| history.service.is_disabled_for(incident))
+    known.is_some_and(|(history, incident)| {
+        matches!(&request.action, Action::Disable { service, .. } if *service == history.service.id)
+            && history.service.is_disabled_for(incident)
+    })
 }
 
 fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Event {
@@ -232,7 +234,8 @@ fn agenda<'a>(
     output: &mut Output,
 ) -> BTreeMap<String, Vec<&'a Command>> {
     let needs_turn = |(name, host): &&(&String, &Host)| {
-        host.is_compute && (!host.is_healthy() || host.excuse.is_some())
+        let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
+        host.is_compute && (!host.is_healthy() || host.excuse.is_some() || is_degraded)
             || state.fenced_or_abandoned.contains(*name)
                 && state
                     .stored

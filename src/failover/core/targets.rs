@@ -117,6 +117,14 @@ impl Target {
 }
 
 impl<'a> Candidates<'a> {
+    pub(super) fn all(self) -> impl Iterator<Item = &'a Target> {
+        let targets = self
+            .targets
+            .in_cell(self.hosting)
+            .flat_map(|(_, group)| group);
+        targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
+    }
+
     /// Returns the candidates whose storage has the given `fit` for the guest.
     pub(super) fn that(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
         let groups = self.targets.in_cell(self.hosting);

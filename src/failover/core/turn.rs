@@ -136,9 +136,9 @@ impl<'a> Turn<'a> {
         self.watch.settled_survey = None;
         self.watch.waits = Waits::default();
         self.refresh(Some(incident));
-        // Keep evacuation results across the phase change, because they determine whether a request may be retried.
+        // Keep the answers to moves across the phase change, because they determine whether a request may be retried.
         self.watch.attempts.retain(|action, attempt| {
-            *attempt == Attempt::Pending || matches!(action, Action::Evacuate { .. })
+            *attempt == Attempt::Pending || action.moved_instance().is_some()
         });
         self.log(EventKind::Phase, format!("{phase}: {why}"));
     }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use super::actions::{Action, CephCluster, GuestList, Outcome, Power, Survey};
 use super::bmc_log::BmcLog;
+use super::cloud::Resources;
 use super::explanation::Gate;
+use super::faulty_paths::FaultyPaths;
 use super::preflight::Preflight;
 use super::records::Verdict;
 use super::requests::Finished;
@@ -42,6 +44,7 @@ pub(super) struct Watch {
     /// When a ping was last answered.
     pub(super) answered_at: Option<UtcTime>,
     pub(super) losses: Losses,
+    pub(super) faulty_paths: FaultyPaths,
     pub(super) power: BTreeMap<String, Finished<Power>>,
     /// By level, when the current series of "off" readings began.
     pub(super) off_since: BTreeMap<String, UtcTime>,
@@ -66,6 +69,9 @@ pub(super) struct Watch {
     pub(super) targets: Option<usize>,
     /// When `explain` began to wait for a survey.
     pub(super) explaining_since: Option<UtcTime>,
+    /// When the checks of a drain started.
+    pub(super) planning_since: Option<UtcTime>,
+    pub(super) room: Option<Finished<BTreeMap<String, Resources>>>,
     /// When the checks of a drill started.
     pub(super) drill_since: Option<UtcTime>,
     pub(super) rights: Option<Finished<Arc<Preflight>>>,
@@ -110,6 +116,7 @@ impl Watch {
             healthy_since: None,
             answered_at: None,
             losses: Losses::default(),
+            faulty_paths: FaultyPaths::default(),
             power: BTreeMap::new(),
             off_since: BTreeMap::new(),
             bmc_log: None,
@@ -126,6 +133,8 @@ impl Watch {
             settled_survey: None,
             targets: None,
             explaining_since: None,
+            planning_since: None,
+            room: None,
             drill_since: None,
             rights: None,
         }
@@ -189,6 +198,12 @@ impl Watch {
             Action::CheckRights { .. } => {
                 self.rights = Some(finished.narrow(|outcome| match outcome {
                     Outcome::Preflight(preflight) => Some(Arc::new(preflight)),
+                    _ => None,
+                }));
+            }
+            Action::MeasureRoom => {
+                self.room = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Room(free) => Some(free),
                     _ => None,
                 }));
             }

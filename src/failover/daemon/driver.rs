@@ -59,7 +59,7 @@ impl Driver {
         health: Arc<DeciderHealth>,
     ) -> Result<Self, StoreError> {
         let (connection, setup) = (&settings.database.connection, setups.get());
-        let survey_database = Arc::new(Database::new(connection, false)?);
+        let survey_database = Arc::new(Database::new(connection, true)?);
         let never = UtcTime::from_unix_micros(0);
         telemetry::show_modes(&setup.policy);
         let (mode, missing) = (setup.policy.mode.as_str(), setup.missing().join(", "));

@@ -11,8 +11,11 @@ use crate::failover::core::{
 };
 use crate::failover::fence::Fencer;
 use crate::failover::nova::Nova;
-use crate::model::{HostNames, Resolved, UtcTime};
+use crate::model::{HostNames, Maintenance, Resolved, UtcTime};
 use crate::support::log::Chain;
+
+/// The length of a drained host's maintenance: a year, so that it lasts until the host is returned to service.
+const MAINTENANCE_MICROS: i64 = 365 * 86_400 * 1_000_000;
 
 /// The Nova, fencing and database clients for one configuration and one set of hosts.
 pub(super) struct Executor {
@@ -107,6 +110,22 @@ impl Executor {
                 .evacuate(instance, target.as_deref())
                 .await
                 .map(done),
+            Action::Migrate {
+                instance,
+                target,
+                is_live,
+            } => {
+                let migration = self.nova()?.migrate(instance, target.as_deref(), *is_live);
+                migration.await.map(done)
+            }
+            Action::ConfirmMigration { instance } => {
+                self.nova()?.confirm_migration(instance).await.map(done)
+            }
+            Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
+            Action::SetMaintenance { is_on } => self
+                .query(self.set_maintenance(request, *is_on))
+                .await
+                .map(done),
             Action::Stop { instance } => self.nova()?.stop(instance).await.map(done),
             Action::Start { instance } => self.nova()?.start(instance).await.map(done),
             Action::Reboot { instance } => self.nova()?.reboot(instance).await.map(done),
@@ -149,6 +168,22 @@ impl Executor {
         })
     }
 
+    async fn set_maintenance(&self, request: &Request, is_on: bool) -> Result<(), StoreError> {
+        let now = self.database.now().await?;
+        let window = is_on.then(|| Maintenance {
+            until: UtcTime::from_unix_micros(now.unix_micros().saturating_add(MAINTENANCE_MICROS)),
+            reason: format!(
+                "drained in incident {}",
+                request.incident.unwrap_or_default()
+            ),
+            set_by: "the decider".to_owned(),
+        });
+        self.database
+            .set_maintenance(&request.host, window.as_ref())
+            .await?;
+        Ok(())
+    }
+
     /// Returns, for each of these Nova hosts, the time at which its agent last reported a complete guest list.
     async fn polled_at(
         &self,
@@ -175,7 +210,7 @@ impl Executor {
         let message = match tokio::time::timeout(self.setup.policy.api_timeout, query).await {
             Ok(Ok(rows)) => return Ok(rows),
             Ok(Err(error)) => Chain(&error).to_string(),
-            Err(_) => "timed out reading the instances' current state".to_owned(),
+            Err(_) => "the database did not answer in time".to_owned(),
         };
         let kind = FailureKind::Unknown;
         Err(Failure { kind, message })

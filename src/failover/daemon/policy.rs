@@ -3,7 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use crate::config::DeciderSettings;
-use crate::config::{ClusterMode, DeciderMode};
+use crate::config::{ClusterMode, DeciderMode, DrainMode};
 use crate::failover::core::{Mode, Policy};
 
 impl From<&DeciderSettings> for Policy {
@@ -36,6 +36,13 @@ impl From<&DeciderSettings> for Policy {
             auto_recover_after: settings.auto_recover_after,
             recovery_probation: settings.recovery_probation,
             crash_restarts_per_hour: settings.crash_restarts_per_hour.into(),
+            drain_mode: match settings.drain_mode {
+                DrainMode::Off => None,
+                DrainMode::Observe => Some(Mode::Observe),
+                DrainMode::Approve => Some(Mode::Approve),
+                DrainMode::Auto => Some(Mode::Auto),
+            },
+            drain_after: settings.drain_after,
             fence_timeout: settings.fence_timeout,
             api_timeout: settings.api_timeout,
         }

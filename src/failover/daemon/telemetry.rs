@@ -35,7 +35,7 @@ metrics! {
         "Open incidents that need an operator, by reason; leader only")
         .last_label_is(|| NeedCode::ALL.map(NeedCode::as_str).into());
     HOST_INCIDENT = Gauge::new("ceilometer_ha_decider_host_incident", &["host", "mode"],
-        "The ID of each host's open incident; leader only")
+        "The ID of each host's open incident, unless it is a drain; leader only")
         .last_label_is(|| Mode::ALL.map(Mode::as_str).into());
     BLOCKED = Gauge::new("ceilometer_ha_decider_blocked", &["code"],
         "1 for each cause that would stop a failover now; leader only")
@@ -110,7 +110,7 @@ pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, store
             );
         }
         HOST_INCIDENT.clear();
-        for incident in incidents() {
+        for incident in incidents().filter(|it| !it.is_draining()) {
             HOST_INCIDENT.set(
                 &[&incident.host, policy.mode_of(&incident.cluster).as_str()],
                 incident.id,

@@ -46,7 +46,6 @@ pub struct Evidence {
     /// None if the next pass must read every host.
     cursor: Option<Cursor>,
     backlog: Backlog,
-
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,

@@ -24,6 +24,7 @@ pub(crate) enum Kind {
     Opened,
     NeedsOperator,
     Evacuated,
+    Drained,
     Closed,
     Blocked,
     Unblocked,
@@ -108,6 +109,7 @@ impl Notification {
                     (Kind::NeedsOperator, "for an operator"),
                     (Kind::Opened, "opened"),
                     (Kind::Evacuated, "evacuated"),
+                    (Kind::Drained, "drained"),
                     (Kind::Closed, "closed"),
                 ];
                 let counts = counts.into_iter().filter_map(|(kind, label)| {
@@ -146,9 +148,12 @@ impl Event {
         let what = match self.kind {
             Kind::Opened if self.verdict == Some(Verdict::Drill) => "is in a drill",
             Kind::Opened if self.verdict == Some(Verdict::Rebooted) => "has rebooted",
+            Kind::Opened if self.verdict == Some(Verdict::Drain) => "is being drained",
+            Kind::Opened if self.verdict == Some(Verdict::Degraded) => "has lost a storage path",
             Kind::Opened => "has failed",
             Kind::NeedsOperator => "needs an operator",
             Kind::Evacuated => "has been evacuated",
+            Kind::Drained => "has been drained",
             Kind::Closed => "is closed",
             Kind::Blocked => return "Failover is blocked".to_owned(),
             Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),

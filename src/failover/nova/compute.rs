@@ -11,9 +11,10 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::marks::MarkCache;
+use super::placement;
 use super::records::{self, RecordError};
 use crate::failover::core::{
-    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Server, Service,
+    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service,
 };
 use crate::openstack::client::{Call, Client, Settings};
 use crate::openstack::clouds::{self, CloudsError};
@@ -123,6 +124,10 @@ impl Nova {
         for service in &mut services {
             service.may_be_ironic = has_ironic;
         }
+        if services.iter().any(Service::is_reserved) {
+            let marks = self.marks.recent(&self.client).await;
+            services.iter_mut().for_each(|it| marks.add_aggregates(it));
+        }
         Ok(services)
     }
 
@@ -193,6 +198,30 @@ impl Nova {
     pub async fn evacuate(&self, instance: &str, target: Option<&str>) -> Result<(), Failure> {
         let options = target.map_or(json!({}), |host| json!({"host": host}));
         self.act(instance, &json!({"evacuate": options})).await
+    }
+
+    /// Requests a live or cold migration. `target` is used as in [`Nova::evacuate`].
+    pub(crate) async fn migrate(
+        &self,
+        instance: &str,
+        target: Option<&str>,
+        is_live: bool,
+    ) -> Result<(), Failure> {
+        let action = match is_live {
+            true => json!({"os-migrateLive": {"host": target, "block_migration": "auto"}}),
+            false => json!({"migrate": {"host": target}}),
+        };
+        self.act(instance, &action).await
+    }
+
+    /// Completes a cold migration.
+    pub(crate) async fn confirm_migration(&self, instance: &str) -> Result<(), Failure> {
+        self.act(instance, &json!({"confirmResize": null})).await
+    }
+
+    /// Reads the free resources by provider name.
+    pub(crate) async fn room(&self) -> Result<BTreeMap<String, Resources>, Failure> {
+        placement::free(&self.client).await
     }
 
     /// Stops an instance.

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::compute::Nova;
 use super::placement;
 use super::records::{self, RecordError, ServerFields};
-use crate::failover::core::coverage::{Cloud, Resources, Workload};
+use crate::failover::core::coverage::{Cloud, Workload};
 use crate::failover::core::{Failure, Migration};
 use crate::openstack::client::Call;
 use crate::openstack::error::Error;
@@ -134,10 +134,6 @@ fn parse<T: DeserializeOwned>(what: &'static str, body: &[u8]) -> Result<T, Reco
 fn workload(fields: ServerFields) -> Result<Workload, RecordError> {
     let flavor = &fields.flavor;
     Ok(Workload {
-        size: Resources {
-            cpus: flavor.vcpus,
-            memory_mb: flavor.ram,
-        },
         is_bare_metal: flavor.is_bare_metal(),
         has_launched: fields.launched_at.is_some(),
         server: fields.into_server()?,

@@ -2,7 +2,7 @@
 //!
 //! The marks are cached, and each coverage report refreshes the cache, so that a failover rarely has to wait for them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::records;
-use crate::failover::core::{Failure, FailureKind, MARK_KEY, MarkSource, Server};
+use crate::failover::core::{Failure, FailureKind, MARK_KEY, MarkSource, Server, Service};
 use crate::openstack::client::{Call, Client};
 use crate::support::clock;
 
@@ -34,15 +34,24 @@ pub(super) struct MarkCache(Mutex<Option<(Arc<Marks>, Instant)>>);
 /// The values of the mark, by lower-case host name or by image ID.
 type Values = BTreeMap<String, Vec<String>>;
 
+/// The names of each host's aggregates, by lower-case host name.
+type Memberships = BTreeMap<String, BTreeSet<String>>;
+
 #[derive(Debug, Clone, Default)]
 pub(super) struct Marks {
     /// The mark's values for each source. A source that has never been read successfully has no entry.
     values: BTreeMap<MarkSource, Values>,
+    aggregates: Memberships,
     /// Why the latest read of a source failed.
     pub(super) failures: BTreeMap<MarkSource, Failure>,
 }
 
 impl Marks {
+    pub(super) fn add_aggregates(&self, service: &mut Service) {
+        let names = self.aggregates.get(&service.host.to_ascii_lowercase());
+        service.aggregates = names.cloned().unwrap_or_default();
+    }
+
     pub(super) fn apply(&self, server: &mut Server) {
         let host = server.host.as_ref().map(|it| it.to_ascii_lowercase());
         for (source, key) in [
@@ -90,6 +99,10 @@ impl MarkCache {
             .map(|it| Marks::clone(&it.0))
             .unwrap_or_default();
         marks.failures.clear();
+        let aggregates = aggregates.map(|(values, memberships)| {
+            marks.aggregates = memberships;
+            values
+        });
         for (source, result) in [
             (MarkSource::Aggregate, aggregates),
             (MarkSource::Image, images),
@@ -108,11 +121,14 @@ impl MarkCache {
     }
 }
 
-async fn of_aggregates(client: &Client, deadline: Instant) -> Result<Values, Failure> {
+async fn of_aggregates(
+    client: &Client,
+    deadline: Instant,
+) -> Result<(Values, Memberships), Failure> {
     let page = client
         .call(&Call::get(&["os-aggregates"], &[]), deadline)
         .await?;
-    let mut values = Values::new();
+    let (mut values, mut memberships) = (Values::new(), Memberships::new());
     for aggregate in records::items(&page, "aggregates")? {
         let marks = aggregate
             .get("metadata")
@@ -123,9 +139,14 @@ async fn of_aggregates(client: &Client, deadline: Instant) -> Result<Values, Fai
                 .entry(host.to_ascii_lowercase())
                 .or_default()
                 .extend(marks.clone());
+            let name = aggregate.get("name").and_then(Value::as_str);
+            memberships
+                .entry(host.to_ascii_lowercase())
+                .or_default()
+                .extend(name.map(str::to_owned));
         }
     }
-    Ok(values)
+    Ok((values, memberships))
 }
 
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.

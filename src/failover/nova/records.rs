@@ -4,14 +4,14 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
 
-use crate::failover::core::{Group, MARK_KEY, MarkSource, Migration, Server, Service};
+use crate::failover::core::{Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service};
 use crate::model::UtcTime;
 use crate::openstack::error::one_line;
 
@@ -47,6 +47,7 @@ pub(super) fn service(value: &Value) -> Result<Service, RecordError> {
         updated_at: fields.updated_at.as_deref().map(time).transpose()?,
         zone: fields.zone,
         may_be_ironic: false,
+        aggregates: BTreeSet::new(),
     })
 }
 
@@ -82,8 +83,8 @@ pub(super) struct ServerFields {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Flavor {
-    pub(super) vcpus: u64,
-    pub(super) ram: u64,
+    vcpus: u64,
+    ram: u64,
     extra_specs: Option<Value>,
 }
 
@@ -148,6 +149,10 @@ impl ServerFields {
                 .map(|it| (MarkSource::Flavor, it))
                 .collect(),
             has_unread_marks: false,
+            size: Resources {
+                cpus: self.flavor.vcpus,
+                memory_mb: self.flavor.ram,
+            },
         })
     }
 }

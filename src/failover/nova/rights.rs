@@ -82,10 +82,15 @@ impl Nova {
         let action = ["servers", &sample.instance, "action"];
         match right {
             Right::Services => self.test_services(deadline).await,
-            Right::Evacuate => {
-                // This request is harmless. Nova always rejects a forced evacuation without a target host, whatever the
+            Right::Evacuate | Right::Migrate => {
+                // These requests are harmless. Nova always rejects a forced move without a target host, whatever the
                 // instance's state.
-                let body = json!({"evacuate": {"force": true}});
+                let body = match right {
+                    Right::Evacuate => json!({"evacuate": {"force": true}}),
+                    _ => {
+                        json!({"os-migrateLive": {"host": null, "block_migration": "auto", "force": true}})
+                    }
+                };
                 let call = Call::with_body(Method::POST, &action, &body);
                 rejection(
                     self.client.call(&call, deadline).await,

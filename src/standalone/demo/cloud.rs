@@ -77,7 +77,7 @@ pub struct Instance {
     pub disk: &'static str,
 }
 
-/// An evacuation.
+/// An evacuation or a live migration.
 #[derive(Debug)]
 pub(super) struct Migration {
     pub(super) instance: String,
@@ -86,6 +86,7 @@ pub(super) struct Migration {
     /// `accepted`, `done`, `completed` or `error`.
     pub(super) status: &'static str,
     pub(super) started_at: UtcTime,
+    pub(super) is_live: bool,
     /// The duration from request to completion, including the wait for earlier evacuations.
     seconds: f64,
 }
@@ -221,6 +222,23 @@ impl Cloud {
             let message = format!("Compute service of {source} is still in use.");
             return Err(Refusal::BadRequest(message));
         }
+        self.add_migration(id, source, false);
+        Ok(())
+    }
+
+    /// Accepts a live migration.
+    pub(super) fn migrate(&mut self, id: &str) -> Result<(), Refusal> {
+        let instance = self.instance(id)?;
+        if instance.vm_state != "active" || self.migrations_of(id).any(Migration::is_open) {
+            return Err(Refusal::Conflict(format!(
+                "Cannot 'os-migrateLive' instance {id} in its state"
+            )));
+        }
+        self.add_migration(id, instance.host.clone(), true);
+        Ok(())
+    }
+
+    fn add_migration(&mut self, id: &str, source: String, is_live: bool) {
         let queued = self.migrations.iter().filter(|it| it.is_open()).count();
         self.migrations.push(Migration {
             instance: id.to_owned(),
@@ -228,9 +246,9 @@ impl Cloud {
             destination: None,
             status: "accepted",
             started_at: self.now,
+            is_live,
             seconds: REBUILD_SECONDS * (queued + 1) as f64,
         });
-        Ok(())
     }
 
     /// Starts a stopped instance.
@@ -266,12 +284,20 @@ impl Cloud {
             host.is_running() && host.service.is_enabled && self.is_up(&host.service)
         });
         let target = available.min_by_key(|host| self.instances_on(host).count());
+        let has_source = self.host(&migration.source).is_some_and(Host::is_running);
+        let target = target.filter(|_| has_source || !migration.is_live);
+        let success = if migration.is_live {
+            "completed"
+        } else {
+            "done"
+        };
         migration.destination = target.map(|host| host.name.clone());
-        migration.status = target.map_or("error", |_| "done");
+        migration.status = target.map_or("error", |_| success);
         let instances = self.instances.iter_mut();
         for instance in instances.filter(|it| it.id == migration.instance) {
             match &migration.destination {
                 Some(host) => instance.host = host.clone(),
+                None if migration.is_live => {}
                 None => instance.vm_state = "error",
             }
             if migration.destination.is_some() && instance.vm_state == "error" {

@@ -1,5 +1,7 @@
 //! Adds the demo's banner to the dashboard, and handles its buttons.
 
+use std::sync::Arc;
+
 use axum::Router;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
@@ -9,22 +11,24 @@ use maud::{Markup, html};
 
 use super::SharedCloud;
 use super::directory::Switches;
-use super::scenario::{FAIL_AFTER, FAILING_HOST, HOSTS};
+use super::scenario::{self, FAIL_AFTER, FAILING_HOST, HOSTS};
+use crate::failover::journal::Journal;
 use crate::status::i18n::{Language, tr};
 
-/// The form values and label keys of the buttons. The first three actions apply to the selected host.
-const ACTIONS: [(&str, &str); 5] = [
+/// The form values and label keys of the buttons. The first four actions apply to the selected host.
+const ACTIONS: [(&str, &str); 6] = [
     ("cut-storage", "demo-cut-storage"),
     ("cut-power", "demo-cut-power"),
     ("stop-agent", "demo-stop-agent"),
+    ("drain", "demo-drain"),
     ("cut-all-storage", "demo-cut-all-storage"),
     ("repair", "demo-repair"),
 ];
 
 /// The route that the buttons post to.
-pub(super) fn routes(cloud: SharedCloud, switches: Switches) -> Router {
+pub(super) fn routes(cloud: SharedCloud, switches: Switches, journal: Journal) -> Router {
     let routes = Router::new().route("/demo", post(handle));
-    routes.with_state((cloud, switches))
+    routes.with_state((cloud, switches, Arc::new(journal)))
 }
 
 /// Renders the banner that explains the simulation and offers the fault buttons. `root` is the dashboard's URL.
@@ -49,7 +53,7 @@ pub(super) fn banner(language: Language, root: &str) -> Markup {
 }
 
 async fn handle(
-    State((cloud, switches)): State<(SharedCloud, Switches)>,
+    State((cloud, switches, journal)): State<(SharedCloud, Switches, Arc<Journal>)>,
     headers: HeaderMap,
     form: String,
 ) -> Response {
@@ -72,6 +76,7 @@ async fn handle(
                 return (StatusCode::INTERNAL_SERVER_ERROR, message).into_response();
             }
         }
+        ("drain", Some(host)) => drop(tokio::spawn(scenario::drain(journal, host.name.clone()))),
         ("cut-all-storage", _) => cloud.is_storage_down = true,
         ("repair", _) => cloud.repair(),
         _ => {

@@ -79,7 +79,7 @@ pub fn run(listen: SocketAddr) -> Result<(), DaemonError> {
     let _log = process::begin(&settings, None, &[])?;
     let secret = secret::telemetry_secret(&settings)?;
     runtime.block_on(async {
-        let routes = controls::routes(cloud.clone(), directory.switches());
+        let routes = controls::routes(cloud.clone(), directory.switches(), journal(&for_decider)?);
         let dashboard = Dashboard::bind(&settings, listen).await?;
         let collector = Collector::start(&for_collector, &secret).await?;
         let decider = Decider::start(&for_decider)?;

@@ -147,7 +147,7 @@ async fn migrations(State(cloud): State<SharedCloud>, Query(filters): Filters) -
         json!({
             "id": id,
             "instance_uuid": row.instance,
-            "migration_type": "evacuation",
+            "migration_type": if row.is_live { "live-migration" } else { "evacuation" },
             "status": row.status,
             "source_compute": row.source,
             "dest_compute": row.destination,
@@ -171,7 +171,7 @@ async fn server(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Res
 }
 
 fn describe(cloud: &Cloud, instance: &Instance) -> Value {
-    let is_moving = cloud.migrations_of(&instance.id).any(Migration::is_open);
+    let moving = cloud.migrations_of(&instance.id).find(|it| it.is_open());
     json!({
         "id": instance.id,
         "name": instance.name,
@@ -179,7 +179,7 @@ fn describe(cloud: &Cloud, instance: &Instance) -> Value {
         "flavor": {"vcpus": VCPUS, "ram": MEMORY_MB, "extra_specs": {}},
         "OS-EXT-SRV-ATTR:host": instance.host,
         "OS-EXT-STS:vm_state": instance.vm_state,
-        "OS-EXT-STS:task_state": is_moving.then_some("rebuilding"),
+        "OS-EXT-STS:task_state": moving.map(|it| if it.is_live { "migrating" } else { "rebuilding" }),
         "OS-SRV-USG:launched_at": cloud.host(&instance.host).map(|host| time(host.booted_at)),
     })
 }
@@ -190,10 +190,12 @@ async fn act(
     body: String,
 ) -> Result<StatusCode, Refusal> {
     let (action, mut cloud) = (parse::<Value>(&body)?, cloud.lock());
-    match (action.get("evacuate"), action.get("os-start")) {
-        (Some(evacuation), _) if evacuation.get("force").is_some() => Err(Refusal::BadRequest(
+    let migration = action.get("os-migrateLive");
+    match (action.get("evacuate").or(migration), action.get("os-start")) {
+        (Some(options), _) if options.get("force").is_some() => Err(Refusal::BadRequest(
             "Can't force to a non-provided destination".to_owned(),
         )),
+        _ if migration.is_some() => cloud.migrate(&id).map(|()| StatusCode::ACCEPTED),
         (Some(evacuation), _) => {
             let target = evacuation.get("host").and_then(Value::as_str);
             cloud.evacuate(&id, target).map(|()| StatusCode::OK)
@@ -205,7 +207,13 @@ async fn act(
 
 async fn actions(State(cloud): State<SharedCloud>, Path(id): Path<String>) -> Json {
     let action = |it: &Migration| json!({"action": "evacuate", "start_time": time(it.started_at)});
-    let actions = Vec::from_iter(cloud.lock().migrations_of(&id).map(action));
+    let actions = Vec::from_iter(
+        cloud
+            .lock()
+            .migrations_of(&id)
+            .filter(|it| !it.is_live)
+            .map(action),
+    );
     Json(json!({"instanceActions": actions}))
 }
 

@@ -1,10 +1,11 @@
 //! Defines the demo's fleet, confirms each host's fence device as an operator would, and injects a failure on one host.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::SharedCloud;
 use super::cloud::{Cloud, Instance};
-use crate::failover::core::{Order, Response};
+use crate::failover::core::{DrainOrder, Order, Response};
 use crate::failover::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
 use crate::model::UtcTime;
 
@@ -58,6 +59,22 @@ pub(super) async fn play(journal: Journal, cloud: SharedCloud) {
         host.has_storage_link = false;
     }
     tracing::warn!(host = FAILING_HOST, "simulating a storage link failure");
+}
+
+/// Orders a drain, as `compute-ha drain` does.
+pub(super) async fn drain(journal: Arc<Journal>, host: String) {
+    let order = Order::Drain(DrainOrder {
+        host,
+        moves_stopped: false,
+        is_dry_run: false,
+    });
+    loop {
+        match send(&journal, order.clone()).await {
+            Ok(Response::Pending) => {}
+            Ok(Response::Refused(why)) => return tracing::warn!("the drain was refused: {why}"),
+            _ => return,
+        }
+    }
 }
 
 /// Resends an order until the decider accepts it. The decider accepts it once it has started and knows the host.

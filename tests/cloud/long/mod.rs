@@ -3,6 +3,7 @@
 mod access;
 mod credentials;
 mod disks;
+mod drain;
 mod kolla;
 mod operations;
 mod outlets;

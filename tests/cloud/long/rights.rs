@@ -9,6 +9,9 @@ use crate::lab::{Lab, items, wait_for};
 /// Policy rules that restrict the role instead of granting a permission.
 const RESTRICTIONS: [&str; 2] = ["admin_api", "admin_or_owner"];
 
+/// Parts of the names of the rules that only a drain needs.
+const FOR_DRAINS: [&str; 2] = ["os-migrate-server", "confirm_resize"];
+
 /// Splits a policy file into rules, each with its continuation lines.
 fn rules(text: &str) -> Vec<String> {
     let lines = Vec::from_iter(text.lines().filter(|line| line.starts_with(['"', ' '])));
@@ -53,7 +56,7 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     for rule in rules
         .iter()
         .filter(is_grant)
-        .filter(|it| it.contains("evacuat"))
+        .filter(|it| it.contains("evacuat") && !FOR_DRAINS.iter().any(|name| it.contains(name)))
     {
         let others = rules.iter().filter(|other| *other != rule);
         install(String::from_iter(others.cloned()));

@@ -105,6 +105,27 @@ fn drill_with_miswired_bmc_survives_decider_crashes() {
     crash_everywhere_in(&cloud, &[(1, "operator drill n1 vm1,vm2 1")], &outcome);
 }
 
+#[test]
+fn drain_survives_decider_crashes() {
+    let outcome = [
+        "n1 incident drained",
+        "n1 in-maintenance",
+        "vm1 runs on",
+        "vm2 runs on",
+    ];
+    crash_everywhere(&[(1, "operator drain n1")], &outcome);
+}
+
+#[test]
+fn failover_to_a_reserved_host_survives_decider_crashes() {
+    let outcome = [&EVACUATED[..], &["n3 on enabled"]].concat();
+    crash_everywhere_in(
+        &["n2 admin-disables", "n3 reserved"],
+        &[(1, "n1 power-loss")],
+        &outcome,
+    );
+}
+
 fn crash_everywhere(timeline: &[(Seconds, &str)], outcome: &[&str]) {
     crash_everywhere_in(&[], timeline, outcome);
 }

@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use super::world::faults::HostFault;
 use super::world::machine::Run;
 use super::world::script::time;
 use super::world::trace::{Trace, starts_with_words};
@@ -131,6 +132,21 @@ pub(crate) fn final_facts(world: &World) -> Vec<String> {
             "not-"
         };
         facts.push(format!("{host} {not}blocklisted"));
+        let is_excused = cloud.machines[host].faults.has(HostFault::Maintenance);
+        facts.push(format!(
+            "{host} {}",
+            if is_excused {
+                "in-maintenance"
+            } else {
+                "not-in-maintenance"
+            }
+        ));
+        facts.extend(
+            cloud.nova.services[host]
+                .disabled
+                .iter()
+                .map(|why| format!("{host} reason {why}")),
+        );
         let incident = world.database.stored.incidents.get(host);
         facts.push(format!(
             "{host} incident {}",

@@ -18,7 +18,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve);
 
 fn check(prefix: &str) {
     let mut failures = Vec::new();
@@ -63,7 +63,9 @@ fn scenarios_cover_every_verdict_row_gate_and_state() {
     let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
     let mut wanted = Vec::from_iter((1..=10).map(|row| format!("row {row}")));
     wanted.extend(Verdict::ALL.map(|verdict| match verdict {
-        Verdict::Drill | Verdict::Rebooted => format!("opened {verdict}"),
+        Verdict::Drill | Verdict::Drain | Verdict::Degraded | Verdict::Rebooted => {
+            format!("opened {verdict}")
+        }
         _ => format!("verdict {verdict}"),
     }));
     wanted.extend(Gate::ALL.map(|gate| format!("gate {gate}")));

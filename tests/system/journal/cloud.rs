@@ -141,6 +141,7 @@ fn service(node: u8) -> Service {
         updated_at: None,
         zone: None,
         may_be_ironic: false,
+        aggregates: [].into(),
     }
 }
 

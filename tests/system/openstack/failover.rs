@@ -60,7 +60,7 @@ impl Subject<'_> {
             .preflight(&samples(&cloud, &[], &Policy::default()))
             .await;
         assert_eq!((cloud.services.len(), cloud.workloads.len()), (3, 4));
-        let (size, free) = (cloud.workloads[0].size, cloud.free.unwrap());
+        let (size, free) = (cloud.workloads[0].server.size, cloud.free.unwrap());
         assert!(size.memory_mb > 0 && cloud.workloads[0].has_launched);
         let difference = free["node-3"].memory_mb - free["node-1"].memory_mb;
         assert_eq!(difference, 3 * size.memory_mb);

@@ -55,6 +55,7 @@ async fn publish(journal: &Journal, hosts: &[HostRow], changed: usize, error: Op
     journal.publish(1, HOST_KIND, &rows, &[]).await.unwrap();
     let instances = hosts.iter().flat_map(|host| &host.instances);
     let summary = Summary {
+        absorbable_failures: [("east".to_owned(), 2)].into(),
         at: clock::utc(),
         hosts: hosts.iter().map(|host| host.protection).collect(),
         instances: instances.map(|instance| instance.protection).collect(),

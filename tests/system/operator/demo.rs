@@ -150,6 +150,41 @@ fn power_cut_is_fenced_but_a_stopped_agent_or_shared_outage_is_not() {
 }
 
 #[test]
+fn a_host_is_drained_into_maintenance_and_returned_to_service() {
+    let demo = Demo::start(&[]);
+    demo.wait_for_text(
+        "/coverage",
+        "Host failures that the other hosts have room for",
+    );
+    let plan = demo.compute_ha("drain compute-1 --dry-run");
+    assert_eq!(
+        (&plan["problem"], &plan["incident"]),
+        (&Json::Null, &Json::Null)
+    );
+    assert_eq!(plan["plan"][2]["state"], "planned", "{plan}");
+
+    assert_eq!(
+        demo.press("action=drain&host=compute-1", "same-origin"),
+        303
+    );
+    demo.wait_for_text("/", "Moving the instances to other hosts");
+    demo.wait_for_text("/", "Instances migrated: 3 of 3");
+    assert_eq!(demo.compute_ha("maintenance")[0]["host"], "compute-1");
+    let drained = demo.compute_ha("drain compute-1");
+    assert_eq!(drained["incident"]["state"], "drained", "{drained}");
+
+    assert_eq!(
+        demo.compute_ha("drain compute-1 --end")["host"],
+        "compute-1"
+    );
+    demo.wait_for_text(
+        &format!("/incidents/{}", drained["incident"]["id"]),
+        "The drain has ended",
+    );
+    assert_eq!(demo.compute_ha("maintenance"), json!([]));
+}
+
+#[test]
 fn demo_loads_no_configuration_or_credentials_and_leaves_no_files() {
     let cloud = TcpListener::bind("127.0.0.1:0").unwrap();
     cloud.set_nonblocking(true).unwrap();

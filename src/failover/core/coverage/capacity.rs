@@ -5,27 +5,36 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::input::{Cloud, Resources};
+use super::headroom::Member;
+use super::input::Cloud;
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
 use crate::failover::core::eligibility::ranks;
 use crate::failover::core::instance_needs::name_list;
-use crate::failover::core::{Host, Policy, Service};
+use crate::failover::core::{Host, Policy, Resources, Service, reserves};
 use crate::model::{HostNames, Resolved};
 
 /// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
 /// hosts is ignored.
 const TARGETS_MAX: usize = 256;
 
-/// The hosts that could receive instances, emptiest first.
-pub(super) struct Spare<'a>(Vec<(&'a str, Resources)>);
+/// The free capacity of the cloud.
+pub(super) struct Spare<'a> {
+    /// The emptiest enabled hosts, emptiest first.
+    emptiest: Vec<(&'a str, Resources)>,
+    /// All enabled and reserved hosts.
+    free: BTreeMap<&'a str, Resources>,
+    reserved: Vec<(&'a String, &'a Service)>,
+    services: &'a BTreeMap<String, Service>,
+    agents: &'a BTreeMap<String, Host>,
+}
 
 impl<'a> Spare<'a> {
     /// Collects the free capacity. Also returns a finding if the estimate is unavailable or omits hosts.
     pub(super) fn new(
         cloud: &Cloud,
         services: &'a BTreeMap<String, Service>,
-        agents: &BTreeMap<String, Host>,
+        agents: &'a BTreeMap<String, Host>,
     ) -> (Option<Self>, Option<Finding>) {
         let caveat = |message: String| Some(Reason::CapacityUnknown.because(message));
         let free = match &cloud.free {
@@ -34,7 +43,10 @@ impl<'a> Spare<'a> {
         };
         let providers = HostNames::from_iter(free.keys().map(String::as_str));
         let (mut targets, mut unmatched) = (Vec::new(), Vec::new());
-        for (name, service) in services.iter().filter(|(_, one)| one.is_target()) {
+        for (name, service) in services
+            .iter()
+            .filter(|(_, one)| one.is_target() || one.is_reserved())
+        {
             match providers.resolve(&service.host) {
                 Resolved::Host(provider) => {
                     targets.extend(free.get(provider).map(|it| (&**name, *it)));
@@ -51,6 +63,8 @@ impl<'a> Spare<'a> {
         if targets.is_empty() && !unmatched.is_empty() {
             return (None, caveat(format!("capacity is not estimated: {cause}")));
         }
+        let free = BTreeMap::from_iter(targets.iter().copied());
+        targets.retain(|(name, _)| services.get(*name).is_some_and(Service::is_target));
         let typical = average_size(cloud);
         targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
         targets.truncate(TARGETS_MAX);
@@ -58,23 +72,53 @@ impl<'a> Spare<'a> {
             "the capacity estimate counts hosts as full: {cause}"
         ));
         (
-            Some(Spare(targets)),
+            Some(Spare {
+                emptiest: targets,
+                free,
+                reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
+                services,
+                agents,
+            }),
             caveat.filter(|_| !unmatched.is_empty()),
         )
+    }
+
+    /// Describes a host for the estimate of its cluster's headroom. Call it before `place`.
+    pub(super) fn member(&self, host: &str, residents: &[Resident<'_>]) -> Member {
+        let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
+        let evacuable =
+            (residents.iter()).filter(|it| worst(&it.findings) != Protection::Unprotected);
+        Member {
+            free: self
+                .free
+                .get(host)
+                .copied()
+                .filter(|_| is_healthy)
+                .unwrap_or_default(),
+            load: evacuable.map(|it| it.workload.server.size).collect(),
+        }
     }
 
     /// Simulates placing the evacuable instances in the order that a failover would use. Adds a finding to each
     /// instance that does not fit.
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
-        let others = self.0.iter().filter(|(name, _)| *name != host);
+        let others = self.emptiest.iter().filter(|(name, _)| *name != host);
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));
+        if let Some(failed) = self.agents.get(host).zip(self.services.get(host)) {
+            let reserved = reserves::matching(self.reserved.iter().copied(), self.agents, failed);
+            free.extend(
+                reserved
+                    .iter()
+                    .filter_map(|(name, _)| self.free.get(name.as_str())),
+            );
+        }
         let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);
         residents.sort_by_cached_key(|one| {
             let id = one.workload.server.id.as_str();
             (ranks.get(id), id)
         });
         for resident in residents {
-            let size = resident.workload.size;
+            let size = resident.workload.server.size;
             if worst(&resident.findings) == Protection::Unprotected
                 || free.iter_mut().any(|free| free.take(size))
             {
@@ -92,16 +136,6 @@ impl<'a> Spare<'a> {
 }
 
 impl Resources {
-    /// Subtracts `size` if it fits, and returns whether it did.
-    fn take(&mut self, size: Resources) -> bool {
-        let fits = self.cpus >= size.cpus && self.memory_mb >= size.memory_mb;
-        if fits {
-            self.cpus -= size.cpus;
-            self.memory_mb -= size.memory_mb;
-        }
-        fits
-    }
-
     /// How many instances of a size fit.
     fn room_for(self, size: Resources) -> u64 {
         (self.cpus / size.cpus.max(1)).min(self.memory_mb / size.memory_mb.max(1))
@@ -110,7 +144,7 @@ impl Resources {
 
 fn average_size(cloud: &Cloud) -> Resources {
     let average = |of: fn(Resources) -> u64| {
-        let amounts = cloud.workloads.iter().map(|one| of(one.size));
+        let amounts = cloud.workloads.iter().map(|one| of(one.server.size));
         amounts.fold(0, u64::saturating_add) / cloud.workloads.len().max(1) as u64
     };
     Resources {

@@ -24,7 +24,13 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
         findings.push(Reason::NoAgent.because("no compute agent reports under the host's name"));
         return findings;
     };
-    if let Some(incident) = input.state.stored.incidents.get(name) {
+    if let Some(incident) = input
+        .state
+        .stored
+        .incidents
+        .get(name)
+        .filter(|it| !it.is_draining())
+    {
         findings.push(open_incident(incident));
         return findings;
     }
@@ -88,7 +94,7 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
         Cause::MassFailure => Reason::MassFailure.because(format!("with this one, {detail}")),
         Cause::Flapping => Reason::Flapping.because(detail),
         Cause::ForcedDown => Reason::DisabledInNova.because(detail),
-        _ if gate.gate == Gate::Benefit && case.nova.targets == 0 => {
+        _ if gate.gate == Gate::Benefit && case.nova.targets + case.nova.reserves == 0 => {
             Reason::NoTargetHost.because("no other compute host is up and enabled in its cell")
         }
         cause @ Cause::NothingRunning => Reason::NothingRunning.because(cause.summary()),

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::failover::core::{
-    Facts, Guest, MarkSource, Migration, Policy, Preflight, Server, Service, State,
+    Facts, Guest, MarkSource, Migration, Policy, Preflight, Resources, Server, Service, State,
 };
 
 /// The leader's state after one step, and the additional data that was read for the report.
@@ -42,17 +42,8 @@ pub struct Cloud {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Workload {
     pub server: Server,
-    pub size: Resources,
     /// Whether the instance has an Ironic flavor.
     pub is_bare_metal: bool,
     /// Whether the instance has ever started.
     pub has_launched: bool,
-}
-
-/// An amount of the resources that the estimate considers.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Resources {
-    /// The number of shared and dedicated CPUs combined.
-    pub cpus: u64,
-    pub memory_mb: u64,
 }

@@ -213,6 +213,8 @@ fn add(total: &mut Stakes, part: Stakes) {
         stopped,
         // The host failure is only simulated, so no external evacuation counts as approval.
         duplicates: _,
+        // This matters only for a host that is off.
+        incoming: _,
     } = part;
     total.instances += instances;
     total.recoverable += recoverable;

@@ -8,7 +8,7 @@
 //! | `input`, `rows`, `reasons` | what is read, what is published, and the codes |
 //! | `rehearsal` | the case of a host's death |
 //! | `host`, `instance` | the findings about each |
-//! | `capacity` | the estimate of spare capacity |
+//! | `capacity`, `headroom` | the estimates of spare capacity |
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
 //!
@@ -16,6 +16,7 @@
 
 mod blockers;
 mod capacity;
+mod headroom;
 mod host;
 mod input;
 mod instance;
@@ -36,6 +37,7 @@ use self::reasons::worst;
 pub use self::reasons::{Finding, Protection, Reason};
 use self::rehearsal::Rehearsal;
 pub use self::rows::*;
+pub use super::Resources;
 use super::targets::Targets;
 use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services, sampling};
 use crate::model::{HostNames, Resolved};
@@ -72,10 +74,19 @@ pub fn assess(input: &Input) -> Coverage {
     let rehearsal = Rehearsal::new(input, &services, &targets);
     let reports = Reports::new(input, &targets);
     let (spare, caveat) = Spare::new(cloud, &services, &facts.hosts);
+    let mut clusters: BTreeMap<String, Vec<_>> = BTreeMap::new();
     let row = |name: String| {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, stakes) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
+            if let Some(host) = facts
+                .hosts
+                .get(&name)
+                .filter(|_| services.contains_key(&name))
+            {
+                let members = clusters.entry(host.cluster.clone()).or_default();
+                members.push(spare.member(&name, &residents));
+            }
             spare.place(&name, &mut residents, &input.policy);
         }
         let findings = host::findings(&rehearsal, &name, stakes);
@@ -83,14 +94,21 @@ pub fn assess(input: &Input) -> Coverage {
     };
     let hosts = Vec::from_iter(names.into_iter().map(row));
     Coverage {
-        summary: summarize(input, &hosts, caveat),
+        summary: Summary {
+            absorbable_failures: headroom::by_cluster(clusters),
+            ..summarize(input, &hosts, caveat)
+        },
         hosts,
     }
 }
 
 /// Updates a published report with the currently open incidents, because no new report is computed during a failover.
 pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
-    let open = BTreeMap::from_iter(open.iter().map(|it| (&it.host, it)));
+    let open = BTreeMap::from_iter(
+        open.iter()
+            .filter(|it| !it.is_draining())
+            .map(|it| (&it.host, it)),
+    );
     for row in rows.iter_mut() {
         if let Some(incident) = open.get(&row.host) {
             row.findings = vec![host::open_incident(incident)];
@@ -219,5 +237,6 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
             .chain(settings::findings(input))
             .collect(),
         rights: input.preflight.rights.clone(),
+        absorbable_failures: BTreeMap::new(),
     }
 }

@@ -14,7 +14,7 @@ use crate::failover::core::targets::Targets;
 use crate::failover::core::timer::Timer;
 use crate::failover::core::{
     Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
-    ProbeResult, Service, Stakes,
+    ProbeResult, Service, Stakes, reserves,
 };
 use crate::model::{UtcTime, is_same_host};
 
@@ -29,6 +29,7 @@ pub(super) struct Rehearsal<'a> {
     census: Census<'a>,
     timer: Timer,
     targets: &'a Targets,
+    reserved: Vec<(&'a String, &'a Service)>,
 }
 
 impl<'a> Rehearsal<'a> {
@@ -55,6 +56,7 @@ impl<'a> Rehearsal<'a> {
                 ..notable.with_usable_standbys(&facts.decider)
             },
             census: Census::take(facts, &notable, state, timer),
+            reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
             targets,
             input,
             services,
@@ -130,6 +132,10 @@ impl<'a> Rehearsal<'a> {
             other_report: None,
             resumed_at: None,
             targets: self.targets.count(&host.hosting, service),
+            reserves: service.map_or(0, |service| {
+                let hosts = &self.input.facts.hosts;
+                reserves::matching(self.reserved.iter().copied(), hosts, (host, service)).len()
+            }),
         }
     }
 }

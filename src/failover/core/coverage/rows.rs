@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::reasons::{Finding, Protection, Reason};
 use crate::failover::core::{Access, Mode, Right};
 use crate::model::UtcTime;
+use crate::support::text::printable;
 
 /// The record kind of a published [`HostRow`]. The record's name is the host name.
 pub const HOST_KIND: &str = "coverage_host";
@@ -59,6 +60,10 @@ pub struct Summary {
     /// The test result for each permission that some instance needs.
     #[serde(default)]
     pub rights: BTreeMap<Right, Access>,
+    /// By cluster, how many hosts may fail with room left for their instances, up to 10. It is an estimate, and empty if
+    /// the capacity is unknown.
+    #[serde(default)]
+    pub absorbable_failures: BTreeMap<String, usize>,
 }
 
 /// The number of hosts or instances at each protection level.
@@ -97,6 +102,20 @@ pub struct InstanceRow {
     pub protection: Protection,
     /// The instance's own findings, worst first.
     pub findings: Vec<Finding>,
+}
+
+impl Summary {
+    /// Lists `absorbable_failures`, as in `2 (east), 0 (west)`.
+    pub(crate) fn describe_headroom(&self) -> String {
+        let entries =
+            self.absorbable_failures
+                .iter()
+                .map(|(cluster, count)| match cluster.as_str() {
+                    "" => count.to_string(),
+                    name => format!("{count} ({})", printable(name)),
+                });
+        Vec::from_iter(entries).join(", ")
+    }
 }
 
 impl Counts {

@@ -53,11 +53,14 @@ impl Cursor {
             EventKind::Phase if code_of(entry) == Phase::Evacuated.as_str() => {
                 Some(Kind::Evacuated)
             }
+            EventKind::Phase if code_of(entry) == Phase::Drained.as_str() => Some(Kind::Drained),
             // An unannounced incident can have `Action` and `Phase` entries after a change of mode or after
             // `confirm-off`.
-            EventKind::WouldFence | EventKind::Held | EventKind::Action | EventKind::Phase => {
-                self.unannounced.remove(&incident).then_some(Kind::Opened)
-            }
+            EventKind::WouldFence
+            | EventKind::WouldDrain
+            | EventKind::Held
+            | EventKind::Action
+            | EventKind::Phase => self.unannounced.remove(&incident).then_some(Kind::Opened),
             _ => None,
         }
     }

@@ -46,10 +46,14 @@ fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
         (Kind::Evacuated, _) if incident.phase == Phase::Evacuated => {
             ("once the host is repaired", recover)
         }
+        (Kind::Drained, _) if incident.phase == Phase::Drained => {
+            ("once the host is ready for service", recover)
+        }
         (Kind::NeedsOperator, Some(code)) => match code {
             NeedCode::Approval if incident.phase == Phase::Evacuating => {
                 ("to evacuate them once more", approve)
             }
+            NeedCode::Approval if incident.is_draining() => ("to drain the host", approve),
             NeedCode::Approval => ("to power the host off and evacuate it", approve),
             NeedCode::Identity | NeedCode::FenceFailed => (
                 "only after you have seen that the host is off",

@@ -198,6 +198,13 @@ impl Report {
         if !granted.is_empty() {
             page.field("Allowed to", &granted.join(", "));
         }
+        if !self.summary.absorbable_failures.is_empty() {
+            let counts = self.summary.describe_headroom();
+            page.field(
+                "Headroom",
+                &format!("host failures that the others have room for: {counts}"),
+            );
+        }
         page.field("Not checked", &self.unchecked.join("; "));
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts = Counts::from_iter(instances.map(|one| one.protection));

@@ -2,13 +2,11 @@
 //! progress.
 
 use std::io::{self, IsTerminal};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::leader::{self, NoAnswer};
 use super::page::Page;
-use super::{Failure, incident, resolve, run};
+use super::{Failure, incident, progress, resolve, run};
 use crate::app::format::{self, Format};
 use crate::app::signals::ShutdownSignals;
 use crate::app::{ConfigArgs, DaemonError, output};
@@ -16,16 +14,9 @@ use crate::config::Settings;
 use crate::failover::core::{
     DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response,
 };
-use crate::failover::journal::{Entry, Journal, JournalError};
+use crate::failover::journal::{Entry, Journal};
 use crate::operator::cli::maintenance::{operator, reason};
-use crate::support::log::Chain;
 use crate::support::text::{printable, sanitize};
-
-/// Interval for polling the result of the checks and the journal.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// Timeout for the checks that precede a drill.
-const CHECKS_TIMEOUT: Duration = Duration::from_secs(110);
 
 /// The arguments of `compute-ha drill`.
 #[derive(Debug, clap::Args)]
@@ -121,40 +112,21 @@ async fn conduct(
         show(&report)?;
         return Ok(Outcome { report, run: None });
     };
-    tokio::select! {
-        run = follow(journal, id, is_shown) => Ok(Outcome { report, run: Some(run?) }),
-        () = ShutdownSignals::here()?.wait() => {
-            Err(format!("interrupted; the decider continues the drill, see compute-ha incidents {id}").into())
-        }
-    }
+    let run = progress::follow(journal, (id, "drill"), is_shown, |_| false).await?;
+    Ok(Outcome {
+        report,
+        run: Some(run),
+    })
 }
 
-/// Sends the drill order repeatedly until the leader has finished the checks.
 async fn send(
     journal: &Journal,
-    (by, reason): &(String, &str),
+    sender: &(String, &str),
     order: &DrillOrder,
 ) -> Result<DrillReport, Failure> {
-    let deadline = crate::support::clock::now() + CHECKS_TIMEOUT;
-    let end = ShutdownSignals::here()?.wait();
-    tokio::pin!(end);
-    loop {
-        let why = match leader::send(journal, by, reason, Order::Drill(order.clone())).await? {
-            Ok(Response::Drill(report)) => return Ok(*report),
-            Ok(Response::Pending) if crate::support::clock::now() < deadline => tokio::select! {
-                biased;
-                () = &mut end => NoAnswer::Interrupted.to_string(),
-                () = tokio::time::sleep(POLL_INTERVAL) => continue,
-            },
-            Ok(Response::Pending) => "the checks timed out".to_owned(),
-            Ok(Response::Refused(why)) => sanitize(&why),
-            Ok(_) => return Err("the decider sent an unexpected answer".into()),
-            Err(why @ NoAnswer::OutcomeUnknown(_)) => {
-                return Err(format!("{why}; check compute-ha incidents").into());
-            }
-            Err(why) => why.to_string(),
-        };
-        return Err(format!("{why}; nothing was changed").into());
+    match progress::await_checks(journal, sender, Order::Drill(order.clone())).await? {
+        Response::Drill(report) => Ok(*report),
+        _ => Err("the decider sent an unexpected answer".into()),
     }
 }
 
@@ -201,57 +173,6 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
         true => Ok(()),
         false => Err("not confirmed; nothing was changed".into()),
     }
-}
-
-/// Prints the incident's timeline until the incident is closed. Retries during a database outage.
-async fn follow(
-    journal: &Journal,
-    id: u64,
-    is_shown: bool,
-) -> Result<(Incident, Vec<Entry>), Failure> {
-    if is_shown {
-        output::write(&format!(
-            "\nIncident {id}. The drill continues if you interrupt this command.\n"
-        ))?;
-    }
-    let (mut shown, mut is_failing) = (0, false);
-    loop {
-        // Read the incident first, so that the timeline of a closed incident is complete.
-        let read = async {
-            Ok::<_, JournalError>((journal.incident(id).await?, journal.timeline(id).await?))
-        };
-        match read.await {
-            Ok((incident, timeline)) => {
-                let incident = incident.ok_or("its incident has disappeared")?;
-                if is_shown {
-                    output::write(&render_entries(
-                        &incident,
-                        timeline.iter().filter(|entry| entry.id > shown),
-                    ))?;
-                }
-                (shown, is_failing) = (timeline.last().map_or(shown, |entry| entry.id), false);
-                if incident.closed.is_some() {
-                    return Ok((incident, timeline));
-                }
-            }
-            Err(error) if error.is_transient() => {
-                if !std::mem::replace(&mut is_failing, true) {
-                    output::print_to_stderr(format_args!("{}; retrying", Chain(&error)));
-                }
-            }
-            Err(error) => return Err(error.into()),
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-}
-
-fn render_entries<'a>(incident: &Incident, entries: impl Iterator<Item = &'a Entry>) -> String {
-    let mut page = Page::new(format::table_options().width);
-    for entry in entries {
-        let seconds = entry.at.seconds_since(incident.opened_at);
-        page.field(&format!("{seconds:>8.1} s"), &entry.message);
-    }
-    page.finish()
 }
 
 impl Outcome {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::page::{Page, between, utc, with_detail};
-use crate::failover::core::{Fence, FencedBy, Incident, Instance, InstanceState, Phase};
+use crate::failover::core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase};
 use crate::model::UtcTime;
 use crate::support::text::printable;
 
@@ -34,9 +34,21 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "fence": incident.fence.as_ref().map(fence_json),
         "blocklist": incident.blocklist.as_ref().map(|it| json!({"cluster": it.cluster, "addresses": it.addresses})),
         "needs": incident.needs,
+        "drain": incident.drain.as_ref().map(drain_json),
+        "reserved_hosts": Vec::from_iter(incident.reserves.iter().map(|it| &it.host)),
         "instances": Vec::from_iter(incident.instances.iter().map(|it| instance_json(incident, it))),
         "closed_at": Value::from(closed.map(|it| it.at)),
         "outcome": closed.map(|it| &it.message),
+    })
+}
+
+fn drain_json(drain: &Drain) -> Value {
+    json!({
+        "by": drain.by,
+        "paths": drain.paths,
+        "would_start_at": Value::from(drain.would_start_at),
+        "started_at": Value::from(drain.started_at),
+        "drained_at": Value::from(drain.drained_at),
     })
 }
 
@@ -71,7 +83,11 @@ pub(super) fn summary(page: &mut Page, incident: &Incident, now: UtcTime) {
     page.heading(&format!("Incident {id} on {host}: {state}"));
     let (time, ago) = (utc(failed_at), between(failed_at, now));
     page.field(
-        "  Failed",
+        if incident.is_drain() {
+            "  Opened"
+        } else {
+            "  Failed"
+        },
         &format!("{time}, {ago} ago: {}", incident.verdict),
     );
     if let Some(approval) = &incident.approval {

@@ -1,6 +1,7 @@
 //! The commands that inspect and direct the decider: `explain`, `incidents`, `approve` and others.
 
 mod coverage;
+mod drain;
 mod drill;
 mod explain;
 mod incident;
@@ -8,8 +9,10 @@ mod incidents;
 mod leader;
 mod orders;
 mod page;
+mod progress;
 
 pub use self::coverage::{CoverageArgs, coverage};
+pub use self::drain::{DrainArgs, drain};
 pub use self::drill::{DrillArgs, drill};
 pub use self::explain::{ExplainArgs, explain};
 pub use self::incidents::{IncidentsArgs, incidents};

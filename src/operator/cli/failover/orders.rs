@@ -165,6 +165,21 @@ pub fn confirm_identity(
     run(config, &what, command, printer(args.options.format))
 }
 
+/// Runs `compute-ha drain --end`.
+pub(super) fn end_drain(
+    config: &ConfigArgs,
+    host: &str,
+    reason: &str,
+    format: Format,
+) -> Result<(), DaemonError> {
+    let what = format!("ending the drain of {}", printable(host));
+    let command = async |settings: &Settings, journal: &Journal| {
+        let host = resolve(journal, host).await?;
+        execute(settings, journal, reason, Order::EndDrain { host }).await
+    };
+    run(config, &what, command, printer(format))
+}
+
 impl Options {
     fn reason(&self) -> &str {
         self.reason.as_deref().unwrap_or_default()
@@ -252,16 +267,18 @@ fn printer(format: Format) -> impl FnOnce(&Settings, Outcome) -> Result<(), Daem
 
 fn to_json(outcome: &Outcome) -> Value {
     let (ids, host, until) = match &outcome.order {
-        None | Some(Order::Drill(_) | Order::RefreshCoverage) => (Vec::new(), None, None),
+        None | Some(Order::Drill(_) | Order::Drain(_) | Order::RefreshCoverage) => {
+            (Vec::new(), None, None)
+        }
         Some(Order::Approve { incidents, until }) => (incidents.clone(), None, Some(*until)),
         Some(
             Order::ConfirmOff { incident }
             | Order::Recover { incident, .. }
             | Order::Abandon { incident },
         ) => (vec![*incident], None, None),
-        Some(Order::ConfirmIdentity { host } | Order::Explain { host }) => {
-            (Vec::new(), Some(host), None)
-        }
+        Some(
+            Order::ConfirmIdentity { host } | Order::Explain { host } | Order::EndDrain { host },
+        ) => (Vec::new(), Some(host), None),
     };
     json!({
         "message": outcome.message,

@@ -39,6 +39,8 @@ struct CoverageSummary<'a> {
     instances_without_host: usize,
     /// Warnings about the whole report, such as observe mode.
     findings: Vec<CoverageFinding<'a>>,
+    /// By cluster, an estimate of how many hosts may fail with room left for their instances, up to 10.
+    absorbable_failures: std::collections::BTreeMap<String, usize>,
 }
 
 /// The number of hosts or instances at each protection level.
@@ -138,6 +140,7 @@ fn summary(summary: &Summary) -> CoverageSummary<'_> {
         hosts: counts(summary.hosts),
         instances: counts(summary.instances),
         instances_without_host: summary.instances_without_host,
+        absorbable_failures: summary.absorbable_failures.clone(),
         findings: summary.findings.iter().map(finding).collect(),
     }
 }

@@ -36,6 +36,7 @@ pub(super) fn page(
         @if let Some(summary) = report.summary() {
             p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
             (counts(cx, summary.instances))
+            @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = summary.describe_headroom())) } }
             (gaps(cx, &report.hosts))
             (form(cx, filter))
             @match filter.apply(&report.hosts) {

@@ -90,9 +90,11 @@ struct IncidentSummary<'a> {
     /// For a closed incident: `cancelled`, `recovered` or `abandoned`. For an open incident: `needs_operator` or the
     /// phase.
     state: &'a str,
-    /// `failed`, `fencing`, `fenced`, `evacuating`, `evacuated`, `recovering` or `releasing`.
+    /// `failed`, `fencing`, `fenced`, `evacuating`, `evacuated`, `recovering` or `releasing`; for a drain also
+    /// `degraded`, `draining` or `drained`.
     phase: &'a str,
-    /// `failed_storage`, `failed_powered_off`, `failed_dead`, `hung` or `drill`.
+    /// `failed_storage`, `failed_powered_off`, `failed_dead`, `hung`, `unknown`, `rebooted`, `drill`, `drain` or
+    /// `degraded`.
     verdict: &'a str,
     /// The time of the first evidence of the failure.
     failed_at: Time,

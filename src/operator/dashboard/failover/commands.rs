@@ -46,7 +46,12 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
     };
     if needs(NeedCode::Approval) {
         let command = format!("compute-ha approve {id}");
-        add("approve", "command-approve", command);
+        let key = if incident.is_draining() {
+            "command-approve-drain"
+        } else {
+            "command-approve"
+        };
+        add("approve", key, command);
     }
     // Offer `confirm-identity` only for an unverified identity. The decider refuses the command if the identity problem
     // has another cause, such as a missing device.
@@ -70,6 +75,20 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
     if incident.phase == Phase::Evacuated || needs(NeedCode::InstancesLeft) {
         let command = format!("compute-ha recover {id}");
         add("recover", "command-recover", command);
+    }
+    if needs(NeedCode::DrainStalled) {
+        add(
+            "retry",
+            "command-retry-drain",
+            format!("compute-ha drain {host}"),
+        );
+    }
+    if incident.is_draining() {
+        add(
+            "recover",
+            "command-end-drain",
+            format!("compute-ha drain --end {host}"),
+        );
     }
     if !incident.needs.is_empty() {
         let command = format!("compute-ha abandon {id} --reason 'handled by hand'");

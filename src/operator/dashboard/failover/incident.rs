@@ -46,7 +46,7 @@ pub(super) fn page(cx: Context, details: &Details) -> Markup {
         div .columns {
             div {
                 (instances(cx, details))
-                @if let Some((at, assessment)) = &details.assessment { (gates(cx, details, *at, assessment)) }
+                @if let Some((at, assessment)) = details.assessment.as_ref().filter(|_| !incident.is_drain()) { (gates(cx, details, *at, assessment)) }
             }
             (timeline(cx, details))
         }
@@ -76,7 +76,7 @@ fn facts(cx: Context, details: &Details) -> Markup {
         ul .facts {
             li { (cx.text("incident-host")) " " (host_link(cx, &printable(&incident.host))) }
             @if !incident.cluster.is_empty() { li { (tr!(cx.language, "host-cluster", cluster = printable(&incident.cluster))) } }
-            li { (cx.text(start_key(incident, "incident-failed-at", "incident-started-at"))) " " (timestamp(incident.failed_at)) }
+            li { (cx.text(start_key(incident, ["incident-failed-at", "incident-started-at", "incident-started-at"]))) " " (timestamp(incident.failed_at)) }
             @if let Some(grace) = grace {
                 li {
                     (tr!(cx.language, "incident-grace", seconds = grace.seconds))
@@ -90,13 +90,12 @@ fn facts(cx: Context, details: &Details) -> Markup {
     }
 }
 
-/// Selects the message key that describes how an incident started. A drill has its own key, because it starts without a
-/// failure.
-fn start_key(incident: &Incident, failure: &'static str, drill: &'static str) -> &'static str {
-    if incident.drill.is_some() {
-        drill
-    } else {
-        failure
+/// Selects the message key that describes how an incident started. A drill and a drain start without a failure.
+fn start_key(incident: &Incident, [failure, drill, drain]: [&'static str; 3]) -> &'static str {
+    match incident.drill {
+        Some(_) => drill,
+        None if incident.is_drain() => drain,
+        None => failure,
     }
 }
 
@@ -107,7 +106,12 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     let mut steps = Vec::from_iter(incident.drill.is_none().then_some(detected));
     let is_spared = incident.returned_at.or(incident.would_fence_at).is_some()
         && [Phase::Failed, Phase::Releasing].contains(&incident.phase);
-    if is_spared && incident.fenced_at.is_none() {
+    if let Some(drain) = incident.drain.as_ref().filter(|_| incident.is_drain()) {
+        steps = vec![
+            ("step-draining", drain.started_at),
+            ("step-drained", drain.drained_at),
+        ];
+    } else if is_spared && incident.fenced_at.is_none() {
         steps.extend(
             incident
                 .would_fence_at
@@ -122,7 +126,7 @@ fn milestones(cx: Context, incident: &Incident) -> Markup {
     steps.retain(|(_, at)| at.is_some() || closed_at.is_none());
     html! {
         ol .steps aria-label=(cx.text("column-progress")) {
-            li .done { strong { (cx.text(start_key(incident, "step-failed", "step-drill"))) } (time_of_day(incident.failed_at)) }
+            li .done { strong { (cx.text(start_key(incident, ["step-failed", "step-drill", "step-opened"]))) } (time_of_day(incident.failed_at)) }
             @for (key, at) in steps {
                 li .done[at.is_some()] {
                     strong { (cx.text(key)) }
@@ -207,12 +211,14 @@ fn instances(cx: Context, details: &Details) -> Markup {
 }
 
 fn instance_class(instance: &AffectedInstance) -> &'static str {
-    use InstanceState::{Deleted, Moved, Moving, OptedOut, Planned, Recovered, Requested};
+    use InstanceState::{
+        Deleted, Migrated, Moved, Moving, OptedOut, Planned, Recovered, Requested,
+    };
     let is = |states: &[InstanceState]| states.iter().any(|it| it.as_str() == instance.state);
     match instance.state {
         EVACUABLE | REPORTED => "unknown",
         EXCLUDED => "lost",
-        _ if is(&[Recovered]) => "reachable",
+        _ if is(&[Recovered, Migrated]) => "reachable",
         _ if is(&[Planned, Requested, Moving, Moved]) => "silent",
         _ if is(&[OptedOut, Deleted]) => "unknown",
         _ => "lost",
@@ -261,7 +267,7 @@ fn timeline(cx: Context, details: &Details) -> Markup {
     };
     let entry_row = |entry: &Entry| row(entry.at, entry_class(entry), &message(incident, entry));
     let rows = html! {
-        (row(incident.failed_at, "major", &cx.text(start_key(incident, "incident-first-evidence", "incident-drill-ordered"))))
+        (row(incident.failed_at, "major", &cx.text(start_key(incident, ["incident-first-evidence", "incident-drill-ordered", "incident-opened"]))))
         @for entry in first { (entry_row(entry)) }
         @if !omitted.is_empty() { tr { td .faint colspan="3" { (tr!(cx.language, "incident-entries-omitted", count = omitted.len())) } } }
         @for entry in last { (entry_row(entry)) }
@@ -271,11 +277,11 @@ fn timeline(cx: Context, details: &Details) -> Markup {
 }
 
 fn entry_class(entry: &Entry) -> &'static str {
-    use EventKind::{ActionFailed, Closed, NeedsOperator, Opened, Phase, WouldFence};
+    use EventKind::{ActionFailed, Closed, NeedsOperator, Opened, Phase, WouldDrain, WouldFence};
     let is = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
     if is(&[ActionFailed, NeedsOperator]) {
         "lost"
-    } else if is(&[Opened, Phase, WouldFence, Closed]) {
+    } else if is(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
         "major"
     } else {
         "minor"

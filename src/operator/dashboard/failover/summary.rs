@@ -187,7 +187,7 @@ pub(super) fn tone(incident: &Incident) -> &'static str {
         (Some(_), _) => "neutral",
         _ if !incident.needs.is_empty() => "urgent",
         (_, Phase::Failed) if incident.returned_at.is_none() => "urgent",
-        (_, Phase::Evacuated) => "good",
+        (_, Phase::Evacuated | Phase::Drained) => "good",
         _ => "busy",
     }
 }

@@ -57,7 +57,6 @@ pub(super) struct Tracker {
     summary: FleetSummary,
     silent_collectors: BTreeSet<String>,
     is_overloaded: bool,
-
     /// Whether changed hosts were read since the last overview.
     has_changes: bool,
     /// The times of the last step, roster read and rebuild. `None` before the first step.

@@ -64,12 +64,20 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
 }
 
 /// Builds a cloud without host tags. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
+/// Every fourth probes two storage paths.
 fn new_cloud(hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
+    lines.push("policy drain_mode auto".to_owned());
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
         lines.push(format!("{host} levels bmc,pdu"));
         lines.push(format!("{host} slots 3"));
+        lines.extend(
+            ["a", "b"]
+                .map(|portal| format!("{host} probes iscsi://{portal}:3260"))
+                .into_iter()
+                .filter(|_| index % 4 == 1),
+        );
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
         lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
         lines.extend((index % 7 == 0).then(|| format!("{host} bmc-slow")));

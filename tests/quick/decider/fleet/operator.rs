@@ -91,7 +91,11 @@ impl Operator {
             lines.extend(defects.map(|(_, name)| format!("{host} {name} ends")));
             let incident = world.database.stored.incidents.get(host);
             match incident.map(|it| (it.id, it.phase, it.needs.is_empty())) {
-                Some((id, Phase::Evacuated, _) | (id, Phase::Evacuating, false)) => {
+                Some(
+                    (id, Phase::Evacuated | Phase::Drained, _)
+                    | (id, Phase::Draining, false)
+                    | (id, Phase::Evacuating, false),
+                ) => {
                     lines.push(format!("operator recover {id}"));
                 }
                 Some((_, Phase::Fencing | Phase::Fenced | Phase::Evacuating, _)) => {}

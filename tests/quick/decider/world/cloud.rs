@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use ceilometer_ha::failover::core::{
     Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck,
-    LogEntry, Outcome, Policy, Power, Preflight, Request, Right, Samples, Survey,
+    LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right, Samples, Survey,
 };
 
 use super::collector::Collector;
@@ -94,6 +94,12 @@ impl Cloud {
             }
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
             Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
+            Action::SetMaintenance { is_on } => {
+                let faults = &mut self.machines.get_mut(host).unwrap().faults;
+                faults.clear(&[HostFault::Maintenance]);
+                faults.set(HostFault::Maintenance, *is_on);
+                (Ok(Outcome::Done), 0)
+            }
             Action::CheckDevices => check_devices(policy, self, &self.machines[host]),
             Action::PowerStatus { level } => {
                 let (power, delay) = power_status(policy, &self.machines[host], level);
@@ -179,7 +185,44 @@ impl Cloud {
                 done(self.nova.force_down(service, *is_down, self.now))
             }
             Action::Evacuate { instance, target } => {
-                self.evacuate(policy, instance, target.clone())
+                self.move_instance(policy, instance, |cloud| {
+                    cloud.nova.evacuate(instance, target.clone(), cloud.now)
+                })
+            }
+            Action::Migrate {
+                instance,
+                target,
+                is_live,
+            } => {
+                let request = (instance.as_str(), target.clone(), *is_live);
+                self.move_instance(policy, instance, |cloud| {
+                    cloud.nova.migrate(request, &cloud.machines, cloud.now)
+                })
+            }
+            Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
+            Action::MeasureRoom if has(CloudFault::PlacementDown) => {
+                fail(FailureKind::NotSent, "Placement: connection refused")
+            }
+            Action::MeasureRoom => {
+                let free = |(name, machine): (&String, &Machine)| {
+                    let slots = if machine.faults.has(HostFault::Full) {
+                        0
+                    } else {
+                        machine.slots
+                    };
+                    let cpus = slots.min(1000).saturating_sub(machine.guests.len()) as u64;
+                    (
+                        name.clone(),
+                        Resources {
+                            cpus,
+                            memory_mb: cpus * 1024,
+                        },
+                    )
+                };
+                (
+                    Ok(Outcome::Room(self.machines.iter().map(free).collect())),
+                    0,
+                )
             }
             Action::Stop { instance } => done(self.nova.stop(instance, &mut self.machines)),
             Action::Start { instance } => done(self.nova.start(instance, &mut self.machines)),
@@ -203,6 +246,9 @@ impl Cloud {
             Right::Services if has(CloudFault::NovaRefusesForceDown) => {
                 Access::Denied("403 Policy doesn't allow os-services:update".to_owned())
             }
+            Right::Migrate if has(CloudFault::NovaRefusesMigration) => {
+                Access::Denied("403 Policy doesn't allow migrate_live".to_owned())
+            }
             Right::Volumes if has(CloudFault::CinderDenies) => Access::Denied("404".to_owned()),
             Right::Volumes if has(CloudFault::CinderDown) => Access::Unverified("500".to_owned()),
             _ => Access::Granted,
@@ -216,7 +262,13 @@ impl Cloud {
         }
     }
 
-    fn evacuate(&mut self, policy: &Policy, id: &str, target: Option<String>) -> Performed {
+    /// Sends the request to evacuate or migrate an instance, subject to its faults.
+    fn move_instance(
+        &mut self,
+        policy: &Policy,
+        id: &str,
+        request: impl FnOnce(&mut Cloud) -> Result<(), Failure>,
+    ) -> Performed {
         let faults = self.nova.instances.get(id).map(|it| it.faults.clone());
         let has = |fault| faults.as_ref().is_some_and(|faults| faults.has(fault));
         let result = if has(InstanceFault::Lost) {
@@ -226,7 +278,7 @@ impl Cloud {
         } else if has(InstanceFault::Refused) {
             Err(failure(FailureKind::Refused, "409 Instance is locked"))
         } else {
-            self.nova.evacuate(id, target, self.now)
+            request(self)
         };
         match result {
             Ok(()) if has(InstanceFault::ReplyLost) => {

@@ -43,6 +43,8 @@ faults! {
         /// Cinder hides other projects' volumes from the decider's token.
         CinderDenies = "cinder-denies",
         CinderDown = "cinder-down",
+        NovaRefusesMigration = "nova-refuses-migration",
+        PlacementDown = "placement-down",
         /// The database of another cell hangs, and Nova waits 60 s for it in every listing.
         CellHangs = "cell-hangs",
         /// The deciders can read the database and acquire the lease, but every commit fails and costs the leader its

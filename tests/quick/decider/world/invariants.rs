@@ -39,8 +39,8 @@ pub(crate) enum Rule {
     Journal,
     /// No host is powered on while an evacuation from it is open, or has failed and left a copy of the guest.
     PowerOn,
-    /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume or
-    /// enable a failed host.
+    /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume, enable
+    /// a failed host, or start the maintenance of a host that runs a guest.
     Harm,
     /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, is in a drill, or an
     /// operator has approved the fence.
@@ -222,9 +222,18 @@ impl Auditor {
                 let blocklist = incident.blocklist.as_ref();
                 blocklist.is_some_and(|it| it.addresses.is_superset(addresses))
             }
+            Action::Disable { service, .. } | Action::Enable { service }
+                if *service != request.host =>
+            {
+                incident.reserves.iter().any(|it| it.host == *service)
+            }
             Action::Disable { .. } => incident.has_disabled,
+            Action::SetMaintenance { .. } => incident
+                .drain
+                .as_ref()
+                .is_some_and(|it| it.has_set_maintenance),
             Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
-            Action::Evacuate { instance, .. } => {
+            Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => {
                 let instance = incident.instances.get(instance);
                 instance.is_some_and(|it| it.state == InstanceState::Requested)
             }
@@ -259,6 +268,13 @@ impl Auditor {
                 });
             }
             Action::Unblocklist { .. } => self.unblocklist(cloud, &request.host),
+            Action::SetMaintenance { is_on: true } => {
+                let machine = &cloud.machines[&request.host];
+                let guest = machine.guests.keys().find(|id| machine.may_run(id));
+                self.require(guest.is_none(), Rule::Harm, || {
+                    format!("{guest:?} is left on a host in maintenance")
+                });
+            }
             Action::PowerOn { .. } => self.power_on(cloud, &request.host),
             _ => {}
         }

@@ -1,6 +1,6 @@
 //! Models the true state of one physical host with its guests, BMC and PDU outlets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ceilometer_ha::failover::core::{Devices, Excuse, GuestState, Hosting, Power};
@@ -56,6 +56,8 @@ pub(crate) struct Machine {
     pub announced: Option<(Excuse, Seconds)>,
     /// The libvirt domains by instance.
     pub guests: BTreeMap<String, GuestState>,
+    /// The guests that are being migrated to this host. They cannot write, and do not outlive a reboot.
+    pub incoming: BTreeSet<String>,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
     is_outlet_off: bool,
@@ -91,6 +93,7 @@ impl Machine {
             slots: usize::MAX,
             announced: None,
             guests: BTreeMap::new(),
+            incoming: BTreeSet::new(),
             is_nova_compute_starting: false,
             is_outlet_off: false,
             was_switched_off: false,
@@ -163,6 +166,7 @@ impl Machine {
     pub(crate) fn may_run(&self, instance: &str) -> bool {
         let state = self.guests.get(instance);
         state.is_some_and(|state| *state != GuestState::Stopped)
+            && !self.incoming.contains(instance)
     }
 
     pub(crate) fn sends_kdump_notice(&self, now: Seconds) -> bool {
@@ -175,6 +179,9 @@ impl Machine {
     /// Stops the running kernel, which also stops all guests and clears all software faults.
     pub(crate) fn halt(&mut self, next: Run) {
         self.run = next;
+        for id in std::mem::take(&mut self.incoming) {
+            self.guests.remove(&id);
+        }
         for state in self.guests.values_mut() {
             *state = GuestState::Stopped;
         }

@@ -11,6 +11,7 @@ mod event_log;
 pub(crate) mod faults;
 pub(crate) mod invariants;
 pub(crate) mod machine;
+mod migration;
 mod nova;
 pub(crate) mod script;
 mod storage_probes;

@@ -1,6 +1,6 @@
 //! Models Nova's services, instances and evacuations. The behaviour matches what the tests against a real Nova observe.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ceilometer_ha::failover::core::{
     Failure, FailureKind, Group, GuestState, Inventory, Migration, Server, Service,
@@ -8,6 +8,7 @@ use ceilometer_ha::failover::core::{
 
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
+use super::migration::Transfer;
 use super::{Machines, Seconds, failure, utc};
 
 const REPORT_INTERVAL: Seconds = 10;
@@ -28,6 +29,7 @@ pub(crate) struct Nova {
     pub migrations: Vec<Migration>,
     /// The evacuations in progress, by index in `migrations`, with the time of their last change.
     moving: Vec<(usize, Seconds)>,
+    pub(super) transfers: Vec<Transfer>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -35,6 +37,8 @@ pub(crate) struct ComputeService {
     /// The reason why the service is disabled; None if it is enabled.
     pub disabled: Option<String>,
     pub is_forced_down: bool,
+    pub zone: Option<String>,
+    pub aggregates: BTreeSet<String>,
     pub reported_at: Seconds,
     /// The time of the last report or change through the API.
     pub updated_at: Seconds,
@@ -68,8 +72,9 @@ impl ComputeService {
             is_forced_down: self.is_forced_down,
             is_up: self.is_up(now),
             updated_at: Some(utc(self.updated_at)),
-            zone: None,
+            zone: self.zone.clone(),
             may_be_ironic: false,
+            aggregates: self.aggregates.clone(),
         }
     }
 }
@@ -95,7 +100,7 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 
 impl Nova {
     pub(crate) fn is_idle(&self) -> bool {
-        self.moving.is_empty()
+        self.moving.is_empty() && self.transfers.is_empty()
     }
 
     /// Whether Nova is working on an evacuation of this instance, regardless of its records.
@@ -150,6 +155,7 @@ impl Nova {
                 self.synchronise(&host, machine);
             }
         }
+        self.advance_transfers(machines, now);
         for (index, since) in std::mem::take(&mut self.moving) {
             let status = self.migrations[index].status.clone();
             if self.advance(index, now - since, machines, now) {
@@ -171,7 +177,20 @@ impl Nova {
 
     /// Marks the instances whose guests are down as stopped.
     pub(crate) fn synchronise(&mut self, host: &str, machine: &mut Machine) {
-        machine.is_nova_compute_starting = false;
+        let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
+        for row in self
+            .migrations
+            .iter_mut()
+            .filter(|it| was_starting && is_from(it, host))
+        {
+            let instance = self.instances.get_mut(&row.instance);
+            if let Some(instance) =
+                instance.filter(|it| it.host() == host && row.status == "running")
+            {
+                instance.server.task_state.take_if(|it| it == "migrating");
+                row.status = "error".to_owned();
+            }
+        }
         for (id, instance) in &mut self.instances {
             let is_idle =
                 instance.server.vm_state == "active" && instance.server.task_state.is_none();
@@ -280,7 +299,12 @@ impl Nova {
     }
 
     /// Returns the least loaded host in the cluster that Nova considers usable. That host may in fact have just failed.
-    fn schedule(&self, migration: &Migration, machines: &Machines, now: Seconds) -> Option<String> {
+    pub(super) fn schedule(
+        &self,
+        migration: &Migration,
+        machines: &Machines,
+        now: Seconds,
+    ) -> Option<String> {
         let source = &machines[migration.source.as_ref()?];
         let named = self.instances.get(&migration.instance)?.target.as_ref();
         let usable = self.services.iter().filter(|(host, service)| {
@@ -436,10 +460,10 @@ impl Nova {
     }
 }
 
-fn refused(message: String) -> Failure {
+pub(super) fn refused(message: String) -> Failure {
     failure(FailureKind::Refused, message)
 }
 
-fn not_found(id: &str) -> Failure {
+pub(super) fn not_found(id: &str) -> Failure {
     refused(format!("404 Instance {id} could not be found"))
 }

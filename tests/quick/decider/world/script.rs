@@ -1,7 +1,8 @@
 //! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
 
 use ceilometer_ha::failover::core::{
-    Command, Crash, DrillOrder, Excuse, Group, GuestState, Order, Server, StorageLevel,
+    Command, Crash, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
+    StorageLevel,
 };
 use serde_json::{Value, json};
 
@@ -103,6 +104,14 @@ impl World {
             ["confirm-identity", host] => Order::ConfirmIdentity {
                 host: host.to_owned(),
             },
+            ["drain", host, ref rest @ ..] => Order::Drain(DrainOrder {
+                host: host.to_owned(),
+                moves_stopped: rest.contains(&"stopped"),
+                is_dry_run: rest.contains(&"dry-run"),
+            }),
+            ["end-drain", host] => Order::EndDrain {
+                host: host.to_owned(),
+            },
             ["drill", host, instances, level, ref rest @ ..] => Order::Drill(DrillOrder {
                 host: host.to_owned(),
                 instances: Vec::from_iter(list(instances).into_iter().filter(|it| it != "none")),
@@ -148,6 +157,14 @@ impl World {
             }
             ["decider"] => self.daemons.push(Daemon::new(host, now)),
             ["admin-disables"] => nova.set_disabled(host, Some("disk swap".to_owned()), now),
+            ["reserved"] => nova.set_disabled(host, Some("Reserved for failover".to_owned()), now),
+            ["zone", name] => nova.services.get_mut(host).unwrap().zone = Some(name.to_owned()),
+            ["aggregates", names] => nova
+                .services
+                .get_mut(host)
+                .unwrap()
+                .aggregates
+                .extend(list(names)),
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
@@ -385,6 +402,10 @@ fn new_instance(id: &str, host: &str) -> Instance {
             name: id.replace("vm", "web"),
             host: Some(host.to_owned()),
             vm_state: "active".to_owned(),
+            size: Resources {
+                cpus: 1,
+                memory_mb: 1024,
+            },
             ..Server::default()
         },
         disks: Some(list("rbd:vms")),

@@ -1,7 +1,8 @@
 //! Records a run as a human-readable log, and as short facts that do not depend on the wording of messages.
 
 use ceilometer_ha::failover::core::{
-    Action, Answer, Assessment, DrillReport, Event, EventKind, Incident, Opener, Request, Response,
+    Action, Answer, Assessment, DrainReport, DrillReport, Event, EventKind, Incident, Opener,
+    Request, Response,
 };
 
 use super::Seconds;
@@ -114,6 +115,7 @@ impl Trace {
             Response::Refused(text) => ("refused", text),
             Response::Pending => return,
             Response::Drill(report) => return self.drill(now, report),
+            Response::Drain(report) => return self.drain(now, report),
             Response::Explanation(report) => {
                 return self.explanation(now, &report.host, &report.assessment);
             }
@@ -132,15 +134,22 @@ impl Trace {
             }
             Action::ForceDown { is_down: false, .. } => format!("{host} clear_forced_down"),
             Action::Evacuate { instance, .. }
+            | Action::Migrate { instance, .. }
+            | Action::ConfirmMigration { instance }
             | Action::Stop { instance }
             | Action::Start { instance }
             | Action::Reboot { instance } => {
                 format!("{instance} {name}")
             }
+            Action::Disable { service, .. } | Action::Enable { service } => {
+                format!("{service} {name}")
+            }
+            Action::SetMaintenance { is_on: false } => format!("{host} end_maintenance"),
             Action::HandOver => format!("decider {name}"),
             Action::ListServices
             | Action::ListCrashes
             | Action::ListGuests
+            | Action::MeasureRoom
             | Action::Survey { .. }
             | Action::InspectCeph { .. }
             | Action::ReadBlocklist { .. }
@@ -149,6 +158,19 @@ impl Trace {
             _ => format!("{host} {name}"),
         };
         self.fact(now, fact);
+    }
+
+    fn drain(&mut self, now: Seconds, report: &DrainReport) {
+        for one in &report.instances {
+            let line = format!("> {} {}: {}", one.name, one.state, one.detail);
+            self.log
+                .push((now, line.trim_end_matches([':', ' ']).to_owned()));
+            self.fact(now, format!("{} plan {}", one.id, one.state));
+        }
+        if let Some(problem) = &report.problem {
+            self.log.push((now, format!("> problem: {problem}")));
+            self.fact(now, "drain refused".to_owned());
+        }
     }
 
     fn drill(&mut self, now: Seconds, report: &DrillReport) {

@@ -1,0 +1,160 @@
+//! `compute-ha drain`: asks the leading decider to empty a running host, and shows the progress.
+
+use serde_json::{Value, json};
+
+use super::page::{Page, with_detail};
+use super::{Failure, incident, orders, progress, resolve, run};
+use crate::app::format::{self, Format};
+use crate::app::{ConfigArgs, DaemonError, output};
+use crate::config::Settings;
+use crate::failover::core::{
+    DrainOrder, DrainReport, Incident, InstanceState, Order, Phase, Response,
+};
+use crate::failover::journal::{Entry, Journal};
+use crate::operator::cli::maintenance::{operator, reason};
+use crate::support::text::{printable, sanitize};
+
+/// The arguments of `compute-ha drain`.
+#[derive(Debug, clap::Args)]
+pub struct DrainArgs {
+    /// Host to empty
+    host: String,
+
+    /// Also move stopped instances, by cold migration
+    #[arg(long)]
+    stopped: bool,
+
+    /// Only show what would move, and what cannot
+    #[arg(long)]
+    dry_run: bool,
+
+    /// Cancel the drain, or return the drained host to service
+    #[arg(long, conflicts_with_all = ["stopped", "dry_run"])]
+    end: bool,
+
+    /// Why; recorded in the journal with your user name
+    #[arg(long, value_parser = reason)]
+    reason: Option<String>,
+
+    /// Output format; json prints one document at the end
+    #[arg(long, value_enum, default_value_t = Format::Table)]
+    format: Format,
+}
+
+/// The plan and, if the drain started, its incident and timeline.
+struct Outcome {
+    plan: DrainReport,
+    run: Option<(Incident, Vec<Entry>)>,
+}
+
+/// Runs `compute-ha drain`.
+pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
+    let reason = args.reason.as_deref().unwrap_or_default();
+    if args.end {
+        return orders::end_drain(config, &args.host, reason, args.format);
+    }
+    let what = format!("drain of {}", printable(&args.host));
+    let command = async |settings: &Settings, journal: &Journal| {
+        conduct(journal, &(operator(settings), reason), args).await
+    };
+    run(config, &what, command, |_, outcome| {
+        let problem = outcome.problem();
+        format::print_result(args.format, &outcome.to_json(), |_| {
+            match (&problem, &outcome.run) {
+                (Some(_), _) => String::new(),
+                (None, None) => "\nNothing was changed.\n".to_owned(),
+                (None, Some(_)) => "\nThe host is drained.\n".to_owned(),
+            }
+        })?;
+        problem.map_or(Ok(()), |problem| Err(DaemonError::failed(&what, problem)))
+    })
+}
+
+async fn conduct(
+    journal: &Journal,
+    sender: &(String, &str),
+    args: &DrainArgs,
+) -> Result<Outcome, Failure> {
+    let order = Order::Drain(DrainOrder {
+        host: resolve(journal, &args.host).await?,
+        moves_stopped: args.stopped,
+        is_dry_run: args.dry_run,
+    });
+    let Response::Drain(plan) = progress::await_checks(journal, sender, order).await? else {
+        return Err("the decider sent an unexpected answer".into());
+    };
+    let is_shown = args.format == Format::Table;
+    if is_shown {
+        output::write(&render_plan(&plan))?;
+    }
+    let is_over = |it: &Incident| it.phase != Phase::Draining || !it.needs.is_empty();
+    let run = match plan.incident {
+        Some(id) => Some(progress::follow(journal, (id, "drain"), is_shown, is_over).await?),
+        None => None,
+    };
+    Ok(Outcome { plan: *plan, run })
+}
+
+fn render_plan(plan: &DrainReport) -> String {
+    let mut page = Page::new(format::table_options().width);
+    page.heading(&format!(
+        "Instances on {}: {}",
+        printable(&plan.host),
+        plan.instances.len()
+    ));
+    for one in &plan.instances {
+        let label = match one.state {
+            InstanceState::Planned => "  moves",
+            InstanceState::OptedOut => "  stays",
+            _ => "  CANNOT MOVE",
+        };
+        let name = format!("{} ({})", printable(&one.name), printable(&one.id));
+        page.item(label, 15, &with_detail(&name, &one.detail));
+    }
+    if let Some(why) = &plan.unknown_capacity {
+        page.field(
+            "Note",
+            &format!("the room on the other hosts is unknown: {why}"),
+        );
+    }
+    page.finish()
+}
+
+impl Outcome {
+    /// Returns why the host is not drained, or in a dry run why it would not be.
+    fn problem(&self) -> Option<String> {
+        let Some((incident, _)) = &self.run else {
+            let is_stuck = |it: &InstanceState| {
+                !matches!(it, InstanceState::Planned | InstanceState::OptedOut)
+            };
+            let stuck = self
+                .plan
+                .instances
+                .iter()
+                .filter(|it| is_stuck(&it.state))
+                .count();
+            let stuck = (stuck > 0).then(|| format!("instances that cannot move: {stuck}"));
+            let why = self.plan.problem.as_deref().map(sanitize).or(stuck)?;
+            return Some(format!("{why}; nothing was changed"));
+        };
+        let why = match incident.needs.first() {
+            _ if incident.phase == Phase::Drained && incident.closed.is_none() => return None,
+            _ if !incident.is_drain() => "the host has failed".to_owned(),
+            Some(need) => sanitize(&need.message),
+            None => "it was interrupted or ended".to_owned(),
+        };
+        Some(format!("{why}; see compute-ha incidents {}", incident.id))
+    }
+
+    fn to_json(&self) -> Value {
+        let run = self.run.as_ref();
+        json!({
+            "host": self.plan.host,
+            "problem": self.problem(),
+            "unknown_capacity": self.plan.unknown_capacity,
+            "plan": self.plan.instances,
+            "incident": run.map(|(incident, _)| incident::to_json(incident)),
+            "timeline": run.map(|(_, timeline)| timeline),
+        })
+    }
+}

@@ -1,0 +1,115 @@
+//! Waits for the checks of a drill or drain, and then shows its incident's progress.
+
+use std::time::Duration;
+
+use super::Failure;
+use super::leader::{self, NoAnswer};
+use super::page::Page;
+use crate::app::signals::ShutdownSignals;
+use crate::app::{format, output};
+use crate::failover::core::{Incident, Order, Response};
+use crate::failover::journal::{Entry, Journal, JournalError};
+use crate::support::clock;
+use crate::support::log::Chain;
+use crate::support::text::sanitize;
+
+/// Interval for polling the result of the checks and the journal.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+const CHECKS_TIMEOUT: Duration = Duration::from_secs(110);
+
+/// Sends the order repeatedly until the leader has finished its checks.
+pub(super) async fn await_checks(
+    journal: &Journal,
+    (by, reason): &(String, &str),
+    order: Order,
+) -> Result<Response, Failure> {
+    let deadline = clock::now() + CHECKS_TIMEOUT;
+    let end = ShutdownSignals::here()?.wait();
+    tokio::pin!(end);
+    loop {
+        let why = match leader::send(journal, by, reason, order.clone()).await? {
+            Ok(Response::Pending) if clock::now() < deadline => tokio::select! {
+                biased;
+                () = &mut end => NoAnswer::Interrupted.to_string(),
+                () = tokio::time::sleep(POLL_INTERVAL) => continue,
+            },
+            Ok(Response::Pending) => "the checks timed out".to_owned(),
+            Ok(Response::Refused(why)) => sanitize(&why),
+            Ok(response) => return Ok(response),
+            Err(why @ NoAnswer::OutcomeUnknown(_)) => {
+                return Err(format!("{why}; check compute-ha incidents").into());
+            }
+            Err(why) => why.to_string(),
+        };
+        return Err(format!("{why}; nothing was changed").into());
+    }
+}
+
+/// Prints the incident's timeline until the incident is closed or `is_over`. `kind` names the operation.
+pub(super) async fn follow(
+    journal: &Journal,
+    (id, kind): (u64, &str),
+    is_shown: bool,
+    is_over: impl Fn(&Incident) -> bool,
+) -> Result<(Incident, Vec<Entry>), Failure> {
+    let end = ShutdownSignals::here()?;
+    if is_shown {
+        output::write(&format!(
+            "\nIncident {id}. The {kind} continues if you interrupt this command.\n"
+        ))?;
+    }
+    tokio::select! {
+        run = poll(journal, id, is_shown, is_over) => run,
+        () = end.wait() => {
+            Err(format!("interrupted; the decider continues the {kind}, see compute-ha incidents {id}").into())
+        }
+    }
+}
+
+/// Retries during a database outage.
+async fn poll(
+    journal: &Journal,
+    id: u64,
+    is_shown: bool,
+    is_over: impl Fn(&Incident) -> bool,
+) -> Result<(Incident, Vec<Entry>), Failure> {
+    let (mut shown, mut is_failing) = (0, false);
+    loop {
+        // Read the incident first, so that the timeline of a closed incident is complete.
+        let read = async {
+            Ok::<_, JournalError>((journal.incident(id).await?, journal.timeline(id).await?))
+        };
+        match read.await {
+            Ok((incident, timeline)) => {
+                let incident = incident.ok_or("its incident has disappeared")?;
+                if is_shown {
+                    output::write(&render_entries(
+                        &incident,
+                        timeline.iter().filter(|entry| entry.id > shown),
+                    ))?;
+                }
+                (shown, is_failing) = (timeline.last().map_or(shown, |entry| entry.id), false);
+                if incident.closed.is_some() || is_over(&incident) {
+                    return Ok((incident, timeline));
+                }
+            }
+            Err(error) if error.is_transient() => {
+                if !std::mem::replace(&mut is_failing, true) {
+                    output::print_to_stderr(format_args!("{}; retrying", Chain(&error)));
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn render_entries<'a>(incident: &Incident, entries: impl Iterator<Item = &'a Entry>) -> String {
+    let mut page = Page::new(format::table_options().width);
+    for entry in entries {
+        let seconds = entry.at.seconds_since(incident.opened_at);
+        page.field(&format!("{seconds:>8.1} s"), &entry.message);
+    }
+    page.finish()
+}

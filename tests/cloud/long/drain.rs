@@ -1,0 +1,232 @@
+//! Tests drains and reserved hosts.
+
+use std::fs;
+use std::time::Duration;
+
+use ceilometer_ha::support::clock;
+use serde_json::{Value as Json, json};
+
+use crate::lab::{Lab, items, wait_for};
+
+const NODES: [&str; 3] = ["node-1", "node-2", "node-3"];
+
+/// A second address of the storage server, which stands for a second path to it.
+const SECOND_PATH: &str = "198.51.100.110";
+
+const DRAIN_AFTER: Duration = Duration::from_secs(20);
+
+fn shell(lab: &Lab, machine: &str, script: &str) {
+    lab.run(&["on", machine, "sh", "-ec", script]);
+}
+
+fn host_of(lab: &Lab, id: &str) -> Json {
+    lab.server(id)["OS-EXT-SRV-ATTR:host"].take()
+}
+
+fn service(lab: &Lab, node: &str) -> Json {
+    lab.api(
+        &format!("GET compute /os-services?host={node}"),
+        &Json::Null,
+    )["services"][0]
+        .take()
+}
+
+/// Starts a slow drain of node-1, and returns the target once the memory of the instance is being copied.
+fn interrupt_migration(lab: &Lab, id: &str) -> String {
+    lab.wait_until_protected("node-1");
+    shell(lab, "node-1", &format!("virsh migrate-setspeed {id} 1"));
+    shell(
+        lab,
+        "ctl-1",
+        "compute-ha drain node-1 > /var/log/drain.log 2>&1 &",
+    );
+    wait_for("the copy to begin", || {
+        let listed = lab.api(
+            &format!("GET compute /servers/{id}/migrations"),
+            &Json::Null,
+        );
+        let row = &listed["migrations"][0];
+        let is_copying = row["memory_processed_bytes"].as_u64() > Some(0);
+        let target = row["dest_compute"].as_str().filter(|_| is_copying);
+        target.map(str::to_owned).ok_or(listed.to_string())
+    })
+}
+
+/// The nodes on which a QEMU process of the instance exists.
+fn nodes_running(lab: &Lab, id: &str) -> Vec<&'static str> {
+    let runs = |node: &&str| {
+        lab.attempt(&["on", node, "pgrep", "-f", &format!("qemu.*{id}")])
+            .status
+            .success()
+    };
+    NODES.into_iter().filter(runs).collect()
+}
+
+#[test]
+fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
+    let lab = Lab::up(&[]);
+    shell(
+        &lab,
+        "ceph-1",
+        &format!("ip address add {SECOND_PATH}/24 dev storage"),
+    );
+    for node in NODES {
+        let path = lab.etc(node, "ceilometer/ceilometer_ha.conf");
+        let text = fs::read_to_string(&path)
+            .unwrap()
+            .replace("quorum = majority", "quorum = any");
+        let key = "storage_server_address = ";
+        fs::write(path, text.replace(key, &format!("{key}{SECOND_PATH}, "))).unwrap();
+        lab.run(&["service", "restart", node, "agent"]);
+    }
+    lab.configure_deciders(&format!(
+        "drain_mode = auto\ndrain_after = {}",
+        DRAIN_AFTER.as_secs()
+    ));
+    let guests = lab.boot(["web:node-1:port,boot-volume", "db:node-1:port,data-volume"]);
+    lab.wait_until_protected("node-1");
+
+    shell(
+        &lab,
+        "ceph-1",
+        &format!("ip address del {SECOND_PATH}/24 dev storage"),
+    );
+    let began = clock::now();
+    wait_for("the shared fault to last", || {
+        let report = lab.query("incidents");
+        assert_eq!(report["incidents"], json!([]));
+        (clock::now() > began + 3 * DRAIN_AFTER)
+            .then_some(())
+            .ok_or(report.to_string())
+    });
+
+    shell(
+        &lab,
+        "ceph-1",
+        &format!("iptables -A INPUT -s 198.51.100.21 -d {SECOND_PATH} -j DROP"),
+    );
+    shell(
+        &lab,
+        "ceph-1",
+        &format!("ip address add {SECOND_PATH}/24 dev storage"),
+    );
+    let incident = lab.wait_for_state("drained");
+    assert_eq!(incident["drain"]["paths"], json!([SECOND_PATH]));
+    lab.run(&["fault", "storage-cut", "node-1"]);
+    lab.verify(&["web", "db"]);
+    for id in &guests {
+        assert_ne!(host_of(&lab, id), "node-1");
+        let pause = lab.pause_at_migration(id);
+        println!("{id} paused for {pause:.2} s");
+        assert!(pause <= 2.0);
+    }
+
+    lab.run(&["repair", "node-1"]);
+    wait_for("the drain to end", || {
+        let answer = lab.query("drain node-1 --end");
+        answer["message"]
+            .as_str()
+            .map(drop)
+            .ok_or("refused".to_owned())
+    });
+    lab.wait_for_state("recovered");
+    assert_eq!(service(&lab, "node-1")["status"], "enabled");
+    assert_eq!(lab.query("maintenance"), json!([]));
+}
+
+#[test]
+fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
+    let lab = Lab::up(&["--credential", "evacuator"]);
+    let [web, cold] = lab.boot(["web:node-1:port,boot-volume", "cold:node-1"]);
+    lab.act(&cold, &json!({"os-stop": null}));
+    lab.wait_for_status(&cold, "SHUTOFF");
+    lab.wait_for_gates("node-1");
+
+    let path = lab.etc("ctl-1", "nova/policy.yaml");
+    let policy = fs::read_to_string(&path).unwrap();
+    fs::write(&path, policy.replace("migrate_live\":", "unused\":")).unwrap();
+    let refused = lab.query("drain node-1");
+    assert!(
+        refused["problem"]
+            .as_str()
+            .unwrap()
+            .contains("may not live-migrate"),
+        "{refused:#}"
+    );
+    assert!(refused["incident"].is_null());
+    fs::write(&path, policy).unwrap();
+
+    interrupt_migration(&lab, &web);
+    lab.configure_deciders("");
+    let incident = lab.wait_for_state("drained");
+    let mut states =
+        items(&incident["instances"]).map(|it| (it["name"].clone(), it["state"].clone()));
+    assert!(
+        states.any(|it| it == (json!("web"), json!("migrated"))),
+        "{incident:#}"
+    );
+    assert_eq!(host_of(&lab, &cold), "node-1");
+    assert_eq!(lab.query("maintenance")[0]["host"], "node-1");
+    lab.verify(&["web"]);
+}
+
+#[test]
+fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
+    let lab = Lab::up(&[]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    interrupt_migration(&lab, &web);
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("evacuated");
+    lab.verify(&["web"]);
+    assert_eq!(nodes_running(&lab, &web).len(), 1);
+    lab.recover();
+    assert_eq!(nodes_running(&lab, &web).len(), 1);
+}
+
+#[test]
+fn a_guest_runs_once_after_the_target_and_then_the_source_lose_power() {
+    let lab = Lab::up(&[]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    let target = interrupt_migration(&lab, &web);
+    lab.run(&["fault", "power-loss", &target]);
+    lab.wait_for_state("drain_stalled");
+    lab.verify(&["web"]);
+    assert_eq!(nodes_running(&lab, &web), ["node-1"]);
+
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("evacuated");
+    lab.verify(&["web"]);
+    assert_eq!(nodes_running(&lab, &web).len(), 1);
+}
+
+#[test]
+fn a_failover_lands_on_the_reserved_host_if_the_others_are_full() {
+    let lab = Lab::up(&[]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    lab.append(
+        "node-2",
+        "nova/nova.conf",
+        "[DEFAULT]\nram_allocation_ratio = 0.001\n",
+    );
+    lab.run(&["service", "restart", "node-2", "nova-compute"]);
+    lab.set_service("node-3", "disabled");
+    lab.wait_for_coverage(&web, "unprotected", &["no_capacity_estimated"]);
+
+    let id = service(&lab, "node-3")["id"].take();
+    let reserve = json!({"status": "disabled", "disabled_reason": "reserved"});
+    lab.api(
+        &format!("PUT compute /os-services/{}", id.as_str().unwrap()),
+        &reserve,
+    );
+    lab.wait_until_protected("node-1");
+    assert_eq!(
+        lab.query("coverage")["summary"]["absorbable_failures"],
+        json!({"lab": 1})
+    );
+    lab.run(&["fault", "power-loss", "node-1"]);
+    let incident = lab.wait_for_state("evacuated");
+    assert_eq!(incident["reserved_hosts"], json!(["node-3"]));
+    assert_eq!(host_of(&lab, &web), "node-3");
+    assert_eq!(service(&lab, "node-3")["status"], "enabled");
+    lab.verify(&["web"]);
+}
