@@ -65,6 +65,9 @@
 "os_compute_api:os-migrate-server:migrate:host": "role:admin or role:evacuator"
 "os_compute_api:servers:confirm_resize": "rule:project_member_or_admin or role:evacuator"
 
+# Only to find the volume attachments that an interrupted live migration has left.
+"os_compute_api:os-volumes-attachments:index": "rule:project_reader_or_admin or role:evacuator"
+
 # Only to restart instances that a failed evacuation left in error, and for [decider] crash_restarts_per_hour.
 # It allows rebooting any instance.
 # "os_compute_api:servers:reboot": "rule:project_member_or_admin or role:evacuator"

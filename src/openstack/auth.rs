@@ -133,6 +133,12 @@ pub(super) fn project(token: &Value) -> Option<Project> {
     })
 }
 
+pub(super) fn has_role(token: &Value, name: &str) -> bool {
+    let roles = token.pointer("/token/roles").and_then(Value::as_array);
+    let mut names = roles.into_iter().flatten().filter_map(|it| it.get("name"));
+    names.any(|it| it == name)
+}
+
 /// Returns how long to use a token. Both timestamps come from Keystone, so local clock skew does not matter.
 pub(super) fn usable_for(token: &Value) -> Duration {
     let time = |path| UtcTime::parse(token.pointer(path)?.as_str()?).ok();

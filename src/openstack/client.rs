@@ -44,6 +44,8 @@ pub(crate) struct Client {
     timeout: Duration,
     /// The headers sent with every call.
     headers: HeaderMap,
+    /// Whether a token with the role `service` is also sent as the service token.
+    acts_as_service: bool,
     /// The current session. It is locked during a login, so that concurrent calls share one login.
     session: Mutex<Option<Arc<Session>>>,
 }
@@ -54,6 +56,7 @@ struct Session {
     service: Api,
     token: HeaderValue,
     project: Option<Project>,
+    has_service_role: bool,
     catalog: BTreeMap<String, BTreeSet<String>>,
     started_at: Instant,
     usable_for: Duration,
@@ -97,6 +100,7 @@ impl Client {
             settings,
             timeout,
             headers: HeaderMap::new(),
+            acts_as_service: false,
             session: Mutex::new(None),
         }
     }
@@ -105,6 +109,13 @@ impl Client {
     pub(crate) fn with_microversion(mut self, version: &'static str) -> Self {
         let version = HeaderValue::from_static(version);
         self.headers.insert(MICROVERSION_HEADER, version);
+        self
+    }
+
+    /// Makes the requests count as those of an OpenStack service, if the token has the role `service`.
+    #[cfg(feature = "decider")]
+    pub(crate) fn acting_as_service(mut self) -> Self {
+        self.acts_as_service = true;
         self
     }
 
@@ -169,6 +180,12 @@ impl Client {
         Ok(self.session(deadline).await?.project.clone())
     }
 
+    /// Whether the token has the role `service`.
+    #[cfg(feature = "decider")]
+    pub(crate) async fn has_service_role(&self, deadline: Instant) -> Result<bool, Error> {
+        Ok(self.session(deadline).await?.has_service_role)
+    }
+
     /// The service types in the token's catalog.
     #[cfg(feature = "decider")]
     pub(crate) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
@@ -207,6 +224,9 @@ impl Client {
     ) -> Result<Vec<u8>, Error> {
         let mut headers = self.headers.clone();
         headers.insert("x-auth-token", session.token.clone());
+        if self.acts_as_service && session.has_service_role {
+            headers.insert("x-service-token", session.token.clone());
+        }
         if let Some(version) = call.microversion {
             headers.insert(MICROVERSION_HEADER, HeaderValue::from_static(version));
         }
@@ -283,6 +303,7 @@ impl Client {
             service: Api::open(root, tls, connect_timeout).await?,
             token,
             project: auth::project(&response.body),
+            has_service_role: auth::has_role(&response.body, "service"),
             catalog: catalog::urls(&response.body),
             started_at,
             usable_for: auth::usable_for(&response.body),

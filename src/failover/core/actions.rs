@@ -126,6 +126,10 @@ pub enum Action {
     ConfirmMigration {
         instance: String,
     },
+    /// Deletes the volume attachments and port bindings that an unsuccessful live migration has left.
+    RemoveLeftovers {
+        instance: String,
+    },
     /// Starts or ends the host's maintenance.
     SetMaintenance {
         is_on: bool,
@@ -174,6 +178,7 @@ impl Action {
             | Action::Evacuate { .. }
             | Action::Migrate { .. }
             | Action::ConfirmMigration { .. }
+            | Action::RemoveLeftovers { .. }
             | Action::SetMaintenance { .. }
             | Action::Start { .. }
             | Action::Stop { .. }
@@ -223,6 +228,7 @@ impl Action {
             Action::MeasureRoom => ActionKind::MeasureRoom,
             Action::Migrate { .. } => ActionKind::Migrate,
             Action::ConfirmMigration { .. } => ActionKind::ConfirmMigration,
+            Action::RemoveLeftovers { .. } => ActionKind::RemoveLeftovers,
             Action::SetMaintenance { .. } => ActionKind::SetMaintenance,
         }
     }
@@ -302,6 +308,7 @@ codes! {
         MeasureRoom = "measure_room",
         Migrate = "migrate",
         ConfirmMigration = "confirm_migration",
+        RemoveLeftovers = "remove_leftovers",
         SetMaintenance = "set_maintenance",
     }
 

@@ -79,6 +79,8 @@ pub struct DrainReport {
     pub problem: Option<String>,
     /// Why the room on the other hosts was not estimated.
     pub unknown_capacity: Option<String>,
+    /// Why a guest would need an operator if a host failed during its migration.
+    pub warning: Option<String>,
     pub instances: Vec<DrainProspect>,
     /// The drain's incident, if it has begun.
     pub incident: Option<u64>,

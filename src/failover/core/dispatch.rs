@@ -68,7 +68,7 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
         (instance.hold, instance.detail) = (hold, detail);
         if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
             turn.waits.extend(hold.is_none().then(|| reason.to_owned()));
-        } else if hold.is_none() {
+        } else if hold.is_none() && clean_up(turn, incident, (&id, &instance), tenancy) {
             let target = choose_target(turn, incident, &id, tenancy);
             let to = target
                 .as_ref()
@@ -91,6 +91,33 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
         }
         incident.instances.insert(id, instance);
     }
+}
+
+/// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
+/// evacuation is still requested, because there may be no leftovers.
+fn clean_up(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    (id, instance): (&str, &Instance),
+    tenancy: Tenancy<'_>,
+) -> bool {
+    if !tenancy.may_have_leftovers(id) {
+        return true;
+    }
+    let action = Action::RemoveLeftovers {
+        instance: id.to_owned(),
+    };
+    if turn.ended(&action).is_some() {
+        // A retry of the evacuation repeats the removal.
+        turn.watch.attempts.remove(&action);
+        return true;
+    }
+    let what = format!(
+        "cleaning up after the live migration of {} ({id})",
+        instance.name
+    );
+    turn.act(incident, action, what);
+    false
 }
 
 fn find_hold(

@@ -64,6 +64,7 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         host: name.clone(),
         problem: None,
         unknown_capacity: None,
+        warning: None,
         instances: Vec::new(),
         incident: None,
     };
@@ -95,6 +96,12 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         .iter()
         .any(|it| it.state != State::OptedOut);
     report.unknown_capacity = room.err().filter(|_| must_move);
+    let denied = tenancy
+        .preflight
+        .and_then(|it| it.objection(Right::CleanUp));
+    report.warning = denied
+        .filter(|_| must_move)
+        .and_then(|it| it.problem(Right::CleanUp));
     report.problem = problem(turn, must_move);
     report
 }

@@ -171,6 +171,7 @@ fn objection(report: &DrainReport) -> Option<String> {
     let lacks_room = (report.instances.iter()).any(|it| it.state == InstanceState::NoCapacity);
     let unknown = report.unknown_capacity.as_ref();
     (report.problem.clone())
+        .or(report.warning.clone())
         .or(unknown.map(|why| format!("the free capacity is unknown: {why}")))
         .or(lacks_room.then(|| "the other hosts have no room for its instances".to_owned()))
 }

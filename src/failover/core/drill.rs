@@ -195,7 +195,7 @@ fn rights(turn: &Turn<'_>) -> Checked {
     let verbs = |is_tested| {
         let rights = Right::ALL
             .into_iter()
-            .filter(|it| *it != Right::Migrate && tested.contains_key(it) == is_tested);
+            .filter(|it| !it.is_for_drains() && tested.contains_key(it) == is_tested);
         Vec::from_iter(rights.map(Right::verb)).join(", ")
     };
     Ok(match verbs(false).as_str() {

@@ -123,6 +123,14 @@ impl<'a> Tenancy<'a> {
         rows.max_by_key(|row| row.id)
     }
 
+    /// Whether a live migration of the instance has not succeeded, and no later migration has.
+    pub(super) fn may_have_leftovers(self, id: &str) -> bool {
+        let rows = self.migrations.iter().filter(|row| row.instance == id);
+        let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
+        let last = relevant.max_by_key(|row| row.id);
+        last.is_some_and(|row| !row.has_succeeded())
+    }
+
     /// Returns a host on which an unsuccessful live migration may have left the guest running. That host is the
     /// destination of the instance's latest migration, if all of these hold:
     ///

@@ -28,6 +28,8 @@ codes! {
         Keys = "keys",
         /// Live-migrating instances, which is needed only for a drain.
         Migrate = "migrate",
+        /// Removing the leftovers of a live migration, which is needed only if one of its hosts fails.
+        CleanUp = "clean_up",
     }
 }
 
@@ -83,7 +85,13 @@ impl Right {
             Right::Images => "download images",
             Right::Keys => "read encryption keys",
             Right::Migrate => "live-migrate instances",
+            Right::CleanUp => "clean up after an interrupted live migration",
         }
+    }
+
+    /// Whether only a drain tests this permission.
+    pub(crate) fn is_for_drains(self) -> bool {
+        matches!(self, Right::Migrate | Right::CleanUp)
     }
 
     /// Whether Nova detects that this permission is missing only after it has begun to change the instance.

@@ -78,7 +78,9 @@ pub(super) fn drain_samples<'a>(
         policy,
         false,
     );
-    samples.extend((!migrated.is_empty()).then_some((Right::Migrate, migrated)));
+    if !migrated.is_empty() {
+        samples.extend([Right::Migrate, Right::CleanUp].map(|it| (it, migrated.clone())));
+    }
     samples
 }
 

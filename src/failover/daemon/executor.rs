@@ -121,6 +121,9 @@ impl Executor {
             Action::ConfirmMigration { instance } => {
                 self.nova()?.confirm_migration(instance).await.map(done)
             }
+            Action::RemoveLeftovers { instance } => {
+                self.nova()?.remove_leftovers(instance).await.map(done)
+            }
             Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
                 .query(self.set_maintenance(request, *is_on))

@@ -95,6 +95,16 @@ impl Nova {
         }
     }
 
+    /// Returns a client for Cinder, under the service type that the catalog has.
+    pub(super) async fn cinder(&self, deadline: Instant) -> Result<Client, Error> {
+        let types = self.client.service_types(deadline).await?;
+        let kind = match types.contains("volumev3") {
+            true => "volumev3",
+            false => "block-storage",
+        };
+        Ok(self.client.for_service(kind, "v3"))
+    }
+
     /// Returns the deadline for a listing that queries every cell.
     pub(super) fn listing_deadline(&self) -> Instant {
         self.client.deadline() + self.cell_wait()
@@ -368,7 +378,7 @@ fn is_uuid(id: &str) -> bool {
     !id.is_empty() && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
 }
 
-fn checked(id: &str) -> Result<&str, Failure> {
+pub(super) fn checked(id: &str) -> Result<&str, Failure> {
     is_uuid(id).then_some(id).ok_or_else(|| Failure {
         kind: FailureKind::NotSent,
         message: format!("{:?} is not a UUID", format!("{id:.64}")),

@@ -4,6 +4,7 @@
 mod aggregates;
 mod compute;
 mod fleet;
+mod leftovers;
 mod marks;
 mod placement;
 mod records;

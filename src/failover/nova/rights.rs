@@ -82,6 +82,7 @@ impl Nova {
         let action = ["servers", &sample.instance, "action"];
         match right {
             Right::Services => self.test_services(deadline).await,
+            Right::CleanUp => self.test_service_role(deadline).await,
             Right::Evacuate | Right::Migrate => {
                 // These requests are harmless. Nova always rejects a forced move without a target host, whatever the
                 // instance's state.
@@ -164,13 +165,7 @@ impl Nova {
     /// Tests access to the volumes' encryption keys. Nova has no proxy API for keys, so Cinder and Barbican are queried
     /// directly.
     async fn test_keys(&self, volumes: &[String], deadline: Instant) -> Result<Access, Error> {
-        let types = self.client.service_types(deadline).await?;
-        let kind = if types.contains("volumev3") {
-            "volumev3"
-        } else {
-            "block-storage"
-        };
-        let cinder = self.client.for_service(kind, "v3");
+        let cinder = self.cinder(deadline).await?;
         let barbican = self.client.for_service("key-manager", "v1");
         let mut access = Access::Unverified("Cinder names no key".to_owned());
         for volume in volumes {

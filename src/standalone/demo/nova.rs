@@ -77,7 +77,11 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
 
 fn token(url: &str) -> Value {
     let service = |kind: &str, path: &str| json!({"type": kind, "endpoints": [{"interface": "public", "url": format!("{url}/{path}")}]});
-    json!({"token": {"catalog": [service("compute", "v2.1"), service("placement", "placement")]}})
+    let catalog = [
+        service("compute", "v2.1"),
+        service("placement", "placement"),
+    ];
+    json!({"token": {"catalog": catalog, "roles": [{"name": "admin"}, {"name": "service"}]}})
 }
 
 async fn services(State(cloud): State<SharedCloud>) -> Json {

@@ -32,8 +32,7 @@ fn service(lab: &Lab, node: &str) -> Json {
 }
 
 /// Starts a slow drain of node-1, and returns the target once the memory of the instance is being copied.
-fn interrupt_migration(lab: &Lab, id: &str) -> String {
-    lab.wait_until_protected("node-1");
+fn begin_slow_drain(lab: &Lab, id: &str) -> String {
     shell(lab, "node-1", &format!("virsh migrate-setspeed {id} 1"));
     shell(
         lab,
@@ -65,6 +64,7 @@ fn nodes_running(lab: &Lab, id: &str) -> Vec<&'static str> {
 #[test]
 fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
     let lab = Lab::up(&[]);
+    lab.run(&["credential", "restricted", "service"]);
     shell(
         &lab,
         "ceph-1",
@@ -154,9 +154,14 @@ fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
         "{refused:#}"
     );
     assert!(refused["incident"].is_null());
+    assert!(refused["warning"].to_string().contains("role service"));
     fs::write(&path, policy).unwrap();
 
-    interrupt_migration(&lab, &web);
+    // Without KVM, QEMU 7.2 misses some writes to memory during a slow migration, and the guest then crashes.
+    lab.wait_until_protected("node-1");
+    lab.act(&web, &json!({"pause": null}));
+    lab.wait_for_status(&web, "PAUSED");
+    begin_slow_drain(&lab, &web);
     lab.configure_deciders("");
     let incident = lab.wait_for_state("drained");
     let mut states =
@@ -167,14 +172,17 @@ fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
     );
     assert_eq!(host_of(&lab, &cold), "node-1");
     assert_eq!(lab.query("maintenance")[0]["host"], "node-1");
+    lab.act(&web, &json!({"unpause": null}));
     lab.verify(&["web"]);
 }
 
 #[test]
 fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
     let lab = Lab::up(&[]);
+    lab.run(&["credential", "restricted", "service"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
-    interrupt_migration(&lab, &web);
+    lab.wait_until_protected("node-1");
+    begin_slow_drain(&lab, &web);
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
@@ -186,8 +194,10 @@ fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
 #[test]
 fn a_guest_runs_once_after_the_target_and_then_the_source_lose_power() {
     let lab = Lab::up(&[]);
+    lab.run(&["credential", "evacuator", "service"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
-    let target = interrupt_migration(&lab, &web);
+    lab.wait_until_protected("node-1");
+    let target = begin_slow_drain(&lab, &web);
     lab.run(&["fault", "power-loss", &target]);
     lab.wait_for_state("drain_stalled");
     lab.verify(&["web"]);

@@ -9,8 +9,12 @@ use crate::lab::{Lab, items, wait_for};
 /// Policy rules that restrict the role instead of granting a permission.
 const RESTRICTIONS: [&str; 2] = ["admin_api", "admin_or_owner"];
 
-/// Parts of the names of the rules that only a drain needs.
-const FOR_DRAINS: [&str; 2] = ["os-migrate-server", "confirm_resize"];
+/// Parts of the names of the rules that only a drain or an interrupted migration needs.
+const FOR_DRAINS: [&str; 3] = [
+    "os-migrate-server",
+    "confirm_resize",
+    "os-volumes-attachments",
+];
 
 /// Splits a policy file into rules, each with its continuation lines.
 fn rules(text: &str) -> Vec<String> {

@@ -118,6 +118,13 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     client(&first, LIMIT).services().await.unwrap_err();
     client(&written(), LIMIT).services().await.unwrap();
 
+    let granted = "will grant it the role service";
+    setup(directory, &admin, "--service-role", Ok(granted));
+    setup(directory, &admin, "--service-role", Ok("unchanged"));
+    setup(directory, &admin, "--prune", Ok("deleted the credential"));
+    let roles = credentials(&lab)[0]["roles"].to_string();
+    assert!(roles.contains("\"service\""), "{roles}");
+
     setup(
         directory,
         &admin,

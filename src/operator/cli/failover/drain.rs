@@ -117,6 +117,11 @@ fn render_plan(plan: &DrainReport) -> String {
             &format!("the room on the other hosts is unknown: {why}"),
         );
     }
+    if let Some(why) = &plan.warning {
+        let effect = "if a host fails meanwhile, the guest that is moving may need an operator";
+        let text = format!("{why}; {effect}; see compute-ha setup --service-role");
+        page.field("Warning", &text);
+    }
     page.finish()
 }
 
@@ -152,6 +157,7 @@ impl Outcome {
             "host": self.plan.host,
             "problem": self.problem(),
             "unknown_capacity": self.plan.unknown_capacity,
+            "warning": self.plan.warning,
             "plan": self.plan.instances,
             "incident": run.map(|(incident, _)| incident::to_json(incident)),
             "timeline": run.map(|(_, timeline)| timeline),

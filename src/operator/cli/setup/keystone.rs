@@ -27,8 +27,8 @@ pub(super) enum Error {
     Request(#[from] openstack::Error),
     #[error("unexpected response from Keystone: {0} is missing or invalid")]
     Response(String),
-    #[error("Keystone has no role named admin")]
-    NoRole,
+    #[error("Keystone has no role named {0}")]
+    NoRole(&'static str),
     #[error("the user {0:?} exists and was not created by setup; choose another name with --user")]
     ForeignUser(String),
     #[error("cannot generate a password")]
@@ -39,9 +39,8 @@ pub(super) enum Error {
 pub(super) struct Account {
     pub(super) project: Option<String>,
     pub(super) user: Option<String>,
-    /// The ID of the role `admin`.
-    role: String,
-    pub(super) has_role: bool,
+    /// The names and IDs of the roles to grant.
+    pub(super) missing_roles: BTreeMap<&'static str, String>,
     pub(super) credentials: Vec<Credential>,
 }
 
@@ -55,6 +54,19 @@ pub(super) struct Credential {
     pub(super) host: Option<String>,
     #[serde(rename = "access_rules", default)]
     pub(super) rules: Rules,
+    #[serde(default)]
+    roles: Vec<Role>,
+}
+
+#[derive(Deserialize)]
+struct Role {
+    name: String,
+}
+
+impl Credential {
+    pub(super) fn has_role(&self, name: &str) -> bool {
+        self.roles.iter().any(|it| it.name == name)
+    }
 }
 
 /// A project, user or role.
@@ -103,11 +115,15 @@ impl<'a> Keystone<'a> {
     }
 
     /// Reads the account without changing anything.
-    pub(super) async fn account(&self) -> Result<Account, Error> {
+    pub(super) async fn account(&self, roles: &[&'static str]) -> Result<Account, Error> {
         self.get::<Record>(&["domains", self.domain], &[], "domain")
             .await?;
         let named = [("name", self.name), ("domain_id", self.domain)];
-        let role = self.find("roles", &[("name", "admin")]).await?;
+        let mut missing_roles = BTreeMap::new();
+        for name in roles {
+            let role = self.find("roles", &[("name", name)]).await?;
+            missing_roles.insert(*name, role.ok_or(Error::NoRole(name))?.id);
+        }
         let (project, user) = (
             self.find("projects", &named).await?,
             self.find("users", &named).await?,
@@ -121,15 +137,16 @@ impl<'a> Keystone<'a> {
         let mut account = Account {
             project: project.map(|it| it.id),
             user: user.map(|it| it.id),
-            role: role.ok_or(Error::NoRole)?.id,
-            has_role: false,
+            missing_roles,
             credentials: Vec::new(),
         };
         if let (Some(project), Some(user)) = (&account.project, &account.user) {
             let roles: Vec<Record> = self
                 .get(&["projects", project, "users", user, "roles"], &[], "roles")
                 .await?;
-            account.has_role = roles.iter().any(|it| it.id == account.role);
+            account
+                .missing_roles
+                .retain(|_, id| roles.iter().all(|it| it.id != *id));
             let key = "application_credentials";
             account.credentials = self.get(&["users", user, key], &[], key).await?;
         }
@@ -163,8 +180,10 @@ impl<'a> Keystone<'a> {
                 self.create("user", user).await?
             }
         };
-        let path = ["projects", &project, "users", &user, "roles", &account.role];
-        send(&self.client, Method::PUT, &path, None).await?;
+        for role in account.missing_roles.values() {
+            let path = ["projects", &project, "users", &user, "roles", role];
+            send(&self.client, Method::PUT, &path, None).await?;
+        }
         let credentials = Credentials::Password {
             user: Reference::Id(user.clone()),
             password: Secret::new(password),

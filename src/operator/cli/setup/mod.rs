@@ -65,6 +65,11 @@ pub struct SetupArgs {
     #[arg(long)]
     no_access_rules: bool,
 
+    /// Also grant the role service, so that a failover succeeds in the middle of a live migration. Whoever steals the
+    /// credential can then bypass its access rules
+    #[arg(long)]
+    service_role: bool,
+
     /// A Ceph administrator's ceph.conf; also creates the decider's Ceph user, which shortens a failover
     #[arg(long, value_name = "FILE")]
     ceph_conf: Option<PathBuf>,
@@ -120,13 +125,20 @@ async fn set_up(
         true => access_rules::Rules::new(),
         false => access_rules::for_catalog(&catalog).map_err(failed)?,
     };
-    let account = keystone.account().await.map_err(failed)?;
+    let roles: &[&str] = match args.service_role {
+        true => &["admin", "service"],
+        false => &["admin"],
+    };
+    let account = keystone.account(roles).await.map_err(failed)?;
     let installed = installed(output, name, &account)?;
     if catalog.contains_key("instance-ha") {
         print_line!("warning: this cloud runs Masakari; disable it before leaving observe mode")?;
     }
     let shown = printable(&output.to_string_lossy());
-    let is_current = |it: &(Settings, &Credential)| it.1.rules == rules && account.has_role;
+    let is_current = |(_, it): &(Settings, &Credential)| {
+        let has_roles = roles.iter().all(|name| it.has_role(name));
+        it.rules == rules && has_roles && account.missing_roles.is_empty()
+    };
     if let Some((settings, credential)) = installed.filter(|it| is_current(it) && !args.rotate) {
         print_line!("unchanged: the credential in {shown} is current")?;
         test_rights(settings).await?;
@@ -150,8 +162,12 @@ async fn set_up(
         ),
         (account.user.is_none(), format!("create the user {user}")),
         (
-            !account.has_role,
+            account.missing_roles.contains_key("admin"),
             "grant it the role admin in its project".to_owned(),
+        ),
+        (
+            account.missing_roles.contains_key("service"),
+            "grant it the role service in its project".to_owned(),
         ),
         (
             true,
@@ -240,7 +256,7 @@ async fn test_rights(settings: Settings) -> Result<(), DaemonError> {
             Some(Access::Granted) => print_line!("  may {verb}")?,
             Some(Access::Denied(why)) => denied.push(format!("it may not {verb}: {why}")),
             Some(Access::Unverified(why)) => print_line!("  not proven: {verb}: {why}")?,
-            None if right == Right::Migrate => {
+            None if right.is_for_drains() => {
                 print_line!("  not tested: {verb}; `compute-ha drain` tests it")?
             }
             None => print_line!(

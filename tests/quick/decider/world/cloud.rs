@@ -200,6 +200,11 @@ impl Cloud {
                 })
             }
             Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
+            Action::RemoveLeftovers { .. } if has(CloudFault::NoServiceRole) => fail(
+                FailureKind::Refused,
+                "403 rule:delete_port_binding is disallowed by policy",
+            ),
+            Action::RemoveLeftovers { instance } => done(self.nova.remove_leftovers(instance)),
             Action::MeasureRoom if has(CloudFault::PlacementDown) => {
                 fail(FailureKind::NotSent, "Placement: connection refused")
             }
@@ -248,6 +253,9 @@ impl Cloud {
             }
             Right::Migrate if has(CloudFault::NovaRefusesMigration) => {
                 Access::Denied("403 Policy doesn't allow migrate_live".to_owned())
+            }
+            Right::CleanUp if has(CloudFault::NoServiceRole) => {
+                Access::Denied("its credential lacks the role service".to_owned())
             }
             Right::Volumes if has(CloudFault::CinderDenies) => Access::Denied("404".to_owned()),
             Right::Volumes if has(CloudFault::CinderDown) => Access::Unverified("500".to_owned()),

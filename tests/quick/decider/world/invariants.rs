@@ -251,7 +251,9 @@ impl Auditor {
                     format!("{request:?} without approval")
                 });
             }
-            Action::ForceDown { is_down: true, .. } => self.fenced(cloud, incident, request),
+            Action::ForceDown { is_down: true, .. } | Action::RemoveLeftovers { .. } => {
+                self.fenced(cloud, incident, request);
+            }
             Action::Evacuate { instance, .. } => {
                 self.fenced(cloud, incident, request);
                 self.evacuation(policy, cloud, instance);

@@ -70,6 +70,12 @@ impl Nova {
         Ok(())
     }
 
+    pub(crate) fn remove_leftovers(&mut self, id: &str) -> Result<(), Failure> {
+        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
+        instance.has_leftovers = false;
+        Ok(())
+    }
+
     pub(super) fn advance_transfers(&mut self, machines: &mut Machines, now: Seconds) {
         let mut transfers = std::mem::take(&mut self.transfers);
         transfers.retain_mut(|it| self.advance_transfer(it, machines, now));
@@ -129,6 +135,9 @@ impl Nova {
         let machine = machines.get_mut(target).unwrap();
         if machine.incoming.remove(id) {
             machine.guests.remove(id);
+        }
+        if let Some(instance) = self.instances.get_mut(id) {
+            instance.has_leftovers |= is_live && !(has_source && has_target);
         }
         match (has_source, has_target) {
             (true, true) => self.end_transfer(transfer, "failed", None),

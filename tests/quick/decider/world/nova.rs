@@ -56,6 +56,8 @@ pub(crate) struct Instance {
     pub target: Option<String>,
     /// The host that lacked the instance's storage and gave it a new disk.
     pub rebuilt_on: Option<String>,
+    /// Whether a live migration has attached its volumes and bound its ports to two hosts. An evacuation then fails.
+    pub has_leftovers: bool,
 }
 
 impl ComputeService {
@@ -220,6 +222,7 @@ impl Nova {
             faults,
             disks,
             rebuilt_on,
+            has_leftovers,
             ..
         }) = self.instances.get_mut(&migration.instance)
         else {
@@ -261,6 +264,7 @@ impl Nova {
         let machine = machines.get_mut(&destination).unwrap();
         if !matches!(machine.run, Run::Up { .. })
             || is_group_member_building
+            || *has_leftovers
             || faults.has(InstanceFault::FailsEarly)
         {
             return end_in_error(migration, "failed");

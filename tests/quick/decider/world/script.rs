@@ -414,6 +414,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
         group: None,
         target: None,
         rebuilt_on: None,
+        has_leftovers: false,
     }
 }
 

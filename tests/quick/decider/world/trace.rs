@@ -136,6 +136,7 @@ impl Trace {
             Action::Evacuate { instance, .. }
             | Action::Migrate { instance, .. }
             | Action::ConfirmMigration { instance }
+            | Action::RemoveLeftovers { instance }
             | Action::Stop { instance }
             | Action::Start { instance }
             | Action::Reboot { instance } => {
