@@ -65,7 +65,7 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     match incident.phase {
         Phase::Drained => keep_empty(turn, incident),
         _ if !turn.case.host.is_healthy() => {
-            turn.wait("the host does not report reachable storage")
+            turn.wait("the host does not report reachable storage");
         }
         Phase::Degraded => consider(turn, incident, &drain),
         _ => empty(turn, incident, &drain),
@@ -136,7 +136,7 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     };
     match (objection(&report), mode) {
         (Some(why), Mode::Observe) => {
-            turn.wait(format!("auto mode would not drain the host: {why}"))
+            turn.wait(format!("auto mode would not drain the host: {why}"));
         }
         (Some(why), _) => {
             let message = format!("the degraded host is not drained: {why}");

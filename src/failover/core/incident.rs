@@ -197,7 +197,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
         Phase::Evacuated => keep_off(turn, incident),
         Phase::Recovering => recovering::advance(turn, incident),
         Phase::Releasing if turn.finding.verdict.is_failure() => {
-            failed::fail_again(turn, incident, "the host has failed again")
+            failed::fail_again(turn, incident, "the host has failed again");
         }
         Phase::Releasing => releasing::advance(turn, incident),
         Phase::Degraded | Phase::Draining | Phase::Drained => draining::advance(turn, incident),

@@ -257,7 +257,7 @@ async fn test_rights(settings: Settings) -> Result<(), DaemonError> {
             Some(Access::Denied(why)) => denied.push(format!("it may not {verb}: {why}")),
             Some(Access::Unverified(why)) => print_line!("  not proven: {verb}: {why}")?,
             None if right.is_for_drains() => {
-                print_line!("  not tested: {verb}; `compute-ha drain` tests it")?
+                print_line!("  not tested: {verb}; `compute-ha drain` tests it")?;
             }
             None => print_line!(
                 "  not tested: {verb}; `compute-ha coverage` tests it where an instance needs it"

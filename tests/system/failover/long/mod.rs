@@ -3,6 +3,7 @@
 mod blocklist;
 mod coverage;
 mod crashed_guests;
+mod drain;
 mod drill;
 mod times;
 
