@@ -2,7 +2,7 @@
 //! covers readiness notifications and process hardening.
 
 use std::fs::{self, File};
-use std::io::{IoSliceMut, Read};
+use std::io::{BufRead, BufReader, IoSliceMut};
 use std::net::UdpSocket;
 use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::linux::fs::MetadataExt;
@@ -178,7 +178,7 @@ mod log {
         let _collector = site.collector();
         let mut command = agent(&site);
         flood(&site);
-        let (mut reader, writer) = std::io::pipe().unwrap();
+        let (reader, writer) = std::io::pipe().unwrap();
         command.env("OS_DEFAULT__DEBUG", "true");
         let agent = Process::start_with_stderr(&mut command, writer.into(), &site.path("out"));
         drop(command);
@@ -189,17 +189,10 @@ mod log {
         assert_polling_continues(&site);
 
         // Resume reading the pipe, and expect a notice about the dropped lines.
-        fcntl(reader.as_fd(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK)).unwrap();
-        let mut received = String::new();
-        let mut chunk = [0; 65536];
-        wait_for("the loss to be logged", || {
-            while let Ok(count @ 1..) = reader.read(&mut chunk) {
-                received += &String::from_utf8_lossy(&chunk[..count]);
-            }
-            received.contains("log lines dropped").then_some(())
-        });
-        let whole = received.lines().filter(|line| line.contains("Z "));
-        assert!(whole.count() > 10_000, "queued lines are written");
+        let lines = BufReader::new(&reader).lines().map(Result::unwrap);
+        let mut whole = lines.filter(|line| line.contains("Z ")).take(100_000);
+        let notice = whole.position(|line| line.contains("log lines dropped"));
+        assert!(notice > Some(10_000), "the notice is at line {notice:?}");
 
         // The agent must shut down although the pipe is stalled again.
         assert_shuts_down(agent);
