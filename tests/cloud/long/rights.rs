@@ -23,12 +23,17 @@ fn rules(text: &str) -> Vec<String> {
     rules.map(|lines| lines.join("\n") + "\n").collect()
 }
 
+/// Glance lists no images for the role, whatever its policy.
+fn is_about_image_marks(finding: &Json) -> bool {
+    finding["reason"] == "marks_unread" && finding["message"].to_string().contains("from images")
+}
+
 /// Whether `coverage` and `doctor` each show a problem with the decider's rights.
 fn reports_problems(lab: &Lab) -> [bool; 2] {
     let report = lab.query("coverage");
     let summary = &report["summary"];
     let is_clean = report["warning"].is_null()
-        && summary["findings"] == Json::Array(Vec::new())
+        && items(&summary["findings"]).all(is_about_image_marks)
         && summary["instances"]["protected"] == 1;
     let subjects = ["rights", "coverage", "capacity_unknown", "flavors_hidden"];
     let is_problem =

@@ -35,7 +35,10 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
             false => Err(format!("{report:#}")),
         }
     });
-    assert_eq!(report["summary"]["findings"], json!([]));
+    // Glance lists no images for the role `evacuator`.
+    let findings = report["summary"]["findings"].as_array().unwrap();
+    let found = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
+    assert_eq!(found, ["marks_unread"]);
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
     assert_eq!(
         of_hosts,
