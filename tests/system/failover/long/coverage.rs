@@ -41,8 +41,8 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     assert_eq!(found, ["marks_unread"]);
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
     assert_eq!(
-        of_hosts,
-        ["ping_only", "ping_only", "disabled_in_nova ping_only"]
+        of_hosts, ["ping_only"; 3],
+        "a disabled host is failed over too"
     );
 
     region.crash("node-1");
