@@ -25,7 +25,7 @@ fn rules(text: &str) -> Vec<String> {
 
 /// Glance lists no images for the role, whatever its policy.
 fn is_about_image_marks(finding: &Json) -> bool {
-    finding["reason"] == "marks_unread" && finding["message"].to_string().contains("from images")
+    finding.to_string().contains("cannot be read from images")
 }
 
 /// Whether `coverage` and `doctor` each show a problem with the decider's rights.
@@ -35,9 +35,18 @@ fn reports_problems(lab: &Lab) -> [bool; 2] {
     let is_clean = report["warning"].is_null()
         && items(&summary["findings"]).all(is_about_image_marks)
         && summary["instances"]["protected"] == 1;
-    let subjects = ["rights", "coverage", "capacity_unknown", "flavors_hidden"];
-    let is_problem =
-        |it: &Json| subjects.iter().any(|one| it["subject"] == *one) && it["verdict"] != "pass";
+    let subjects = [
+        "rights",
+        "coverage",
+        "capacity_unknown",
+        "flavors_hidden",
+        "marks_unread",
+    ];
+    let is_problem = |it: &Json| {
+        subjects.iter().any(|one| it["subject"] == *one)
+            && it["verdict"] != "pass"
+            && !is_about_image_marks(it)
+    };
     [
         !is_clean,
         items(&lab.query("doctor")["findings"]).any(is_problem),
