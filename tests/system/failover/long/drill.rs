@@ -19,7 +19,7 @@ fn drill(region: &Region, instances: &[String], option: Option<&str>) -> (bool, 
 }
 
 #[track_caller]
-fn assert_refused(region: &Region, instances: &[String], check: &str, words: &str) {
+fn assert_refused(region: &Region, instances: &[String], names: &[&str], words: &str) {
     let (is_success, report, errors) = drill(region, instances, Some("--yes"));
     assert!(
         !is_success && errors.contains("nothing was changed"),
@@ -27,7 +27,8 @@ fn assert_refused(region: &Region, instances: &[String], check: &str, words: &st
     );
     let checks = report["checks"].as_array().unwrap().iter();
     let failed = Vec::from_iter(checks.filter(|check| check["is_ok"] == false));
-    assert_eq!(failed[0]["name"], check);
+    let found = Vec::from_iter(failed.iter().map(|it| it["name"].as_str().unwrap()));
+    assert_eq!(found, names, "{report:#}");
     assert!(
         failed[0]["detail"].as_str().unwrap().contains(words),
         "{report:#}"
@@ -43,22 +44,23 @@ fn drill_runs_only_after_its_checks_pass_and_then_restores_the_host() {
     assert_refused(
         &region,
         &instances[..1],
-        "instances",
+        &["instances"],
         "not named for the drill",
     );
 
     let path = region.lab.path("etc/nova-policy.yaml");
     let policy = fs::read_to_string(&path).unwrap();
-    for (rule, right) in [
+    let both: &[&str] = &["rights", "instances"];
+    for (rule, right, failed) in [
         // The shipped policy lets only those update services who may evacuate.
-        ("os-evacuate", "update services"),
-        ("servers:start", "start"),
-        ("os-services:update", "update services"),
+        ("os-evacuate", "update services", both),
+        ("servers:start", "start", &["rights"]),
+        ("os-services:update", "update services", both),
     ] {
         let rule = format!("\"os_compute_api:{rule}\"");
         let lines = policy.lines().filter(|line| !line.starts_with(&rule));
         fs::write(&path, Vec::from_iter(lines).join("\n")).unwrap();
-        assert_refused(&region, instances, "rights", &format!("may not {right}"));
+        assert_refused(&region, instances, failed, &format!("may not {right}"));
     }
     fs::write(&path, policy).unwrap();
 
