@@ -25,6 +25,8 @@ case "$1 $2 $(cat behaviour)" in
 'get power FakesOff') echo "power:$(cat ordered)" ;;
 'get power '*) echo "power:$(cat power)" ;;
 'set power '*)
+    # Fence agents read the power first, so this is ipmitool's retransmission of a request whose hook was slow.
+    [ "$(cat behaviour) $(cat power) $(tail -n 1 commands)" != "Honest $3 $3" ] || exit 0
     echo "$3" >>commands
     echo "$3" >ordered.new && mv ordered.new ordered
     if [ "$(cat behaviour)" = Honest ] && [ "$(cat power)" != "$3" ]; then

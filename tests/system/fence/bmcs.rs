@@ -171,3 +171,13 @@ async fn false_bmc_power_reports_are_returned_unchanged() {
         assert_eq!((bmc.is_on(), bmc.off_commands()), (true, off_commands));
     }
 }
+
+/// ipmitool retransmits its request while the BMC is busy.
+#[tokio::test]
+async fn a_slow_power_off_succeeds_and_counts_once() {
+    let (site, bmc) = (Site::new(), SimulatedBmc::start(Protocol::Ipmi, UUID));
+    bmc.on_power_off("sleep 3");
+    let (fencer, ids) = site.fencer(&device(&bmc, ""));
+    assert_eq!(fencer.power_off("n", &ids[0]).await, Ok(()));
+    assert_eq!((bmc.is_on(), bmc.off_commands()), (false, 1));
+}
