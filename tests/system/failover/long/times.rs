@@ -1,10 +1,10 @@
 //! Measures the time from a failure to the first evacuation request. The decider and Nova use their default timings.
 //!
-//! The tests print the times and assert only that the failover was correct.
+//! The tests print the times and assert only that the failover was correct. Each runs once; for a measurement, set
+//! `FAILOVER_RUNS=10` and run one test at a time.
 
-use std::fs;
-use std::thread;
 use std::time::Duration;
+use std::{env, fs, thread};
 
 use crate::failover::region::{Region, STEP_LIMIT, Setup};
 use crate::support::{wait_within, wall_clock};
@@ -18,17 +18,17 @@ const PHASE_STEP: Duration = Duration::from_millis(1090);
 
 #[test]
 fn time_to_evacuation_after_power_loss() {
-    measure(10, Setup::default(), |region| region.lose_power("node-1"));
+    measure(Setup::default(), |region| region.lose_power("node-1"));
 }
 
 #[test]
 fn time_to_evacuation_after_storage_cut() {
-    measure(10, Setup::default(), |region| region.cut_storage("node-1"));
+    measure(Setup::default(), |region| region.cut_storage("node-1"));
 }
 
 #[test]
 fn time_to_evacuation_after_host_crash() {
-    measure(10, Setup::default(), |region| region.crash("node-1"));
+    measure(Setup::default(), |region| region.crash("node-1"));
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn time_to_evacuation_after_host_crash_with_one_observer() {
         controllers: 1,
         ..Setup::default()
     };
-    measure(2, setup, |region| region.crash("node-1"));
+    measure(setup, |region| region.crash("node-1"));
 }
 
 #[test]
@@ -46,13 +46,14 @@ fn time_to_evacuation_after_power_loss_and_leader_crash() {
         deciders: 2,
         ..Setup::default()
     };
-    measure(2, setup, |region| {
+    measure(setup, |region| {
         region.kill_leader();
         region.lose_power("node-1");
     });
 }
 
-fn measure(runs: u32, setup: Setup, fail: fn(&mut Region)) {
+fn measure(setup: Setup, fail: fn(&mut Region)) {
+    let runs: u32 = env::var("FAILOVER_RUNS").map_or(1, |text| text.parse().unwrap());
     let setup = Setup {
         has_default_times: true,
         ..setup
