@@ -118,17 +118,20 @@ impl Target {
 
 impl<'a> Candidates<'a> {
     pub(super) fn all(self) -> impl Iterator<Item = &'a Target> {
-        let targets = self
-            .targets
-            .in_cell(self.hosting)
-            .flat_map(|(_, group)| group);
-        targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
+        self.with_hosting(|_| true)
     }
 
     /// Returns the candidates whose storage has the given `fit` for the guest.
     pub(super) fn that(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
+        self.with_hosting(move |hosting| self.fit(hosting, guest) == fit)
+    }
+
+    fn with_hosting(
+        self,
+        accepts: impl Fn(Option<&Hosting>) -> bool,
+    ) -> impl Iterator<Item = &'a Target> {
         let groups = self.targets.in_cell(self.hosting);
-        let groups = groups.filter(move |(hosting, _)| self.fit(hosting.as_ref(), guest) == fit);
+        let groups = groups.filter(move |(hosting, _)| accepts(hosting.as_ref()));
         let targets = groups.flat_map(|(_, group)| group);
         targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
     }
