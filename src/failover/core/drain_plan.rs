@@ -96,10 +96,10 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         .iter()
         .any(|it| it.state != State::OptedOut);
     report.unknown_capacity = room.err().filter(|_| must_move);
-    let denied = tenancy
+    let cleanup = tenancy
         .preflight
-        .and_then(|it| it.objection(Right::CleanUp));
-    report.warning = denied
+        .and_then(|it| it.rights.get(&Right::CleanUp));
+    report.warning = cleanup
         .filter(|_| must_move)
         .and_then(|it| it.problem(Right::CleanUp));
     report.problem = problem(turn, must_move);

@@ -2,7 +2,8 @@
 //!
 //! During a live migration, each volume is attached to both hosts, and each port is bound to both. Only nova-compute on
 //! the two hosts ends that. If one of them dies, Cinder refuses the attachment for an evacuation, and Neutron does not
-//! activate the port. Both services accept the removal only from a user with the role `service`.
+//! activate the port. Neutron accepts the removal only from the role `service`; Cinder also accepts an administrator's
+//! password login.
 
 use std::time::Instant;
 
@@ -12,6 +13,7 @@ use serde_json::Value;
 use super::compute::{Nova, checked, is_not_found};
 use super::records::items;
 use crate::failover::core::{Access, Failure};
+use crate::openstack::Error;
 use crate::openstack::client::{Call, Client};
 
 /// The microversion of Xena, the first release that names the attachment that Nova uses.
@@ -32,19 +34,29 @@ impl Nova {
         volumes.and(ports)
     }
 
-    /// Checks that the token has the role that [`Nova::remove_leftovers`] needs.
-    pub(super) async fn test_service_role(&self, deadline: Instant) -> Access {
-        match self.client.has_service_role(deadline).await {
-            Ok(true) => Access::Granted,
-            Ok(false) => Access::Denied("its credential lacks the role service".to_owned()),
-            Err(error) => Access::Unverified(Failure::from(error).message),
-        }
+    /// Checks what [`Nova::remove_leftovers`] needs. Nova comes first, so that no operator grants the role in vain.
+    pub(super) async fn test_cleanup(
+        &self,
+        instance: &str,
+        deadline: Instant,
+    ) -> Result<Access, Error> {
+        self.used_attachments(instance, deadline).await?;
+        let cause =
+            "its credential lacks the role service, which `compute-ha setup --service-role` grants";
+        Ok(match self.client.has_service_role(deadline).await? {
+            true => Access::Granted,
+            false => Access::Denied(cause.to_owned()),
+        })
+    }
+
+    async fn used_attachments(&self, instance: &str, deadline: Instant) -> Result<Value, Error> {
+        let path = ["servers", instance, "os-volume_attachments"];
+        let call = Call::get(&path, &[]).at(ATTACHMENT_ID_MICROVERSION);
+        self.client.call(&call, deadline).await
     }
 
     async fn remove_attachments(&self, instance: &str, deadline: Instant) -> Result<(), Failure> {
-        let path = ["servers", instance, "os-volume_attachments"];
-        let call = Call::get(&path, &[]).at(ATTACHMENT_ID_MICROVERSION);
-        let used = self.client.call(&call, deadline).await?;
+        let used = self.used_attachments(instance, deadline).await?;
         let cinder = self.cinder(deadline).await?.acting_as_service();
         for used in items(&used, "volumeAttachments")? {
             let ids = text(used, "volumeId").zip(text(used, "attachment_id"));

@@ -82,7 +82,10 @@ impl Nova {
         let action = ["servers", &sample.instance, "action"];
         match right {
             Right::Services => self.test_services(deadline).await,
-            Right::CleanUp => self.test_service_role(deadline).await,
+            Right::CleanUp => self
+                .test_cleanup(&sample.instance, deadline)
+                .await
+                .unwrap_or_else(refusal),
             Right::Evacuate | Right::Migrate => {
                 // These requests are harmless. Nova always rejects a forced move without a target host, whatever the
                 // instance's state.

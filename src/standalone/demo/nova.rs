@@ -66,6 +66,10 @@ pub async fn serve(cloud: SharedCloud) -> io::Result<String> {
         .route("/v2.1/servers/{id}", get(server))
         .route("/v2.1/servers/{id}/action", post(act))
         .route("/v2.1/servers/{id}/os-instance-actions", get(actions))
+        .route(
+            "/v2.1/servers/{id}/os-volume_attachments",
+            get(async || Json(json!({"volumeAttachments": []}))),
+        )
         .route("/placement/resource_providers", get(providers))
         .route("/placement/allocation_candidates", get(candidates))
         .with_state(cloud);

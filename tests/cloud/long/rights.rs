@@ -53,6 +53,13 @@ fn reports_problems(lab: &Lab) -> [bool; 2] {
     ]
 }
 
+/// Whether the plan of a drain quotes a refusal by Nova's policy.
+fn drain_names_a_rule(lab: &Lab) -> bool {
+    let plan = lab.query("drain node-1 --dry-run");
+    assert_eq!(plan["host"], "node-1");
+    plan.to_string().contains("Policy doesn't allow")
+}
+
 /// Removes each rule for the evacuator role from a service's policy, one at a time, and asserts that the missing rule
 /// is reported.
 pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
@@ -74,11 +81,15 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     for rule in rules
         .iter()
         .filter(is_grant)
-        .filter(|it| it.contains("evacuat") && !FOR_DRAINS.iter().any(|name| it.contains(name)))
+        .filter(|it| it.contains("evacuat"))
     {
         let others = rules.iter().filter(|other| *other != rule);
         install(String::from_iter(others.cloned()));
-        assert_eq!(reports_problems(lab), [true; 2], "{service} without {rule}");
+        if FOR_DRAINS.iter().any(|name| rule.contains(name)) {
+            assert!(drain_names_a_rule(lab), "{service} without {rule}");
+        } else {
+            assert_eq!(reports_problems(lab), [true; 2], "{service} without {rule}");
+        }
     }
     install(text);
     assert_eq!(reports_problems(lab), [false; 2], "{service}");
@@ -91,6 +102,7 @@ fn missing_permissions_are_reported_and_cause_no_damage() {
     let [id] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
     lab.run_command("drill node-1 --instance web --dry-run");
+    assert!(!drain_names_a_rule(&lab));
     for service in ["nova", "placement", "neutron", "cinder"] {
         assert_each_missing_rule_is_reported(&lab, service);
     }

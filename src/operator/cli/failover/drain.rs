@@ -119,8 +119,7 @@ fn render_plan(plan: &DrainReport) -> String {
     }
     if let Some(why) = &plan.warning {
         let effect = "if a host fails meanwhile, the guest that is moving may need an operator";
-        let text = format!("{why}; {effect}; see compute-ha setup --service-role");
-        page.field("Warning", &text);
+        page.field("Warning", &format!("{why}; {effect}"));
     }
     page.finish()
 }

@@ -65,7 +65,7 @@ pub struct SetupArgs {
     #[arg(long)]
     no_access_rules: bool,
 
-    /// Also grant the role service, so that a failover succeeds in the middle of a live migration. Whoever steals the
+    /// Also grant the role service, so that a failover succeeds in the middle of a live migration. A stolen
     /// credential can then bypass its access rules
     #[arg(long)]
     service_role: bool,

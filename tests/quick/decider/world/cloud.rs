@@ -254,6 +254,9 @@ impl Cloud {
             Right::Migrate if has(CloudFault::NovaRefusesMigration) => {
                 Access::Denied("403 Policy doesn't allow migrate_live".to_owned())
             }
+            Right::CleanUp if has(CloudFault::NovaBeforeXena) => {
+                Access::Unverified("406 Version 2.89 is not supported by the API".to_owned())
+            }
             Right::CleanUp if has(CloudFault::NoServiceRole) => {
                 Access::Denied("its credential lacks the role service".to_owned())
             }

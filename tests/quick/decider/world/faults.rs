@@ -35,6 +35,7 @@ faults! {
         NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaListsNothing = "nova-lists-nothing",
         NovaRefusesForceDown = "nova-refuses-force-down",
+        NovaBeforeXena = "nova-before-xena",
         NoServiceRole = "no-service-role",
         /// The deciders cannot reach the monitors; the hosts can.
         CephUnreachable = "ceph-unreachable",
