@@ -91,8 +91,12 @@ impl Operator {
             lines.extend(defects.map(|(_, name)| format!("{host} {name} ends")));
             let incident = world.database.stored.incidents.get(host);
             match incident.map(|it| (it.id, it.phase, it.needs.is_empty())) {
+                // The decider does not power a drained host on.
+                Some((id, Phase::Drained, _)) if machine.runs_daemons() => {
+                    lines.push(format!("operator recover {id}"));
+                }
                 Some(
-                    (id, Phase::Evacuated | Phase::Drained, _)
+                    (id, Phase::Evacuated, _)
                     | (id, Phase::Draining, false)
                     | (id, Phase::Evacuating, false),
                 ) => {
