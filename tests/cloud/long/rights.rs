@@ -9,6 +9,9 @@ use crate::lab::{Lab, items, wait_for};
 /// Policy rules that restrict the role instead of granting a permission.
 const RESTRICTIONS: [&str; 2] = ["admin_api", "admin_or_owner"];
 
+/// If this rule is missing, Nova applies the one for `migrate_live`.
+const INHERITED: &str = "migrate_live:host\":";
+
 /// Parts of the names of the rules that only a drain or an interrupted migration needs.
 const FOR_DRAINS: [&str; 3] = [
     "os-migrate-server",
@@ -81,7 +84,7 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
     for rule in rules
         .iter()
         .filter(is_grant)
-        .filter(|it| it.contains("evacuat"))
+        .filter(|it| it.contains("evacuat") && !it.contains(INHERITED))
     {
         let others = rules.iter().filter(|other| *other != rule);
         install(String::from_iter(others.cloned()));
