@@ -170,8 +170,20 @@ impl Lab {
                 "ceilometer/ceilometer_ha.conf",
                 &format!("[decider]\n{line}\n"),
             );
+        }
+        self.restart_deciders();
+    }
+
+    /// Restarts both deciders, and waits until one of them answers commands.
+    pub(crate) fn restart_deciders(&self) {
+        for controller in ["ctl-1", "ctl-2"] {
             self.run(&["service", "restart", controller, "decider"]);
         }
+        wait_for("a leader", || {
+            let report = self.query("explain node-1");
+            let has_answered = report["source"] == "leader";
+            has_answered.then_some(()).ok_or(report.to_string())
+        });
     }
 
     /// Returns the JSON output of a `compute-ha` command regardless of its exit code, or null if there is none.

@@ -162,7 +162,7 @@ fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
     lab.act(&web, &json!({"pause": null}));
     lab.wait_for_status(&web, "PAUSED");
     begin_slow_drain(&lab, &web);
-    lab.configure_deciders("");
+    lab.restart_deciders();
     let incident = lab.wait_for_state("drained");
     let mut states =
         items(&incident["instances"]).map(|it| (it["name"].clone(), it["state"].clone()));

@@ -79,9 +79,7 @@ fn following_the_evacuation_runbooks_closes_the_incident() {
     ] {
         lab.wait_for_state(need);
     }
-    for controller in ["ctl-1", "ctl-2"] {
-        lab.run(&["service", "restart", controller, "decider"]);
-    }
+    lab.restart_deciders();
     let needs = lab.wait_for_state("instance_blocked")["needs"].to_string();
     for text in [
         "No valid host",
