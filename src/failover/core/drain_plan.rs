@@ -98,7 +98,7 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     report.unknown_capacity = room.err().filter(|_| must_move);
     let cleanup = tenancy
         .preflight
-        .and_then(|it| it.rights.get(&Right::CleanUp));
+        .and_then(|it| it.objection(Right::CleanUp));
     report.warning = cleanup
         .filter(|_| must_move)
         .and_then(|it| it.problem(Right::CleanUp));
