@@ -69,7 +69,11 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
         if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
             turn.waits.extend(hold.is_none().then(|| reason.to_owned()));
         } else if hold.is_none() && clean_up(turn, incident, (&id, &instance), tenancy) {
-            let target = choose_target(turn, incident, &id, tenancy);
+            let was_rejected = instance.errors > 0 || instance.refusals > 0;
+            let avoided = tenancy
+                .interrupted_destination(&id)
+                .filter(|_| !was_rejected);
+            let target = choose_target(turn, incident, &id, avoided, tenancy);
             let to = target
                 .as_ref()
                 .map_or(String::new(), |host| format!(" to {host}"));
@@ -101,7 +105,7 @@ fn clean_up(
     (id, instance): (&str, &Instance),
     tenancy: Tenancy<'_>,
 ) -> bool {
-    if !tenancy.may_have_leftovers(id) {
+    if tenancy.unsuccessful_live_migration(id).is_none() {
         return true;
     }
     let action = Action::RemoveLeftovers {
@@ -237,34 +241,45 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// Returns None if the scheduler may choose the target. Otherwise returns a host that has access to the guest's
-/// storage. The scheduler still validates that host.
+/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if
+/// a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
 pub(super) fn choose_target(
     turn: &Turn<'_>,
     incident: &Incident,
     id: &str,
+    avoided: Option<&String>,
     tenancy: Tenancy<'_>,
 ) -> Option<String> {
-    let candidates = tenancy.candidates();
-    let guest = tenancy
-        .own_guest(id)
-        .filter(|it| candidates.are_mixed(it))?;
+    let (candidates, guest) = (tenancy.candidates(), tenancy.own_guest(id)?);
+    let must_name = candidates.are_mixed(guest);
+    if !must_name && avoided.is_none() {
+        return None;
+    }
     let zone = turn.service().and_then(|service| service.zone.as_ref());
+    let is_elsewhere = |target: &Target| target.zone.as_ref() != zone;
+    let is_avoided = |target: &Target| Some(&target.host) == avoided;
+    let is_healthy = |target: &Target| {
+        let host = turn.facts.hosts.get(&target.agent);
+        host.is_some_and(|it| it.is_compute && it.is_healthy())
+    };
     let rank = |target: &&Target| {
         let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
         let attempts = tenancy
             .evacuations_of(id)
             .filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
-        let host = turn.facts.hosts.get(&target.agent);
-        let is_elsewhere = target.zone.as_ref() != zone;
         (
-            !host.is_some_and(|it| it.is_compute && it.is_healthy()),
+            !is_healthy(target),
             attempts.count(),
-            is_elsewhere,
+            is_elsewhere(target),
+            is_avoided(target),
             arrivals.count(),
         )
     };
-    let best = candidates.that(Fit::Has, guest).min_by_key(rank);
-    best.map(|target| target.host.clone())
+    let best = match must_name {
+        true => candidates.that(Fit::Has, guest).min_by_key(rank)?,
+        false => candidates.all().min_by_key(rank)?,
+    };
+    let is_replacement = is_healthy(best) && !is_elsewhere(best) && !is_avoided(best);
+    (must_name || is_replacement).then(|| best.host.clone())
 }

@@ -161,9 +161,11 @@ impl Instance {
     /// host.
     fn has_untried_target(&self, id: &str, tenancy: Tenancy<'_>) -> bool {
         let (candidates, tried) = (tenancy.candidates(), self.errors as usize);
-        tenancy.own_guest(id).is_some_and(|guest| {
-            candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).nth(tried).is_some()
-        })
+        let was_one_avoided = tried == 1 && tenancy.interrupted_destination(id).is_some();
+        was_one_avoided
+            || tenancy.own_guest(id).is_some_and(|guest| {
+                candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).nth(tried).is_some()
+            })
     }
 
     /// Plans a retry. The instance's earlier evacuations are marked as abandoned, so that they do not block the retry.

@@ -195,7 +195,7 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let mut servers = Vec::from_iter(tenancy.residents());
     servers.sort_by_key(|it| ranks.get(it.id.as_str()));
     for server in servers {
-        let target = dispatch::choose_target(turn, incident, &server.id, tenancy);
+        let target = dispatch::choose_target(turn, incident, &server.id, None, tenancy);
         let (id, timer) = (incident.id, turn.timer);
         let instance = incident.instances.get_mut(&server.id);
         let is_due = |it: &&mut Instance| {

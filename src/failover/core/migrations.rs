@@ -123,12 +123,23 @@ impl<'a> Tenancy<'a> {
         rows.max_by_key(|row| row.id)
     }
 
-    /// Whether a live migration of the instance has not succeeded, and no later migration has.
-    pub(super) fn may_have_leftovers(self, id: &str) -> bool {
+    /// Returns the instance's last live migration, unless it or a later migration has succeeded.
+    pub(super) fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
         let rows = self.migrations.iter().filter(|row| row.instance == id);
         let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
         let last = relevant.max_by_key(|row| row.id);
-        last.is_some_and(|row| !row.has_succeeded())
+        last.filter(|row| !row.has_succeeded())
+    }
+
+    /// Returns the destination of a live migration that was never rolled back, if the scheduler could choose it again.
+    ///
+    /// The instance's ports are still plugged there. Neutron may then report them before an evacuation to that host
+    /// starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
+    pub(super) fn interrupted_destination(self, id: &str) -> Option<&'a String> {
+        let row = self.unsuccessful_live_migration(id)?;
+        let host = row.destination.as_ref().filter(|_| row.is_open())?;
+        let mut candidates = self.candidates().all();
+        candidates.any(|it| it.host == *host).then_some(host)
     }
 
     /// Returns a host on which an unsuccessful live migration may have left the guest running. That host is the

@@ -182,10 +182,16 @@ fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
     lab.run(&["credential", "restricted", "service"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
-    begin_slow_drain(&lab, &web);
+    let target = begin_slow_drain(&lab, &web);
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
+    let listed = lab.api(
+        "GET compute /os-migrations?migration_type=evacuation",
+        &Json::Null,
+    );
+    assert_eq!(items(&listed["migrations"]).count(), 1, "{listed:#}");
+    assert_ne!(host_of(&lab, &web), target);
     assert_eq!(nodes_running(&lab, &web).len(), 1);
     lab.recover();
     assert_eq!(nodes_running(&lab, &web).len(), 1);
