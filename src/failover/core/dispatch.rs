@@ -105,7 +105,9 @@ fn clean_up(
     (id, instance): (&str, &Instance),
     tenancy: Tenancy<'_>,
 ) -> bool {
-    if tenancy.unsuccessful_live_migration(id).is_none() {
+    // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
+    let suspects_earlier_host = instance.failures > 0 && tenancy.was_migrated(id);
+    if tenancy.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
         return true;
     }
     let action = Action::RemoveLeftovers {

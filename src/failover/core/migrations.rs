@@ -123,6 +123,12 @@ impl<'a> Tenancy<'a> {
         rows.max_by_key(|row| row.id)
     }
 
+    /// Whether a migration of the instance has succeeded, not counting evacuations.
+    pub(super) fn was_migrated(self, id: &str) -> bool {
+        let mut rows = self.migrations.iter().filter(|row| row.instance == id);
+        rows.any(|row| row.has_succeeded() && !row.is_evacuation())
+    }
+
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.
     pub(super) fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
         let rows = self.migrations.iter().filter(|row| row.instance == id);
