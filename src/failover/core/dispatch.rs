@@ -29,7 +29,18 @@ const SLOT_TIME_MAX: Duration = seconds(120);
 const REPEATS_MAX: usize = 2;
 const REPEAT_PERIOD: Duration = seconds(3600);
 
+/// Limits [`FleetRecord::leftovers`], from which a deleted instance is never removed otherwise.
+const LEFTOVERS_MAX: usize = 256;
+
 impl FleetRecord {
+    /// Records that the instance needs a cleanup before its next evacuation. An earlier cleanup could detach a volume
+    /// from the running guest.
+    pub(super) fn record_leftovers(&mut self, instance: &str) {
+        self.leftovers.retain(|it| it != instance);
+        self.leftovers.insert(0, instance.to_owned());
+        self.leftovers.truncate(LEFTOVERS_MAX);
+    }
+
     /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
     /// `incident` itself do not count.
     pub(super) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
@@ -82,6 +93,7 @@ pub(super) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
                 target: target.clone(),
             };
             if turn.act(incident, action, format!("evacuating {label}{to}")) {
+                turn.fleet.leftovers.retain(|it| *it != id);
                 if incident.drill.is_none() {
                     turn.fleet.record_evacuation(&id, incident.id, turn.timer);
                 }
@@ -106,7 +118,8 @@ fn clean_up(
     tenancy: Tenancy<'_>,
 ) -> bool {
     // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
-    let suspects_earlier_host = instance.failures > 0 && tenancy.was_migrated(id);
+    let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
+        || instance.failures > 0 && tenancy.was_migrated(id);
     if tenancy.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
         return true;
     }

@@ -204,6 +204,10 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
         if let Some(instance) = instance.filter(is_due)
             && migrate(turn, id, (server, instance), tenancy, target)
         {
+            let earlier = tenancy.unsuccessful_live_migration(&server.id);
+            if earlier.is_some_and(|row| row.destination.is_some()) {
+                turn.fleet.record_leftovers(&server.id);
+            }
             return;
         }
     }

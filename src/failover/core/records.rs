@@ -57,6 +57,9 @@ pub struct FleetRecord {
     pub auto_since: BTreeMap<String, UtcTime>,
     /// The times of recent evacuation requests, by instance and incident ID.
     pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
+    /// The instances that a drain migrated after an unsuccessful live migration, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<String>,
 }
 
 /// The state of a host that persists between incidents.

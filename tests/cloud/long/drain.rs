@@ -61,6 +61,15 @@ fn nodes_running(lab: &Lab, id: &str) -> Vec<&'static str> {
     NODES.into_iter().filter(runs).collect()
 }
 
+#[track_caller]
+fn assert_one_evacuation(lab: &Lab) {
+    let listed = lab.api(
+        "GET compute /os-migrations?migration_type=evacuation",
+        &Json::Null,
+    );
+    assert_eq!(items(&listed["migrations"]).count(), 1, "{listed:#}");
+}
+
 #[test]
 fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
     let lab = Lab::up(&[]);
@@ -186,11 +195,7 @@ fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
-    let listed = lab.api(
-        "GET compute /os-migrations?migration_type=evacuation",
-        &Json::Null,
-    );
-    assert_eq!(items(&listed["migrations"]).count(), 1, "{listed:#}");
+    assert_one_evacuation(&lab);
     assert_ne!(host_of(&lab, &web), target);
     assert_eq!(nodes_running(&lab, &web).len(), 1);
     lab.recover();
@@ -245,4 +250,35 @@ fn a_failover_lands_on_the_reserved_host_if_the_others_are_full() {
     assert_eq!(host_of(&lab, &web), "node-3");
     assert_eq!(service(&lab, "node-3")["status"], "enabled");
     lab.verify(&["web"]);
+}
+
+#[test]
+fn a_guest_that_needed_a_second_migration_survives_the_loss_of_its_new_host() {
+    let lab = Lab::up(&[]);
+    lab.run(&["credential", "restricted", "service"]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    lab.wait_until_protected("node-1");
+    let target = begin_slow_drain(&lab, &web);
+    lab.run(&["fault", "power-loss", &target]);
+    lab.wait_for_state("drain_stalled");
+    shell(
+        &lab,
+        "node-1",
+        &format!("virsh migrate-setspeed {web} 10000"),
+    );
+    lab.act(&web, &json!({"os-resetState": {"state": "active"}}));
+    lab.wait_for_state("drained");
+    lab.query("drain node-1 --end");
+    lab.wait_for_state("recovered");
+
+    let host = host_of(&lab, &web);
+    lab.run(&["fault", "power-loss", host.as_str().unwrap()]);
+    wait_for("the evacuation", || {
+        let server = lab.server(&web);
+        let is_back = server["OS-EXT-SRV-ATTR:host"] == "node-1" && server["status"] == "ACTIVE";
+        is_back.then_some(()).ok_or(server.to_string())
+    });
+    lab.verify(&["web"]);
+    assert_eq!(nodes_running(&lab, &web), ["node-1"]);
+    assert_one_evacuation(&lab);
 }

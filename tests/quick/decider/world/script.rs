@@ -283,6 +283,7 @@ impl World {
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
+            ["has-leftovers"] => instance.has_leftovers = true,
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
                 let newest = nova.migrations.iter_mut().rfind(|row| row.instance == id);
