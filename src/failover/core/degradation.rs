@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::facts::Gateway;
 use super::records::{Drain, Incident, Phase, Verdict};
 use super::report::EventKind;
 use super::timer::{between, seconds};
@@ -52,29 +53,47 @@ pub(super) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
 
 /// Whether few hosts of the cluster lack the path, and enough others have had it throughout `drain_after`.
 pub(super) fn is_own_fault(turn: &Turn<'_>, address: &str) -> bool {
-    let (case, timer) = (&turn.case, turn.timer);
-    let Some(own) = case.host.path(address) else {
+    if is_shared(turn, address, |it| it.is_faulty(turn.timer)) {
         return false;
-    };
-    let limit = case.policy.mass_failure_hosts as usize;
-    let (mut users, mut faulty, mut witnesses) = (1_usize, 1, 0);
-    for (name, host) in &turn.facts.hosts {
+    }
+    let has_had_it = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
+    let required = peer_paths(turn, address).take(WITNESSES).count().max(1);
+    let witnesses = peer_paths(turn, address).filter(|it| it.up_since.is_some_and(has_had_it));
+    witnesses.take(required).count() == required
+}
+
+/// Whether too many hosts of the cluster report the path as lost now.
+///
+/// A late reading also restarts `up_since`, and the load of a migration can cause one. It must not end a drain.
+pub(super) fn has_spread(turn: &Turn<'_>, address: &str) -> bool {
+    is_shared(turn, address, |it| it.is_lost)
+}
+
+/// Whether the host and its affected peers are too many to be drained.
+fn is_shared(turn: &Turn<'_>, address: &str, is_affected: impl Fn(&Gateway) -> bool) -> bool {
+    let limit = turn.case.policy.mass_failure_hosts as usize;
+    let (mut peers, mut affected) = (0_usize, 1);
+    for path in peer_paths(turn, address) {
+        peers += 1;
+        affected += usize::from(is_affected(path));
+        if affected > limit.max(1) {
+            return true;
+        }
+    }
+    affected > (peers / 2).max(1)
+}
+
+/// The same path on each other live host of the cluster that uses it.
+fn peer_paths<'a>(turn: &'a Turn<'_>, address: &'a str) -> impl Iterator<Item = &'a Gateway> {
+    let case = &turn.case;
+    let own = case.host.path(address);
+    turn.facts.hosts.iter().filter_map(move |(name, host)| {
+        let source = &own?.source;
         let is_peer = host.cluster_key() == case.host.cluster_key()
             && host.is_alive()
             && *name != case.name
             && !turn.services.unknown_agents.contains(name);
-        let path = host
-            .path(address)
-            .filter(|it| is_peer && it.source == own.source);
-        let Some(path) = path else { continue };
-        let has_had_it = |since| between(since, timer.now) >= case.policy.drain_after;
-        users += 1;
-        faulty += usize::from(path.is_faulty(timer));
-        witnesses += usize::from(path.up_since.is_some_and(has_had_it));
-        if faulty > limit.max(1) {
-            return false;
-        }
-    }
-    let below_half = (users - 1) / 2;
-    faulty <= below_half.max(1) && witnesses >= (users - 1).clamp(1, WITNESSES)
+        host.path(address)
+            .filter(|it| is_peer && it.source == *source)
+    })
 }

@@ -122,8 +122,8 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     if drain.would_start_at.is_some() && mode == Mode::Observe {
         return;
     }
-    if !has_own_fault(turn, drain) {
-        return turn.wait("other hosts lack the path too");
+    if !(drain.paths.iter()).any(|path| degradation::is_own_fault(turn, path)) {
+        return turn.wait("too few other hosts report a stable path");
     }
     let is_busy = |it: &Incident| it.cluster == incident.cluster && it.phase == Phase::Draining;
     if turn.other_incidents.values().any(is_busy) {
@@ -162,10 +162,6 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     }
 }
 
-fn has_own_fault(turn: &Turn<'_>, drain: &Drain) -> bool {
-    (drain.paths.iter()).any(|path| degradation::is_own_fault(turn, path))
-}
-
 /// Returns why the decider does not start this drain by itself.
 fn objection(report: &DrainReport) -> Option<String> {
     let lacks_room = (report.instances.iter()).any(|it| it.state == InstanceState::NoCapacity);
@@ -178,7 +174,7 @@ fn objection(report: &DrainReport) -> Option<String> {
 
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
 fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    if drain.by.is_none() && !has_own_fault(turn, drain) {
+    if drain.by.is_none() && (drain.paths.iter()).all(|path| degradation::has_spread(turn, path)) {
         return end(
             turn,
             incident,

@@ -51,6 +51,19 @@ fn begin_slow_drain(lab: &Lab, id: &str) -> String {
     })
 }
 
+/// Pauses a node's agent until the decider has noticed, as heavy load can.
+fn delay_readings(lab: &Lab, node: &str) {
+    let pid = "$(pidof ceilometer-polling-ha)";
+    shell(lab, node, &format!("kill -STOP {pid}"));
+    wait_for("overdue readings", || {
+        let report = lab.query(&format!("explain {node}"));
+        let verdict = report["assessment"]["verdict"].as_str();
+        let is_noticed = verdict.is_some_and(|it| it != "healthy");
+        is_noticed.then_some(()).ok_or(report.to_string())
+    });
+    shell(lab, node, &format!("kill -CONT {pid}"));
+}
+
 /// The nodes on which a QEMU process of the instance exists.
 fn nodes_running(lab: &Lab, id: &str) -> Vec<&'static str> {
     let runs = |node: &&str| {
@@ -119,6 +132,8 @@ fn only_a_host_that_alone_loses_a_storage_path_is_drained() {
         "ceph-1",
         &format!("ip address add {SECOND_PATH}/24 dev storage"),
     );
+    lab.wait_for_state("draining");
+    delay_readings(&lab, "node-3");
     let incident = lab.wait_for_state("drained");
     assert_eq!(incident["drain"]["paths"], json!([SECOND_PATH]));
     lab.run(&["fault", "storage-cut", "node-1"]);
