@@ -287,6 +287,7 @@ impl Transaction {
             let through = stored_through.unwrap_or(sent_at);
             self.put_silence(&tables.overdue, period, (sent_at, through))
                 .await?;
+            self.correct_future_times(collector.written).await?;
         }
         // The collector's own row takes its listening period from the path with the most recent traffic from other
         // machines.

@@ -8,6 +8,7 @@ mod cache;
 #[cfg(feature = "collector")]
 pub(super) mod cross_check;
 pub(super) mod export_lease;
+mod future_times;
 pub(super) mod heartbeat;
 pub(super) mod history;
 mod instance_lists;

@@ -3,6 +3,7 @@
 mod accounts;
 mod authentication;
 mod batches;
+mod clock_jumps;
 mod current_state;
 mod docs;
 mod galera;

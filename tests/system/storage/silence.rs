@@ -14,9 +14,9 @@ use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};
 use crate::support::store::{Scratch, about, by_path, reading_of};
 
 /// The number of simulation steps per second. Each host and each collector acts once a second, in its assigned step.
-const SECOND: i64 = 4;
+pub(super) const SECOND: i64 = 4;
 const STEP_MICROS: i64 = 1_000_000 / SECOND;
-const START_MICROS: i64 = 1_800_000_000_000_000;
+pub(super) const START_MICROS: i64 = 1_800_000_000_000_000;
 const STEPS: i64 = 36 * SECOND;
 const TIMEOUT: i64 = 3 * SECOND;
 
@@ -136,7 +136,7 @@ impl Collector {
     }
 }
 
-fn collector_heartbeat(is_first: bool) -> CollectorHeartbeat {
+pub(super) fn collector_heartbeat(is_first: bool) -> CollectorHeartbeat {
     CollectorHeartbeat {
         age: Duration::ZERO,
         lost: is_first.then_some(Duration::ZERO),
@@ -145,7 +145,7 @@ fn collector_heartbeat(is_first: bool) -> CollectorHeartbeat {
     }
 }
 
-fn heartbeat(host: usize, sent: i64, now: i64, collector: &str) -> Received {
+pub(super) fn heartbeat(host: usize, sent: i64, now: i64, collector: &str) -> Received {
     let name = host.to_string();
     let reading = reading_of(&name, 1, sent.unsigned_abs() + 1);
     let reading = about("compute.heartbeat", &name, sent as f64, reading);
