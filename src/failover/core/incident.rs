@@ -115,7 +115,9 @@ pub(super) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Escalates to an operator if the host stays down without being fenced, unless the incident is already escalated.
 fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
-    let is_down = turn.finding.verdict.is_failure() || turn.is_unreachable();
+    // Missing evidence does not show that the host has recovered. The decider may even have powered it off.
+    let host = &turn.case.host;
+    let is_down = turn.finding.verdict.is_failure() || !(host.is_alive() || host.answers_pings());
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
     if !is_down || !is_unfenced || !turn.needs.is_empty() || !turn.has_waited(UNFENCED_MAX) {
         return;
@@ -123,9 +125,9 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
     let assessment = turn.case.assess();
     let period = (assessment.grace.as_ref()).map_or(Duration::ZERO, |it| seconds(it.seconds));
     let is_under_way = match incident.phase {
-        Phase::Fencing => turn.timer.is_within(incident.phase_since, UNFENCED_MAX),
+        Phase::Fencing => !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX),
         _ if assessment.grace.is_none() => false,
-        _ if turn.timer.is_within(incident.phase_since, GRACE_SLACK) => true,
+        _ if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) => true,
         _ => assessment.is_due() && assessment.closed_gates().next().is_none(),
     };
     let was_reported = (incident.needs.iter()).any(|need| need.code == NeedCode::NotFenced);
@@ -295,7 +297,7 @@ impl Turn<'_> {
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
     fn has_waited(&self, period: Duration) -> bool {
         let since = self.watch.down_since;
-        since.is_some_and(|at| !self.timer.is_within(at, period))
+        since.is_some_and(|at| self.timer.has_passed(at, period))
             && !self.watch.is_empty
             && self.case.mode() != Mode::Observe
     }

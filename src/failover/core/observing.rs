@@ -55,15 +55,17 @@ impl Watch {
                 let was_fenced = incident.is_some_and(|it| it.fenced_at.is_some());
                 return self.down_since.take().filter(|_| !was_fenced);
             }
-            (Heartbeat::Silent { since }, _) => *since,
-            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => since,
+            (Heartbeat::Silent { since }, _) => Some(*since),
+            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
+            (Heartbeat::Unusable { .. }, _) => None,
             _ => return None,
         };
         // A new leader learns from the incident when the outage began.
         let inherited = incident
             .filter(|it| self.verdict.is_none() && it.returned_at.is_none() && !it.is_draining());
-        let began = inherited.map_or(since, |it| it.failed_at);
-        self.down_since.get_or_insert(began);
+        self.down_since = (self.down_since)
+            .or(inherited.map(|it| it.failed_at))
+            .or(since);
         None
     }
 

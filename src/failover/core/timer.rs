@@ -29,6 +29,12 @@ impl Timer {
         between(at, self.now) < period
     }
 
+    /// Whether `period` has passed since `at`, counting gaps in the evidence. If the clock was set back, it is enough
+    /// that `period` has passed since the jump.
+    pub(super) fn has_passed(self, at: UtcTime, period: Duration) -> bool {
+        between(at, self.now).max(self.held(at)) >= period
+    }
+
     /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as
     /// infinitely old.
     pub(super) fn age(self, at: UtcTime) -> Duration {
