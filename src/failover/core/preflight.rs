@@ -133,7 +133,7 @@ impl Preflight {
 
     /// Returns the test result of a permission if that result forbids a request. An unverified permission does not
     /// forbid it if Nova checks that permission before changing anything. Nothing checks `clean_up` before it is needed.
-    pub(super) fn objection(&self, right: Right) -> Option<&Access> {
+    pub(crate) fn objection(&self, right: Right) -> Option<&Access> {
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,
             Access::Denied(_) => true,

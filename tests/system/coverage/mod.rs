@@ -223,3 +223,15 @@ fn coverage_command_reports_missing_credentials_on_sqlite() {
     let error = Setup::start("clouds_file =").error("coverage");
     assert!(error.contains("no OpenStack credentials"), "{error}");
 }
+
+#[test]
+fn the_remedy_for_an_unverified_right_names_access_rules_on_sqlite() {
+    let setup = Setup::start(ON_REQUEST);
+    setup.fail("os-volumes", 500);
+    let report = setup.json("").to_string();
+    let doctor = crate::support::diagnostics::DiagnosticReport::by(&mut setup.command("doctor"));
+    for remedy in ["service_type", "--no-access-rules"] {
+        assert!(report.contains(remedy), "{report}");
+        doctor.expect(("host", "rights"), "warn", "attach volumes", remedy);
+    }
+}

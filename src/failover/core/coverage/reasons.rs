@@ -107,6 +107,11 @@ impl Reason {
         self.consequence().0
     }
 
+    /// Returns what the operator should do.
+    pub(crate) fn remedy(self) -> &'static str {
+        self.consequence().1
+    }
+
     #[rustfmt::skip]
     fn consequence(self) -> (Protection, &'static str) {
         use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
@@ -127,7 +132,7 @@ impl Reason {
 
             Reason::OptedOut => (Unprotected, "if that is not intended, set HA_Enabled=true, remove any evacuable=false, and check the project lists"),
             Reason::LocalDisk => (Unprotected, "move it to shared storage, or accept the loss of the disk with [decider] evacuate_local_disks"),
-            Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path"),
+            Reason::UnknownDisk => (Unprotected, "check that the host's agent is current and can see libvirt and the disk's path; if libvirt's container mounts it from another path, set [compute] container_mounts"),
             Reason::InstanceState => (Unprotected, "resume, unrescue, confirm or delete it, so that it is active or stopped"),
             Reason::Vtpm => (Unprotected, "recreate it without hw:tpm_version and hw_tpm_version, or make its application redundant"),
             Reason::Affinity => (Unprotected, "use a group with the policy soft-affinity, or delete the group"),
@@ -146,7 +151,7 @@ impl Reason {
             Reason::PowerOffLimit => (Unprotected, "wait, or raise [decider] power_offs_per_hour"),
             Reason::Flapping => (NeedsApproval, "find out why hosts keep failing; a fence counts for 24 h, and an evacuation for 1 h"),
 
-            Reason::RightUnverified => (Unverified, "fix the error or the decider's credential; an instance with a port or a volume is not evacuated meanwhile"),
+            Reason::RightUnverified => (Unverified, "repair the service that fails; if it is up, it probably rejects the credential's access rules: set its [keystone_authtoken] service_type to its type in the catalog, or run `compute-ha setup` with --no-access-rules (playbook: `ceilometer_ha_access_rules: false`); an instance with a port or a volume is not evacuated meanwhile"),
             Reason::TargetsUnverified => (Unverified, "run a current agent on every compute host, and restart it after Nova is configured there"),
             Reason::GroupsUnverified => (Unverified, "merge the current nova-policy.yaml into Nova's policy"),
 

@@ -5,6 +5,8 @@
 mod access_rules;
 mod ceph;
 mod keystone;
+mod services;
+mod verify;
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -17,10 +19,10 @@ use self::keystone::{Account, Credential, Keystone};
 use crate::app::output::print_line;
 use crate::app::{ConfigArgs, DaemonError, check_config, files, signals};
 use crate::config::Scope;
-use crate::failover::core::{Access, Right, all_samples};
 use crate::failover::fence::secret_file;
 use crate::failover::nova::Nova;
 use crate::openstack::{Credentials, Settings, TlsFiles, clouds};
+use crate::support::log::Chain;
 use crate::support::text::printable;
 
 /// The timeout of each OpenStack request.
@@ -61,7 +63,8 @@ pub struct SetupArgs {
     #[arg(long, conflicts_with = "rotate")]
     prune: bool,
 
-    /// Do not restrict the credential, for clouds whose services lack [keystone_authtoken] service_type
+    /// Do not restrict the credential, for clouds whose services reject access rules. Later runs keep such a
+    /// credential; --rotate alone replaces it with a restricted one
     #[arg(long)]
     no_access_rules: bool,
 
@@ -99,11 +102,13 @@ pub fn run(config: &ConfigArgs, args: &SetupArgs) -> Result<(), DaemonError> {
             Some(path) => Some(ceph::Step::check(config, path, args.output.as_deref()).await?),
             None => None,
         };
-        set_up(args, &admin, &output, name).await?;
-        match ceph {
-            Some(step) => step.run(args.dry_run).await,
-            None => Ok(()),
-        }
+        let set_up_ceph = async {
+            match ceph {
+                Some(step) => step.run(args.dry_run).await,
+                None => Ok(()),
+            }
+        };
+        set_up(args, &admin, &output, name, set_up_ceph).await
     })
 }
 
@@ -111,11 +116,13 @@ fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonE
     DaemonError::failed("setup", cause)
 }
 
+/// Writing the credential is the last step, after `set_up_ceph`, so that a failed run leaves the installed one in place.
 async fn set_up(
     args: &SetupArgs,
     admin: &Settings,
     output: &Path,
     name: &str,
+    set_up_ceph: impl Future<Output = Result<(), DaemonError>>,
 ) -> Result<(), DaemonError> {
     let services = Nova::new(admin.clone(), TIMEOUT).services().await;
     services.map_err(|it| DaemonError::failed("checking the administrator's login", it.message))?;
@@ -137,11 +144,18 @@ async fn set_up(
     let shown = printable(&output.to_string_lossy());
     let is_current = |(_, it): &(Settings, &Credential)| {
         let has_roles = roles.iter().all(|name| it.has_role(name));
-        it.rules == rules && has_roles && account.missing_roles.is_empty()
+        // A credential without rules was asked for, probably because the cloud rejects them.
+        (it.rules == rules || it.rules.is_empty()) && has_roles && account.missing_roles.is_empty()
     };
     if let Some((settings, credential)) = installed.filter(|it| is_current(it) && !args.rotate) {
         print_line!("unchanged: the credential in {shown} is current")?;
-        test_rights(settings).await?;
+        if credential.rules != rules {
+            print_line!(
+                "note: it has no access rules; --rotate replaces it with a restricted one"
+            )?;
+        }
+        verify::credential(settings, !credential.rules.is_empty(), admin).await?;
+        set_up_ceph.await?;
         return match args.prune {
             true => prune(&keystone, &account, credential, args.dry_run).await,
             false => Ok(()),
@@ -180,7 +194,7 @@ async fn set_up(
         print_line!("{prefix} {step}")?;
     }
     if args.dry_run {
-        return Ok(());
+        return set_up_ceph.await;
     }
     let owner = keystone.prepare(&account).await.map_err(failed)?;
     let created = owner.create_credential(&files::host_name(), &rules).await;
@@ -197,13 +211,22 @@ async fn set_up(
         },
         ..admin.clone()
     };
-    let write = || {
+    let install = async {
+        verify::credential(settings, !rules.is_empty(), admin).await?;
+        set_up_ceph.await?;
         secret_file::write(output, &text)
             .map_err(|it| failed(format!("cannot write {shown}: {it}")))
     };
-    if let Err(error) = test_rights(settings).await.and_then(|()| write()) {
-        // The first error matters more. A credential that cannot be deleted here is removed by `--prune`.
-        let _ = owner.delete_credential(&id).await;
+    if let Err(error) = install.await {
+        // The first error matters more than one from printing.
+        let _ = match owner.delete_credential(&id).await {
+            Ok(()) => print_line!("deleted the new credential, and did not write {shown}"),
+            Err(why) => print_line!(
+                "warning: the unused credential {} remains until --prune: {}",
+                printable(&id),
+                Chain(&why)
+            ),
+        };
         return Err(error);
     }
     if let Some(ca) = &admin.tls.ca {
@@ -236,37 +259,6 @@ fn installed<'a>(
             "{} holds no valid credential of this user",
             output.display()
         ))),
-    }
-}
-
-/// Prints the result for each right, and fails if one is denied.
-async fn test_rights(settings: Settings) -> Result<(), DaemonError> {
-    let failed = |why: String| {
-        let hint = "if a service answers 401, set its [keystone_authtoken] service_type or use --no-access-rules";
-        DaemonError::failed("testing the credential", format!("{why}; {hint}"))
-    };
-    let nova = Nova::new(settings, TIMEOUT);
-    let cloud = nova.cloud().await.map_err(|it| failed(it.message))?;
-    let samples = all_samples(cloud.workloads.iter().map(|it| &it.server));
-    let results = nova.preflight(&samples).await.rights;
-    let mut denied = Vec::new();
-    for right in Right::ALL {
-        let verb = right.verb();
-        match results.get(&right) {
-            Some(Access::Granted) => print_line!("  may {verb}")?,
-            Some(Access::Denied(why)) => denied.push(format!("it may not {verb}: {why}")),
-            Some(Access::Unverified(why)) => print_line!("  not proven: {verb}: {why}")?,
-            None if right.is_for_drains() => {
-                print_line!("  not tested: {verb}; `compute-ha drain` tests it")?;
-            }
-            None => print_line!(
-                "  not tested: {verb}; `compute-ha coverage` tests it where an instance needs it"
-            )?,
-        }
-    }
-    match denied.is_empty() {
-        true => Ok(()),
-        false => Err(failed(denied.join("; "))),
     }
 }
 

@@ -65,7 +65,11 @@ fn rights(summary: &Summary, age: &str, may_act: bool) -> Finding {
     }
     let problems = Vec::from_iter(rights().filter_map(|(right, it)| it.problem(*right)));
     let found = format!("{} ({age})", problems.join("; "));
-    let advice = format!("see docs/guide/credentials.md; {RERUN}");
+    let remedy = match rights().any(|(_, it)| matches!(it, Access::Unverified(_))) {
+        true => Reason::RightUnverified.remedy(),
+        false => RERUN,
+    };
+    let advice = format!("{remedy}; see docs/guide/credentials.md");
     match may_act {
         true => about.fail(found, advice),
         false => about.warn(found, advice),

@@ -1,0 +1,163 @@
+//! Tests whether each service that a failover needs accepts a credential's token, even in a cloud without instances.
+//!
+//! keystonemiddleware rejects a token with access rules unless the service's own `service_type` is in the catalog. It
+//! then accepts a request that matches a rule, or that comes with a service token, as those from Nova should. Nova
+//! reports a rejection as 500, like an outage, so a failed request is repeated with the administrator's login.
+
+use std::time::Duration;
+
+use crate::openstack::{Call, Client, Error, Settings, StatusCode};
+use crate::support::log::Chain;
+
+/// The last microversion that includes Nova's proxy APIs.
+const PROXY_MICROVERSION: &str = "compute 2.35";
+
+/// A well-formed UUID that matches nothing.
+const ABSENT: &str = "00000000-0000-4000-8000-000000000000";
+
+/// A service, and the read requests that test it.
+struct Service {
+    name: &'static str,
+    /// Its possible types in the catalog, the preferred one first.
+    types: &'static [&'static str],
+    /// The API version, and a path that the access rules allow.
+    direct: Option<(&'static str, &'static [&'static str])>,
+    /// A path in Nova's API that passes the token on to the service.
+    proxied: Option<&'static [&'static str]>,
+}
+
+/// The services besides Nova.
+const OTHERS: [Service; 5] = [
+    Service {
+        name: "Cinder",
+        types: &["block-storage", "volumev3"],
+        direct: Some(("v3", &["volumes", ABSENT, "encryption"])),
+        proxied: Some(&["os-volumes", ABSENT]),
+    },
+    Service {
+        name: "Neutron",
+        types: &["network"],
+        direct: None,
+        proxied: Some(&["os-floating-ip-pools"]),
+    },
+    Service {
+        name: "Glance",
+        types: &["image"],
+        direct: Some(("v2", &["images"])),
+        proxied: Some(&["images", ABSENT]),
+    },
+    Service {
+        name: "Placement",
+        types: &["placement"],
+        direct: Some(("", &["resource_providers"])),
+        proxied: None,
+    },
+    Service {
+        name: "Barbican",
+        types: &["key-manager"],
+        direct: Some(("v1", &["secrets", ABSENT])),
+        proxied: None,
+    },
+];
+
+/// How a service responds to the credential.
+pub(super) enum Outcome {
+    Accepted,
+    /// It accepts the administrator, but not the credential. `remedy` is the setting that access rules need.
+    Rejected {
+        cause: String,
+        remedy: String,
+    },
+    /// The request failed for another reason, such as an outage.
+    Unknown(String),
+}
+
+/// Returns the outcome for Nova and for each other service in the catalog, with its name.
+pub(super) async fn test(
+    credential: &Settings,
+    admin: &Settings,
+    timeout: Duration,
+) -> Result<Vec<(&'static str, Outcome)>, Error> {
+    let nova = [credential, admin]
+        .map(|it| Client::new(it.clone(), timeout).with_microversion(PROXY_MICROVERSION));
+    let [own, _] = &nova;
+    let catalog = own.service_types(own.deadline()).await?;
+    let remedy = set_service_type("Nova", "compute");
+    let of_nova = compare(
+        &nova,
+        &["flavors", ABSENT],
+        StatusCode::UNAUTHORIZED,
+        remedy,
+    )
+    .await;
+    let has_proxy = matches!(of_nova, Outcome::Accepted);
+    let mut outcomes = vec![("Nova", of_nova)];
+    for service in &OTHERS {
+        if let Some(kind) = service.types.iter().find(|it| catalog.contains(**it)) {
+            outcomes.push((service.name, service.test(kind, &nova, has_proxy).await));
+        }
+    }
+    Ok(outcomes)
+}
+
+impl Service {
+    async fn test(&self, kind: &'static str, nova: &[Client; 2], has_proxy: bool) -> Outcome {
+        let set_type = set_service_type(self.name, kind);
+        let direct = match self.direct {
+            Some((version, path)) => {
+                let clients = nova.each_ref().map(|it| it.for_service(kind, version));
+                compare(&clients, path, StatusCode::UNAUTHORIZED, set_type.clone()).await
+            }
+            None => Outcome::Unknown("it can be tested only through Nova".to_owned()),
+        };
+        let Some(path) = self.proxied.filter(|_| has_proxy) else {
+            return direct;
+        };
+        let send_tokens = "set `[service_user] send_service_user_token = true` for Nova";
+        let remedy = match direct {
+            Outcome::Rejected { .. } => return direct,
+            Outcome::Accepted => send_tokens.to_owned(),
+            Outcome::Unknown(_) => format!("{set_type}, and {send_tokens}"),
+        };
+        compare(nova, path, StatusCode::INTERNAL_SERVER_ERROR, remedy).await
+    }
+}
+
+fn set_service_type(name: &str, kind: &str) -> String {
+    let file = name.to_ascii_lowercase();
+    format!(
+        "set `[keystone_authtoken] service_type = {kind}` for {name} (kolla-ansible: in /etc/kolla/config/{file}.conf)"
+    )
+}
+
+/// Sends a request with the credential. The status 401 or `rejection` counts as a rejection, unless the same request
+/// fails for the administrator too.
+async fn compare(
+    [own, admin]: &[Client; 2],
+    path: &[&str],
+    rejection: StatusCode,
+    remedy: String,
+) -> Outcome {
+    let Err(error) = read(own, path).await else {
+        return Outcome::Accepted;
+    };
+    let cause = Chain(&error).to_string();
+    let is_suspect = error
+        .status()
+        .is_some_and(|it| it == rejection || it == StatusCode::UNAUTHORIZED);
+    match is_suspect && read(admin, path).await.is_ok() {
+        true => Outcome::Rejected { cause, remedy },
+        false => Outcome::Unknown(cause),
+    }
+}
+
+/// "Not found" is a success, because a service authenticates a request first.
+async fn read(client: &Client, path: &[&str]) -> Result<(), Error> {
+    match client
+        .call_raw(&Call::get(path, &[]), client.deadline())
+        .await
+    {
+        Err(error) if error.status() != Some(StatusCode::NOT_FOUND) => Err(error),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,94 @@
+//! Tests a credential, prints the results, and explains a failure.
+
+use super::TIMEOUT;
+use super::services::{self, Outcome};
+use crate::app::DaemonError;
+use crate::app::output::print_line;
+use crate::failover::core::{Access, Right, all_samples};
+use crate::failover::nova::Nova;
+use crate::openstack::Settings;
+
+/// Fails if a service rejects the credential, or if the decider would not evacuate an instance for lack of a right.
+pub(super) async fn credential(
+    settings: Settings,
+    has_rules: bool,
+    admin: &Settings,
+) -> Result<(), DaemonError> {
+    acceptance(&settings, has_rules, admin).await?;
+    rights(settings).await
+}
+
+fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
+    DaemonError::failed("testing the credential", cause)
+}
+
+async fn acceptance(
+    settings: &Settings,
+    has_rules: bool,
+    admin: &Settings,
+) -> Result<(), DaemonError> {
+    let what = if has_rules { "its access rules" } else { "it" };
+    let (mut lines, mut remedies) = (Vec::new(), Vec::new());
+    for (name, outcome) in services::test(settings, admin, TIMEOUT)
+        .await
+        .map_err(failed)?
+    {
+        match outcome {
+            Outcome::Accepted => print_line!("  accepted by {name}")?,
+            Outcome::Unknown(why) => {
+                print_line!("warning: cannot test whether {name} accepts the credential: {why}")?
+            }
+            Outcome::Rejected { cause, remedy } => {
+                lines.push(format!("{name} rejects {what}: {cause}"));
+                remedies.push(format!("  {remedy}"));
+            }
+        }
+    }
+    if lines.is_empty() {
+        return Ok(());
+    }
+    if has_rules {
+        remedies.dedup();
+        lines.push(format!(
+            "Either reconfigure the cloud, and repeat this command:\n{}\n\
+             or allow a credential that can do all that an administrator can:\n  \
+             use --no-access-rules (playbook: `ceilometer_ha_access_rules: false`)",
+            remedies.join("\n")
+        ));
+    }
+    Err(failed(lines.join("\n")))
+}
+
+async fn rights(settings: Settings) -> Result<(), DaemonError> {
+    let nova = Nova::new(settings, TIMEOUT);
+    let cloud = nova.cloud().await.map_err(|it| failed(it.message))?;
+    let samples = all_samples(cloud.workloads.iter().map(|it| &it.server));
+    let preflight = nova.preflight(&samples).await;
+    let mut problems = Vec::new();
+    for right in Right::ALL {
+        let verb = right.verb();
+        match preflight.rights.get(&right) {
+            Some(Access::Granted) => print_line!("  may {verb}")?,
+            Some(Access::Unverified(why)) if preflight.objection(right).is_none() => {
+                print_line!("  not proven: {verb}: {why}")?;
+            }
+            Some(access) => problems.extend(access.problem(right)),
+            None if right.is_for_drains() => {
+                print_line!("  not tested: {verb}; `compute-ha drain` tests it")?;
+            }
+            None => print_line!(
+                "  not tested: {verb}; `compute-ha coverage` tests it where an instance needs it"
+            )?,
+        }
+    }
+    if let Err(why) = &cloud.free {
+        print_line!("  not proven: read the free capacity: {why}")?;
+    }
+    if let Err(why) = &preflight.groups {
+        print_line!("  not proven: list server groups: {why}")?;
+    }
+    match problems.is_empty() {
+        true => Ok(()),
+        false => Err(failed(problems.join("; "))),
+    }
+}
