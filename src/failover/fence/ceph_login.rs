@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::ceph::PROGRAM;
+use super::ceph::{Cluster, PROGRAM};
 use super::ceph_maps as maps;
 use super::process::{self, Deadline, Invocation};
 use crate::model::Secret;
@@ -29,6 +29,9 @@ const COMMANDS: [&str; 7] = [
     "get_command_descriptions",
 ];
 
+const CLIENT_ADVICE: &str =
+    "if the key cannot be read, install a ceph-common that is as new as the cluster";
+
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A Ceph cluster, reached with an administrator's `ceph.conf`.
@@ -40,7 +43,8 @@ pub(crate) struct CephAdmin {
 impl CephAdmin {
     /// Reads the monitors' addresses, which also tests the login.
     pub(crate) async fn connect(config: &Path) -> Result<CephAdmin, String> {
-        let output = run(config, &["mon", "dump", "--format=json"]).await?;
+        let output = run(config, &["mon", "dump", "--format=json"]).await;
+        let output = output.map_err(|why| format!("{why}; {CLIENT_ADVICE}"))?;
         let monitors = maps::monitors(&output).ok_or("ceph mon dump: unexpected output")?;
         Ok(CephAdmin {
             config: config.to_owned(),
@@ -48,18 +52,33 @@ impl CephAdmin {
         })
     }
 
-    /// Creates the user or resets its capabilities, keeping its key. Returns the text of the login file.
+    /// Creates the user or resets its capabilities, keeping its key, and tries its login. Returns the text of the login
+    /// file.
     pub(crate) async fn create_login(&self) -> Result<Secret, String> {
         let caps = COMMANDS
             .map(|it| format!("allow command \"{it}\""))
             .join(", ");
         let key = run(&self.config, &["auth", "get-or-create-key", USER]).await?;
         run(&self.config, &["auth", "caps", USER, "mon", &caps]).await?;
+        self.try_login(key.trim()).await?;
         Ok(Secret::new(format!(
             "# Written by `compute-ha setup`.\n[{USER}]\nmon_host = {}\nkey = {}\n",
             self.mon_host,
             key.trim()
         )))
+    }
+
+    /// Logs in as the decider does. The new key may be of a type that this host's client cannot read, even though it
+    /// reads the administrator's.
+    async fn try_login(&self, key: &str) -> Result<(), String> {
+        let login = (USER.to_owned(), Secret::new(key.to_owned()));
+        let cluster = Cluster::new(CLUSTER_NAME.to_owned(), self.mon_host.clone(), login);
+        let result = cluster
+            .run(&["mon", "dump"], Deadline::after(TIMEOUT))
+            .await;
+        result
+            .map(drop)
+            .map_err(|why| format!("{USER} cannot log in: {why}; {CLIENT_ADVICE}"))
     }
 }
 
