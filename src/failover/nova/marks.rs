@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use futures_util::future::try_join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -156,11 +157,26 @@ async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure
         return Ok(values);
     }
     let glance = client.for_service("image", "v2");
-    for filter in [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")] {
-        let query = [filter, ("visibility", "all"), ("limit", IMAGES_MAX)];
-        let page = glance
-            .call(&Call::get(&["images"], &query), deadline)
-            .await?;
+    // Glance lists either the hidden images or the others.
+    let filters = [("tag", MARK_KEY), (MARK_KEY, "true"), (MARK_KEY, "false")];
+    let queries = filters.map(|filter| {
+        ["false", "true"].map(|hidden| {
+            [
+                filter,
+                ("os_hidden", hidden),
+                ("visibility", "all"),
+                ("limit", IMAGES_MAX),
+            ]
+        })
+    });
+    let calls = Vec::from_iter(
+        queries
+            .iter()
+            .flatten()
+            .map(|it| Call::get(&["images"], it)),
+    );
+    let pages = Vec::from_iter(calls.iter().map(|it| glance.call(it, deadline)));
+    for page in try_join_all(pages).await? {
         if page.get("next").is_some() {
             let message = format!("more than {IMAGES_MAX} images have the mark");
             return Err(Failure {
