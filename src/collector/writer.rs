@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
 use crate::app::Stop;
+use crate::db::error::is_conflict;
 use crate::db::{
     Database, HeldBack, IdentityConflict, Repeats, RowRefusal, StoreError, StoreReport,
     WaitingFrames,
@@ -25,6 +26,8 @@ use crate::transport::receiver::write_queue::{Batch, Limits, STATE_AFTER, States
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
 const RETRY_LONGEST: Duration = Duration::from_secs(1);
+/// A conflict with another collector is an error only once the pause has grown to this, after four failed attempts.
+const CONFLICT_PAUSE: Duration = RETRY_FIRST.saturating_mul(16);
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// Time after the start of shutdown from which failed writes are no longer retried. A retry could wait for a database
@@ -228,7 +231,7 @@ impl BatchWriter {
                     stored(&self.health, at);
                     return Some(value);
                 }
-                Err(error) => self.failed(size, &error, at),
+                Err(error) => self.failed(size, &error, pause, at),
             }
             if self.is_time_up(at) {
                 record_shutdown_loss(only_here);
@@ -264,7 +267,7 @@ impl BatchWriter {
                 stored(&self.health, now);
             }
             Err(error) => {
-                self.failed(newest.len(), &error, now);
+                self.failed(newest.len(), &error, *pause, now);
                 if self.is_time_up(now) {
                     return record_shutdown_loss(states.alone.len());
                 }
@@ -289,8 +292,12 @@ impl BatchWriter {
         Ok(moved)
     }
 
-    /// Logs and counts a failed write, which will be retried.
-    fn failed(&self, size: usize, error: &StoreError, now: Instant) {
+    /// Logs and counts a failed write, which will be retried. `pause` is the current retry pause.
+    fn failed(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
+        if is_conflict(error) && pause < CONFLICT_PAUSE {
+            tracing::debug!(size, "a batch conflicted with another writer; retrying");
+            return;
+        }
         ERRORS.inc(&[]);
         let why = Chain(error).to_string();
         if let Some(kept_back) = now_and_then("store_failed", "", now) {

@@ -165,7 +165,7 @@ pub(crate) fn is_foreign_key_error(error: &StoreError) -> bool {
 }
 
 /// Whether the server rolled the transaction back because of a deadlock or a Galera certification conflict.
-#[cfg(feature = "decider")]
+#[cfg(any(feature = "collector", feature = "decider"))]
 pub(crate) fn is_conflict(error: &StoreError) -> bool {
     let StoreError::Engine {
         source: sqlx::Error::Database(refused),
@@ -175,7 +175,7 @@ pub(crate) fn is_conflict(error: &StoreError) -> bool {
         return false;
     };
     let mysql = refused.try_downcast_ref::<MySqlDatabaseError>();
-    mysql.is_some_and(|mysql| mysql.number() == 1213)
+    mysql.is_some_and(|mysql| mysql.number() == MYSQL_CONFLICT)
 }
 
 /// Whether an error from SQLite is `SQLITE_BUSY`: another connection holds a lock.
@@ -189,6 +189,9 @@ const SQLITE_TRANSIENT: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];
 
 /// SQLite's result codes for invalid row values: TOOBIG, CONSTRAINT, MISMATCH, RANGE.
 const SQLITE_DATA: [u32; 4] = [18, 19, 20, 25];
+
+/// `ER_LOCK_DEADLOCK`, with which Galera also reports a certification conflict.
+pub(super) const MYSQL_CONFLICT: u16 = 1213;
 
 /// MySQL and MariaDB errors after which a retry, possibly on another server, may succeed.
 const MYSQL_TRANSIENT: [u16; 24] = [

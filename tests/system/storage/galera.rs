@@ -7,7 +7,8 @@ use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
 use ceilometer_ha::model::{Received, Secret};
 use ceilometer_ha::support::clock;
 
-use crate::support::mariadb::Cluster;
+use crate::support::mariadb::{Cluster, Server};
+use crate::support::site::{self, Daemon, Site};
 use crate::support::store::*;
 
 /// Stores a batch, retrying transient errors as a collector does. Returns the number of failed attempts.
@@ -87,4 +88,39 @@ async fn writes_fail_over_from_an_isolated_or_killed_node() {
     cluster.nodes[1].start_again();
     cluster.nodes[1].wait_until_ready(true);
     (0..3).for_each(|node| wait_for_samples(&cluster, node, 3));
+
+    // A restarted collector begins on the first node, and the conflicts bring the other one back to it.
+    let commits_elsewhere =
+        || [1, 2].map(|node| cluster.nodes[node].sql("SHOW STATUS LIKE 'wsrep_local_commits'"));
+    let restarted = Database::open(&url).await.unwrap();
+    for seq in 4.. {
+        let (before, batch) = (commits_elsewhere(), [reading(seq)]);
+        tokio::join!(store(&restarted, &batch), store(&db, &batch));
+        if commits_elsewhere() == before {
+            break;
+        }
+        assert!(seq < 100, "the collectors still write to different nodes");
+    }
+}
+
+#[tokio::test]
+async fn only_persistent_conflicts_count_as_store_errors() {
+    let (server, site) = (Server::start(), Site::new());
+    Database::dbsync(&Secret::new(server.url())).await.unwrap();
+    // A rollback does not restore a MyISAM table.
+    server.sql(
+        "CREATE TABLE conflicts ENGINE = MyISAM SELECT 0 AS remaining;\nDELIMITER //\n\
+         CREATE TRIGGER conflict BEFORE INSERT ON sample FOR EACH ROW \
+         IF (SELECT remaining FROM conflicts) > 0 THEN UPDATE conflicts SET remaining = remaining - 1; \
+         SIGNAL SQLSTATE '40001' SET MYSQL_ERRNO = 1213; END IF//",
+    );
+    let _collector = site.collector_with(&format!("[database]\nconnection = {}", server.url()));
+    for (seq, conflicts, errors) in [(1, 4, 0), (2, 5, 1)] {
+        server.sql(&format!("UPDATE conflicts SET remaining = {conflicts}"));
+        site.send(&site::signed(&site::reading("node-1", seq)));
+        crate::support::wait_for_value("the sample", &seq, || {
+            server.number("SELECT count(*) FROM sample")
+        });
+        assert_eq!(site.metric(Daemon::Collector, "store_errors_total"), errors);
+    }
 }

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt as _;
+use parking_lot::Mutex;
 use sqlx::mysql::{
     MySqlConnectOptions, MySqlConnection, MySqlDatabaseError, MySqlRow, MySqlSslMode,
 };
@@ -26,7 +27,7 @@ use self::migration_lock::MigrationLock;
 use super::writer_log::{self, OtherWriters};
 use super::{Access, SqlDone, SqlValue, arguments};
 use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
-use crate::db::error::{StoreError, StoreErrorKind};
+use crate::db::error::{MYSQL_CONFLICT, StoreError, StoreErrorKind};
 use crate::model::Secret;
 use crate::support::clock;
 
@@ -58,6 +59,10 @@ const STATEMENTS_MAX: usize = 256;
 /// it. A running collector writes every second, so it needs no pings.
 const PING_AFTER: Duration = Duration::from_secs(2);
 
+/// The minimum time between two returns to the first server. Each takes [`CONNECT_LIMIT`] if that server is unreachable
+/// from this host only, in which case the conflicts continue.
+const REWIND_INTERVAL: Duration = Duration::from_secs(300);
+
 /// `ER_ACCESS_DENIED_ERROR`.
 const ACCESS_DENIED: u16 = 1045;
 
@@ -79,6 +84,7 @@ const COLLATION: &str = "OUR_COLLATION";
 pub(crate) struct MysqlServers {
     connection: Arc<MysqlConnection>,
     preferred: Arc<AtomicUsize>,
+    rewound_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl MysqlServers {
@@ -86,7 +92,19 @@ impl MysqlServers {
         MysqlServers {
             connection: Arc::new(connection),
             preferred: Arc::default(),
+            rewound_at: Arc::default(),
         }
+    }
+
+    /// Makes the next connection start at the top of the list, unless that was tried recently. Returns whether it will.
+    fn rewind(&self, now: Instant) -> bool {
+        let mut last = self.rewound_at.lock();
+        let is_due = last.is_none_or(|at| now >= at + REWIND_INTERVAL);
+        if is_due {
+            *last = Some(now);
+            self.preferred.store(0, Ordering::Relaxed);
+        }
+        is_due
     }
 
     /// The database's display name, without the password.
@@ -104,7 +122,9 @@ impl MysqlServers {
         for (index, endpoint) in in_turn {
             match self.connect_to(index, endpoint, access).await {
                 Ok(session) => {
-                    self.preferred.store(index, Ordering::Relaxed);
+                    // Another session may have changed the preference meanwhile.
+                    let order = Ordering::Relaxed;
+                    let _ = self.preferred.compare_exchange(first, index, order, order);
                     return Ok(session);
                 }
                 Err(error) => {
@@ -159,7 +179,7 @@ impl MysqlServers {
             migration_lock: None,
             servers: self.clone(),
             endpoint: endpoint.clone(),
-            next: (index + 1) % self.connection.endpoints.len(),
+            index,
         })
     }
 
@@ -347,8 +367,8 @@ pub(crate) struct MysqlSession {
     servers: MysqlServers,
     /// The connected server.
     endpoint: Endpoint,
-    /// The index of the server to try first if this one hangs.
-    next: usize,
+    /// Its position in the list of servers.
+    index: usize,
 }
 
 impl MysqlSession {
@@ -457,7 +477,13 @@ impl MysqlSession {
             self.is_broken |= number(error).is_none_or(|number| FAILOVER_ERRORS.contains(&number));
             if matches!(error, sqlx::Error::Io(error) if error.kind() == io::ErrorKind::TimedOut) {
                 // The server might accept a new connection and hang again, so try the next one first.
-                self.servers.preferred.store(self.next, Ordering::Relaxed);
+                let next = (self.index + 1) % self.servers.connection.endpoints.len();
+                self.servers.preferred.store(next, Ordering::Relaxed);
+            }
+            // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
+            // They meet again on the first server that works.
+            if number(error) == Some(MYSQL_CONFLICT) && self.writing.is_some() && self.index > 0 {
+                self.is_broken |= self.servers.rewind(self.used_at);
             }
         }
         result
