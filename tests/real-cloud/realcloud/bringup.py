@@ -8,10 +8,11 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Any
 
-from . import kolla, machines, services
+from . import adopt, kolla, machines, proxy, services, stock
 from .api import CATALOG, ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, url
 from .configure import FSID, MON_HOST
-from .layout import CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Lab, address, run, timed, wait_for
+from .layout import (CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Failed, Lab, address, run, timed,
+                     wait_for, write)
 from .machines import run_on
 
 POOLS = ["images", "vms", "volumes"]
@@ -119,6 +120,10 @@ def identity(lab: Lab) -> None:
     for user, project, role in [("service", "service", "admin"), ("service", "service", "service"),
                                 ("admin", TENANT, "admin")]:
         client.request("PUT", "identity", f"/projects/{projects[project]}/users/{users[user]}/roles/{roles[role]}")
+
+
+def catalog(lab: Lab) -> None:
+    client = Client()
     # The product would warn about Masakari, which only the benchmark starts.
     for kind in CATALOG.keys() - {"identity", "instance-ha"}:
         service = client.create("identity", "service", type=kind, name=CATALOG[kind][0])
@@ -159,8 +164,53 @@ def product(lab: Lab) -> None:
         services.start(lab, node, "agent")
 
 
-def hosts(lab: Lab) -> None:
+def restart(lab: Lab, machine: str, service: str) -> None:
+    """Returns when the service answers or, for nova-compute, reports."""
+    def last_report() -> str:
+        return str(Client().get("compute", f"/os-services?host={machine}")["services"][0]["updated_at"])
+
+    services.stop(lab, machine, service)
+    if service == "mariadb":
+        start_mariadb(lab)
+    elif service == "nova-compute":
+        before = last_report()
+        services.start(lab, machine, service)
+        wait_for(f"{service} on {machine}", lambda: last_report() != before, period=3)
+    else:
+        services.start(lab, machine, service)
+        wait_for_apis(*(kind for kind, (name, _, _) in CATALOG.items() if name == service.removesuffix("-api")))
+
+
+def reconfigure(lab: Lab) -> None:
+    """Stands for `kolla-ansible reconfigure`. A service that is not running gets its settings when it starts."""
+    if not lab.kolla.exists():
+        raise Failed("the lab was started without --kolla")
+    for machine, service in adopt.files(lab):
+        if machines.pid_of(lab, machine) and (lab.root(machine) / "services" / service).exists():
+            with timed(f"{service} on {machine}"):
+                restart(lab, machine, service)
+
+
+def kolla_settings(lab: Lab) -> None:
+    """Comes after `databases`, so that nothing of this gets into the schemas that all labs share."""
+    stock.render(lab)
+    write(lab.kolla / "clouds.yaml", stock.read(lab)["clouds"], 0o600)
+    for node in NODES:
+        adopt.libvirt(lab, node)
+    reconfigure(lab)
+    run_on(lab, CONTROL_PLANE, "mariadb", stdin="GRANT ALL ON *.* TO root@'%' "
+           f"IDENTIFIED BY '{kolla.PASSWORDS['database_password']}' WITH GRANT OPTION")
+    proxy.configure(lab)
     services.start(lab, RACK, "haproxy")
+
+
+def kolla_catalog(lab: Lab) -> None:
+    client = Client()
+    adopt.catalog(lab, client)
+    adopt.service_users(lab, client)
+
+
+def hosts(lab: Lab) -> None:
     for host in kolla.HOSTS:
         services.start(lab, host, "host")
     for host in kolla.HOSTS:
@@ -197,13 +247,15 @@ def keys(lab: Lab) -> None:
                    {"encryption": encryption})
 
 
-STEPS: list[Callable[[Lab], None]] = [hardware, ceph, databases, identity, control_plane, compute, product, volumes,
-                                      networks]
+Steps = list[Callable[[Lab], None]]
+STEPS: Steps = [hardware, ceph, databases, identity, catalog, control_plane, compute, product, volumes, networks]
+KOLLA_STEPS: Steps = [hardware, ceph, databases, kolla_settings, identity, kolla_catalog, control_plane, compute, hosts,
+                      volumes, networks]
 
 
 def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
     (lab.run / "done").mkdir(exist_ok=True)
-    for step in [hosts if is_kolla and it is product else it for it in STEPS] + [keys] * has_barbican:
+    for step in (KOLLA_STEPS if is_kolla else STEPS) + [keys] * has_barbican:
         if not (marker := lab.run / "done" / step.__name__).exists():
             with timed(step.__name__):
                 step(lab)

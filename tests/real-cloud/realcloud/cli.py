@@ -9,8 +9,8 @@ import time
 from pathlib import Path
 from typing import NoReturn
 
-from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, services,
-               verify, witness)
+from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, proxy,
+               services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
 from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab
 
@@ -31,8 +31,10 @@ def parser() -> argparse.ArgumentParser:
     up = add("up", "start the cloud and the product, or continue an interrupted start")
     up.add_argument("--programs", type=Path, default=PROJECT / "target/debug", help="the product's programs")
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
-    up.add_argument("--barbican", action="store_true")
-    up.add_argument("--kolla", action="store_true", help="boot Debian 13 hosts, and do not install the product")
+    variant = up.add_mutually_exclusive_group()
+    variant.add_argument("--barbican", action="store_true")
+    variant.add_argument("--kolla", action="store_true",
+                         help="use kolla-ansible's settings, boot Debian 13 hosts, and do not install the product")
     add("down", "stop everything; logs stay until the next `up`")
     add("status", "show the machines and instances")
     boot = add("boot", "create instances, wait for their first writes, and print their IDs")
@@ -70,6 +72,7 @@ def parser() -> argparse.ArgumentParser:
     ssh.add_argument("host", choices=kolla.HOSTS)
     ssh.add_argument("words", nargs=argparse.REMAINDER)
     add("kolla-ansible", "with --kolla, run it in DIR/run/kolla").add_argument("words", nargs=argparse.REMAINDER)
+    add("reconfigure", "with --kolla, apply the overrides in DIR/run/kolla/config to OpenStack and MariaDB")
     api = add("api", "send a request to OpenStack as the administrator")
     api.add_argument("method")
     api.add_argument("service", choices=CATALOG)
@@ -97,6 +100,7 @@ def prepare_rack(lab: Lab, programs: Path, is_kolla: bool) -> None:
         configure.install_product(lab, programs)
     elif is_new:
         kolla.configure(lab)
+        proxy.create_certificates(lab)
     if is_new:
         machines.start_rack(lab)
 
@@ -152,7 +156,9 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "ssh":
             os.execvp("ssh", kolla.ssh(lab, options.host, options.words))
         case "kolla-ansible":
-            os.execvp("env", kolla.command(lab, options.words))
+            os.execvp("env", [*kolla.environment(lab), "kolla-ansible", *options.words])
+        case "reconfigure":
+            bringup.reconfigure(lab)
         case "api":
             answer = Client(project=TENANT).request(options.method, options.service, options.path, options.body)
             print(json.dumps(answer, indent=1))

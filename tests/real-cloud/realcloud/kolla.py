@@ -2,31 +2,32 @@
 
 Each controller and node also boots a Debian 13 with systemd and sshd. It shares the machine's network and power, but
 not its files, so OpenStack and libvirt run beside it as kolla's containers do. The rack is the deployment host, and
-has the virtual IP address with HAProxy in front of MariaDB.
+has the virtual IP address with HAProxy in front of the APIs.
 """
 import hashlib
 import json
+import re
 import shlex
 import shutil
 from pathlib import Path
 
-from .api import url
-from .layout import (CONTROL_PLANE, CONTROLLERS, DOMAIN, NODES, PREFIXES, PROJECT, RACK, Failed, Lab, address, run,
-                     stable_uuid, write)
+from .layout import (CONTROL_PLANE, CONTROLLERS, NODES, PREFIXES, PROJECT, RACK, Failed, Lab, address, run, stable_uuid,
+                     write)
 
 INSTALLED = PROJECT / "target/kolla"
+ANSIBLE = INSTALLED / "venv/share/kolla-ansible/ansible"
 HOSTS = CONTROLLERS + NODES
 VIP = f"{PREFIXES['mgmt']}.250"
-PASSWORDS = {"database_password": "database-root-s3cret", "libvirt_sasl_password": "libvirt-sasl-s3cret"}
-HAPROXY = f"""
-listen mariadb
-    mode tcp
-    timeout connect 10s
-    timeout client 3600s
-    timeout server 3600s
-    bind {VIP}:3306
-    server {CONTROL_PLANE} {address(CONTROL_PLANE)}:3306
-"""
+CA_BUNDLE = "/etc/ssl/certs/ca-certificates.crt"
+CEPH_USER = "openstack"
+GLOBALS = {
+    "kolla_base_distro": "debian", "kolla_internal_vip_address": VIP, "network_interface": "mgmt",
+    "kolla_enable_tls_internal": "yes", "kolla_copy_ca_into_containers": "yes", "openstack_cacert": CA_BUNDLE,
+    "enable_prometheus": "yes", "enable_cinder": "yes", "enable_cinder_backup": "no",
+    "cinder_backend_ceph": "yes", "ceph_cinder_user": CEPH_USER,
+    "glance_backend_ceph": "yes", "ceph_glance_user": CEPH_USER,
+    "nova_compute_virt_type": "qemu", "nova_libvirt_cpu_mode": "none"}
+PASSWORDS = {"database_password": "database-root-s3cret", "keystone_admin_password": "admin"}
 
 
 def cgroup(lab: Lab) -> str:
@@ -43,7 +44,7 @@ def scripts(lab: Lab) -> dict[str, str]:
         mkdir -p $group
         echo $$ >$group/cgroup.procs
         exec systemd-nspawn --boot --register=no --keep-unit --console=pipe --directory=root --machine=$(hostname) \\
-            --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE"""
+            --resolv-conf=off --capability=CAP_IPC_LOCK,CAP_SYS_NICE --bind=$PWD/kolla:/etc/kolla"""
     return {"host": f"exec unshare --mount sh -ec {shlex.quote(boot)}",
             "haproxy": f"ip address replace {VIP}/32 dev mgmt\nexec haproxy -db -f {lab.root(RACK)}/haproxy.cfg"}
 
@@ -68,17 +69,21 @@ def configure_host(lab: Lab, host: str) -> None:
     write(upper / "etc/systemd/system/ceilometer-polling-ha.service.d/firmware.conf",
           "[Service]\nExecStartPre=+/usr/bin/install -m 0444 /etc/lab-system-uuid "
           "%t/ceilometer-polling-ha/system_uuid\n")
-    if host not in NODES:
-        return
-    for path in "nova/nova.conf", "ceph/ceph.conf":
-        write(upper / "etc/kolla/nova-compute" / Path(path).name, (etc / path).read_text(), 0o660)
-    (upper / "etc/kolla/nova-compute").chmod(0o770)
-    libvirtd = etc / "libvirt/libvirtd.conf"
-    write(libvirtd, libvirtd.read_text().replace('auth_tcp = "none"', 'auth_tcp = "sasl"'))
-    write(etc / "sasl2/libvirt.conf", "mech_list: DIGEST-MD5\nsasldb_path: /etc/libvirt/passwd.db\n")
-    for realm in host, f"{host}.{DOMAIN}":
-        run("saslpasswd2", "-c", "-p", "-u", realm, "-f", etc / "libvirt/passwd.db", "nova",
-            stdin=PASSWORDS["libvirt_sasl_password"])
+    if host in NODES:
+        # QEMU gets the monitors from Cinder, and the key from libvirt.
+        shutil.rmtree(etc / "ceph")
+        # A machine mounts only the directories that exist when it boots.
+        (etc / "sasl2").mkdir()
+
+
+def copy_ceph_files(lab: Lab) -> None:
+    """To the places in kolla-ansible's guide to external Ceph. Like cephadm's, this ceph.conf is minimal."""
+    ceph, keyring = lab.root(CONTROL_PLANE) / "etc/ceph", f"ceph.client.{CEPH_USER}.keyring"
+    lines = re.findall(r"^(?:fsid|mon_host) .*", (ceph / "ceph.conf").read_text(), re.MULTILINE)
+    for directory in "cinder", "glance":
+        write(lab.kolla / "config" / directory / "ceph.conf", "\n".join(["[global]", *lines, ""]))
+    for directory in "cinder/cinder-volume", "glance", "nova":
+        write(lab.kolla / "config" / directory / keyring, (ceph / keyring).read_text(), 0o600)
 
 
 def configure(lab: Lab) -> None:
@@ -88,26 +93,19 @@ def configure(lab: Lab) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", lab.run / "ssh_key")
     for host in HOSTS:
         configure_host(lab, host)
-    write(lab.root(RACK) / "haproxy.cfg", HAPROXY)
-    with (lab.root(CONTROL_PLANE) / "etc/mysql/init.sql").open("a") as file:
-        print(f"CREATE USER IF NOT EXISTS root@'%' IDENTIFIED BY '{PASSWORDS['database_password']}';\n"
-              "GRANT ALL ON *.* TO root@'%' WITH GRANT OPTION;", file=file)
-    directory = lab.run / "kolla"
-    settings = {"kolla_internal_vip_address": VIP, "network_interface": "mgmt", "enable_prometheus": True,
-                "enable_proxysql": False}
-    login = {"auth_url": url("identity"), "username": "admin", "password": "admin", "project_name": "admin",
-             "user_domain_name": "Default", "project_domain_name": "Default"}
-    clouds = {"kolla-admin": {"auth": login}, "kolla-admin-internal": {"auth": login, "interface": "internal"}}
-    for name, values in ("globals.yml", settings), ("passwords.yml", PASSWORDS), ("clouds.yaml", {"clouds": clouds}):
-        write(directory / name, json.dumps(values, indent=1), 0o600)
-    (directory / "config/ceilometer-ha").mkdir(parents=True)
+    names = re.findall(r"^(\w+):", (ANSIBLE.parent / "etc_examples/kolla/passwords.yml").read_text(), re.MULTILINE)
+    passwords = {name: f"{name}-s3cret" for name in names} | PASSWORDS
+    for name, values in ("globals.yml", GLOBALS), ("passwords.yml", passwords):
+        write(lab.kolla / name, "".join(f"{key}: {json.dumps(value)}\n" for key, value in values.items()), 0o600)
+    copy_ceph_files(lab)
+    (lab.kolla / "config/ceilometer-ha").mkdir()
     # kolla-ansible's own inventory, with its first groups filled in.
-    sample = (INSTALLED / "venv/share/kolla-ansible/ansible/inventory/multinode").read_text()
+    sample = (ANSIBLE / "inventory/multinode").read_text()
     members = {"control": CONTROLLERS, "compute": NODES, "network": [], "monitoring": [], "storage": []}
     groups = [f"[{group}]\n" + "".join(f"{it} ansible_host={address(it)}\n" for it in hosts)
               for group, hosts in members.items()]
     rest = sample[sample.index("[deployment]"):].replace("[mariadb:children]\ncontrol", f"[mariadb]\n{CONTROL_PLANE}")
-    write(directory / "multinode", "\n".join([*groups, rest]))
+    write(lab.kolla / "multinode", "\n".join([*groups, rest]))
 
 
 def ssh_options(lab: Lab) -> list[str]:
@@ -119,12 +117,11 @@ def ssh(lab: Lab, host: str, words: list[str]) -> list[str]:
     return ["ssh", *ssh_options(lab), f"root@{address(host)}", *words]
 
 
-def command(lab: Lab, words: list[str]) -> list[str]:
-    """Runs kolla-ansible with this cloud's files."""
+def environment(lab: Lab) -> list[str]:
+    """The prefix of a command that runs kolla-ansible or Ansible with this cloud's files."""
     variables = {"PATH": f"{INSTALLED}/venv/bin:/usr/bin:/bin", "HOME": lab.run / "home", "TMPDIR": "/tmp",
-                 "KOLLA_CONFIG_PATH": lab.run / "kolla", "ANSIBLE_PIPELINING": "true",
+                 "KOLLA_CONFIG_PATH": lab.kolla, "ANSIBLE_PIPELINING": "true",
                  "ANSIBLE_PYTHON_INTERPRETER": "/usr/bin/python3",
                  "ANSIBLE_SSH_COMMON_ARGS": shlex.join(ssh_options(lab))}
     (lab.run / "home").mkdir(exist_ok=True)
-    return ["env", f"--chdir={lab.run / 'kolla'}", *(f"{name}={value}" for name, value in variables.items()),
-            "kolla-ansible", *words]
+    return ["env", f"--chdir={lab.kolla}", *(f"{name}={value}" for name, value in variables.items())]

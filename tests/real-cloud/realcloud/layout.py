@@ -57,6 +57,8 @@ class Lab:
         self.schemas = INSTALLED / "schemas"
         self.masakari = INSTALLED / "masakari"
         self.run = self.dir / "run"
+        # Stands for /etc/kolla of the deployment host, and exists only with --kolla.
+        self.kolla = self.run / "kolla"
         self.acks = self.run / "acks"
         self.events = self.run / "events.log"
 

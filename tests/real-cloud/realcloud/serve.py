@@ -42,8 +42,10 @@ def main() -> None:
     application = importlib.import_module(module).application
     # Otherwise Neutron fails to list ports until it has listed something else.
     importlib.import_module("sqlalchemy.orm").configure_mappers()
+    # The services need HAProxy's X-Forwarded-Proto for the links in their answers.
     importlib.import_module("waitress").serve(
-        intercepting(application, Path("/etc/api-faults", port), events), host="0.0.0.0", port=int(port), threads=8)
+        intercepting(application, Path("/etc/api-faults", port), events), host="0.0.0.0", port=int(port), threads=8,
+        clear_untrusted_proxy_headers=False)
 
 
 if __name__ == "__main__":

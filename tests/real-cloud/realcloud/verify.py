@@ -61,12 +61,12 @@ def wait_for_writes(lab: Lab, servers: list[str]) -> None:
     wait_for("the guests to write", lambda: all(map(has_written, servers)), period=2)
 
 
-def images_of(server: Json) -> list[tuple[str, str]]:
-    """The pool and name of each RBD image with a readable journal."""
+def images_of(lab: Lab, server: Json) -> list[tuple[str, str]]:
+    """The pool and name of each RBD image with a readable journal. With --kolla, Nova's own disks are local."""
     client = Client()
     attached = server["os-extended-volumes:volumes_attached"]
     volumes = [client.get("block-storage", f"/volumes/{it['id']}")["volume"] for it in attached]
-    root = [("vms", f"{server['id']}_disk")] if server["image"] else []
+    root = [("vms", f"{server['id']}_disk")] if server["image"] and not lab.kolla.exists() else []
     return root + [("volumes", f"volume-{it['id']}") for it in volumes if not it["encrypted"]]
 
 
@@ -131,7 +131,7 @@ def describe_restart(lab: Lab, server: Json, old: list[Ack], first: Ack, events:
 def verify_server(lab: Lab, server: Json, events: list[Event]) -> bool:
     # In this order, every acknowledgement is older than the reading of the disk.
     acks = read_acks(lab, server["id"])
-    journals = [read_journal(lab, pool, name) for pool, name in images_of(server)]
+    journals = [read_journal(lab, pool, name) for pool, name in images_of(lab, server)]
     by_boot: dict[str, list[Ack]] = {}
     for ack in acks:
         by_boot.setdefault(ack.boot, []).append(ack)
@@ -139,7 +139,7 @@ def verify_server(lab: Lab, server: Json, events: list[Event]) -> bool:
     lost = {ack for ack in acks for journal in journals if journal.get(ack.sequence) != ack.boot}
     for old, new in itertools.combinations(boots, 2):
         lost |= forgotten(old, new)
-    doubles = [problem for journal in journals for problem in double_writes(boots, journal)]
+    doubles = [problem for journal in journals or [{}] for problem in double_writes(boots, journal)]
 
     print(f"{server['name']} ({server['status']} on {server[HOST]}): {len(boots)} boots, {len(acks)} writes "
           f"acknowledged, {len(journals)} disks read, {len(lost)} lost, {len(doubles)} double writers")
