@@ -72,6 +72,12 @@ impl OpenStack {
         let mut curl = curl(method, &format!("{}{path}", self.url(service)), body);
         curl.args(["-H", &format!("X-Auth-Token: {}", self.token(user))]);
         curl.args(["-H", "OpenStack-API-Version: compute 2.94"]);
+        if (service, method) == ("glance", "PATCH") {
+            curl.args([
+                "-H",
+                "Content-Type: application/openstack-images-v2.1-json-patch",
+            ]);
+        }
         let output = run(curl.args(["--write-out", "\n%{http_code}"]));
         let (body, status) = output.rsplit_once('\n').unwrap();
         let body = serde_json::from_str(body).unwrap_or_default();

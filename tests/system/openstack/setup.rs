@@ -1,13 +1,15 @@
 //! Tests `compute-ha setup` against a real Keystone and Nova. The checks share one lab.
 
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde_json::{Value as Json, json};
 
 use super::client;
-use crate::support::openstack::OpenStack;
+use crate::support::openstack::{OpenStack, Response};
 use crate::support::{LIMIT, program, run_unchecked, write_private};
 
 /// Runs the command with this administrator's file, and checks its outcome and output.
@@ -16,9 +18,12 @@ fn setup(directory: &Path, admin: &str, arguments: &str, expected: Result<&str, 
     write_private(&directory.join("admin"), admin);
     write_private(&directory.join("conf"), "");
     let mut command = Command::new(program("compute-ha"));
-    command
-        .current_dir(directory)
-        .args(["setup", "admin", "--config-file", "conf"]);
+    command.current_dir(directory).env("PATH", directory).args([
+        "setup",
+        "admin",
+        "--config-file",
+        "conf",
+    ]);
     let output = run_unchecked(command.args(arguments.split_whitespace()));
     let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     let (Ok(text) | Err(text)) = expected;
@@ -51,7 +56,7 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     let (directory, admin) = (directory.path(), lab.clouds_yaml("admin", ""));
     let file = directory.join("decider/clouds.yaml");
     let written = || fs::read_to_string(&file).unwrap();
-    lab.create_servers("small", ["node-1"]);
+    let [instance] = lab.create_servers("small", ["node-1"]);
 
     for (login, arguments, cause) in [
         (
@@ -82,6 +87,12 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     assert!(listed(&lab, "/projects?name=compute-ha", "projects").is_empty() && !file.exists());
 
     let printed = setup(directory, &admin, "", Ok("  may evacuate\n"));
+    for service in ["Nova", "Neutron", "Glance", "Placement"] {
+        assert!(
+            printed.contains(&format!("accepted by {service}")),
+            "{printed}"
+        );
+    }
     let first = written();
     let secret = first.rsplit('"').nth(1).unwrap();
     assert!(
@@ -99,6 +110,9 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     assert_eq!((written(), credentials(&lab).len()), (first.clone(), 1));
 
     assert_clusters(&lab, directory);
+    assert_hidden_image_keeps_its_mark(&lab, &first, &instance).await;
+    assert_failures_behind_nova_are_fatal(&lab, directory);
+    assert_ceph_login_is_tried(directory, &admin);
 
     let policy = fs::read_to_string(lab.path("etc/nova-policy.yaml")).unwrap();
     fs::write(
@@ -125,13 +139,143 @@ async fn setup_creates_rotates_and_prunes_a_restricted_credential() {
     let roles = credentials(&lab)[0]["roles"].to_string();
     assert!(roles.contains("\"service\""), "{roles}");
 
+    assert_rejected_rules_need_a_choice(&lab, directory);
+}
+
+/// Registers Placement as Cinder and as Barbican, whose keystonemiddleware thus has the wrong `service_type`.
+fn assert_rejected_rules_need_a_choice(lab: &OpenStack, directory: &Path) {
+    let admin = lab.clouds_yaml("admin", "");
+    let written = || fs::read_to_string(directory.join("decider/clouds.yaml")).unwrap();
+    let register = |kind: &str| {
+        let service = json!({"service": {"type": kind, "name": kind}});
+        let (_, created) = lab.request("admin", "keystone", "POST /services", &service);
+        let id = created["service"]["id"].as_str().unwrap().to_owned();
+        let endpoint = json!({"endpoint": {
+            "service_id": id, "interface": "public", "region_id": "RegionOne", "url": lab.url("placement"),
+        }});
+        lab.request("admin", "keystone", "POST /endpoints", &endpoint);
+        id
+    };
+    let assert_rejected = |arguments: &str, kind: &str| {
+        let before = (written(), credentials(lab).len());
+        let printed = setup(
+            directory,
+            &admin,
+            arguments,
+            Err("Cinder rejects its access rules"),
+        );
+        for text in [
+            &format!("`[keystone_authtoken] service_type = {kind}` for Cinder"),
+            "/etc/kolla/config/cinder.conf",
+            "service_type = key-manager` for Barbican",
+            "--no-access-rules",
+            "ceilometer_ha_access_rules: false",
+        ] {
+            assert!(printed.contains(text), "{text}: {printed}");
+        }
+        assert_eq!((written(), credentials(lab).len()), before);
+    };
+    let [cinder, _] = ["block-storage", "key-manager"].map(register);
+    assert_rejected("", "block-storage");
+
+    let restricted = written();
     setup(
         directory,
         &admin,
         "--no-access-rules",
         Ok("with 0 access rules"),
     );
+    let unrestricted = written();
+    assert_ne!(unrestricted, restricted);
     setup(directory, &admin, "--no-access-rules", Ok("unchanged"));
+    setup(directory, &admin, "--prune", Ok("it has no access rules"));
+    assert_eq!((written(), credentials(lab).len()), (unrestricted, 1));
+
+    let renamed = json!({"service": {"type": "volumev3"}});
+    lab.request(
+        "admin",
+        "keystone",
+        &format!("PATCH /services/{cinder}"),
+        &renamed,
+    );
+    assert_rejected("--rotate", "volumev3");
+}
+
+/// Nova answers 500 both if another service rejects the token and if that service is down.
+fn assert_failures_behind_nova_are_fatal(lab: &OpenStack, directory: &Path) {
+    let error = || Response::json(500, "", &Json::Null);
+    let is_first = AtomicBool::new(true);
+    let rejecting = lab.proxy(move |request, forward| {
+        // The administrator's request comes second.
+        match request.head.contains("os-floating-ip-pools")
+            && is_first.swap(false, Ordering::Relaxed)
+        {
+            true => error(),
+            false => forward(request),
+        }
+    });
+    let mut servers = lab.nova("GET /servers/detail", &Json::Null);
+    servers["servers"][0]["addresses"] = json!({"net": [{"addr": "192.0.2.1"}]});
+    let down = lab.proxy(move |request, forward| match &request.head {
+        head if head.contains("os-floating-ip-pools") || head.contains("os-interface") => error(),
+        head if head.contains("servers/detail") => Response::json(200, "", &servers),
+        _ => forward(request),
+    });
+    for (proxy, cause) in [
+        (rejecting, "service_type = network` for Neutron"),
+        (down, "the right to read ports is unverified"),
+    ] {
+        let admin = lab.clouds_yaml(
+            "admin",
+            &format!("compute_endpoint_override: {}", proxy.url),
+        );
+        setup(directory, &admin, "--rotate", Err(cause));
+    }
+}
+
+/// Uses a `ceph` program that reads the administrator's key, but is too old for the new one.
+fn assert_ceph_login_is_tried(directory: &Path, admin: &str) {
+    let script = r#"#!/bin/sh
+case "$CEPH_ARGS $*" in
+--key=new-key*) echo 'Malformed input' >&2; exit 1 ;;
+*get-or-create-key*) echo new-key ;;
+*'mon dump'*) echo '{"mons": [{"name": "a", "public_addrs": {"addrvec": [{"type": "v2", "addr": "127.0.0.1:3300"}]}}]}' ;;
+esac
+"#;
+    let (ceph, login) = (
+        directory.join("ceph"),
+        directory.join("decider/ceph_login.conf"),
+    );
+    fs::write(&ceph, script).unwrap();
+    fs::set_permissions(&ceph, fs::Permissions::from_mode(0o755)).unwrap();
+    let printed = setup(
+        directory,
+        admin,
+        "--rotate --ceph-conf conf",
+        Err("Malformed input"),
+    );
+    assert!(
+        printed.contains("ceph-common") && !login.exists(),
+        "{printed}"
+    );
+
+    fs::write(&ceph, script.replace("exit 1", "exit 0")).unwrap();
+    setup(directory, admin, "--ceph-conf conf", Ok("ceph_login.conf"));
+    assert!(fs::read_to_string(login).unwrap().contains("key = new-key"));
+}
+
+async fn assert_hidden_image_keeps_its_mark(lab: &OpenStack, clouds_yaml: &str, instance: &str) {
+    let image = lab.server(instance)["image"]["id"].take();
+    let line = format!("PATCH /v2/images/{}", image.as_str().unwrap());
+    for is_hidden in [true, false] {
+        let changes = json!([
+            {"op": "replace", "path": "/tags", "value": ["evacuable"]},
+            {"op": "replace", "path": "/os_hidden", "value": is_hidden},
+        ]);
+        assert_eq!(lab.request("admin", "glance", &line, &changes).0, 200);
+        let cloud = client(clouds_yaml, LIMIT).cloud().await.unwrap();
+        assert_eq!(cloud.workloads[0].server.marks.len(), 1, "{is_hidden}");
+    }
 }
 
 /// Derives clusters with the credential that `setup` has written.
