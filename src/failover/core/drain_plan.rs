@@ -152,9 +152,7 @@ impl Tenancy<'_> {
         let (guest, state) = (self.own_guest(&server.id), server.vm_state.as_str());
         let is_active = guest.is_some_and(|it| it.state != GuestState::Stopped);
         let is_live = matches!(state, "active" | "paused" | "building");
-        let has_vtpm = server.has_vtpm == Some(true) || guest.is_some_and(|it| it.devices.has_tpm);
         let obstacle = match state {
-            _ if is_live && has_vtpm => Some("Nova does not live-migrate its vTPM".to_owned()),
             _ if is_live => None,
             _ if is_active => Some(format!(
                 "Nova does not live-migrate an instance in state {state}"

@@ -230,6 +230,7 @@ impl World {
                 let (id, is_affine) = (name.to_owned(), policy == "affinity");
                 instance.group = Some(Group { id, is_affine });
             }
+            ["vtpm"] => instance.server.has_vtpm = Some(true),
             ["group-deleted"] => instance.group = None,
             ["rbd-monitors", "none"] => instance.rbd_monitors.clear(),
             ["rbd-monitors", monitors] => instance.rbd_monitors = list(monitors),
