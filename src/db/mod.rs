@@ -11,6 +11,7 @@
 //! | `queries` | reads of current state and history |
 //! | `maintenance` | retention, host removal, quarantine management |
 //! | `accounts` | the accounts on a database server, and their privileges |
+//! | `server_logs` | a server's binary log and redo log settings |
 //! | `session` | connections and SQL dialects |
 
 #[cfg(feature = "decider")]
@@ -24,6 +25,8 @@ mod migrate;
 mod plan;
 pub(crate) mod queries;
 pub(crate) mod schema;
+#[cfg(feature = "decider")]
+pub(crate) mod server_logs;
 pub(crate) mod session;
 mod store;
 mod write;

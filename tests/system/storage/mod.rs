@@ -18,5 +18,6 @@ mod quarantine;
 mod queries;
 mod retention;
 mod rounds;
+mod server_logs;
 mod shared_writers;
 mod silence;

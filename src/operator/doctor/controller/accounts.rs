@@ -1,7 +1,5 @@
 //! Checks that neither the dashboard's nor the collector's database account can command the decider.
 
-use std::path::Path;
-
 use super::Controller;
 use super::failover_check::FailoverCheck;
 use crate::app::files;
@@ -15,8 +13,7 @@ pub(super) const SEPARATE: &str = "use MariaDB or MySQL, and give the collector,
 
 /// An installation whose decider has no credential gets no finding.
 pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let decider = &controller.settings.decider;
-    if !decider.may_act() && !decider.clouds_file.as_deref().is_some_and(Path::exists) {
+    if !controller.has_decider() {
         return Vec::new();
     }
     let about = FailoverCheck::Accounts.about();

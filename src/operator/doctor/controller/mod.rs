@@ -14,6 +14,9 @@ mod failover_check;
 mod fence_checks;
 mod fence_file;
 mod keys;
+mod server_logs;
+
+use std::path::Path;
 
 use tokio::runtime::Handle;
 
@@ -29,6 +32,7 @@ use crate::support::clock;
 const GROUPS: &[Group<Controller>] = &[
     (Check::Database, database::check),
     (Check::Database, accounts::check),
+    (Check::Database, server_logs::check),
     (Check::Collector, collector::check),
     (Check::Broker, broker::check),
     (Check::Secret, keys::check),
@@ -45,6 +49,14 @@ struct Controller {
     options: Vec<SetOption>,
     texts: Draft,
     runtime: Handle,
+}
+
+impl Controller {
+    /// Whether the decider may act or has a credential.
+    fn has_decider(&self) -> bool {
+        let decider = &self.settings.decider;
+        decider.may_act() || decider.clouds_file.as_deref().is_some_and(Path::exists)
+    }
 }
 
 /// Runs all controller checks and prints the report.

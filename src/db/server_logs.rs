@@ -1,0 +1,112 @@
+//! Reads how a MariaDB or MySQL server keeps its redo log and its binary log, and measures the latter's growth.
+//!
+//! Only global variables and status counters are read, which needs no privilege.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::error::StoreError;
+use super::session::{Access, DbSession, DbTarget};
+use crate::config::MysqlConnection;
+use crate::support::clock;
+
+/// How long the growth is measured. Collectors write every second.
+const SAMPLE_TIME: Duration = Duration::from_secs(3);
+
+/// The binary log that our tables cause per changed row, as measured on MariaDB. MySQL has no counter of logged bytes,
+/// and shows the log's size only to accounts with a global privilege.
+const BYTES_PER_ROW: f64 = 370.0;
+
+const VARIABLES: &str = "SHOW GLOBAL VARIABLES WHERE variable_name IN ('innodb_flush_log_at_trx_commit', 'log_bin', \
+    'binlog_expire_logs_seconds', 'expire_logs_days', 'binlog_expire_logs_auto_purge', 'binlog_space_limit')";
+
+const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE variable_name IN ('Binlog_bytes_written', 'Innodb_rows_inserted', \
+    'Innodb_rows_updated', 'Innodb_rows_deleted')";
+
+/// The logs of one server.
+pub(crate) struct ServerLogs {
+    /// Whether a commit is on disk when it returns.
+    pub(crate) syncs_commits: bool,
+    /// None if the binary log is off.
+    pub(crate) binary: Option<BinaryLog>,
+}
+
+/// A binary log, which all databases of the server share.
+pub(crate) struct BinaryLog {
+    pub(crate) bytes_per_second: f64,
+    /// Whether the growth is derived from the number of changed rows.
+    pub(crate) is_estimate: bool,
+    /// None if the log never expires.
+    pub(crate) retention_seconds: Option<f64>,
+    /// The total size at which the server deletes the oldest files.
+    pub(crate) bytes_max: Option<f64>,
+}
+
+/// Examines the first server that answers.
+pub(crate) async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
+    let mut session = DbTarget::mysql(login).connect(Access::Read).await?;
+    let variables = Values::read(&mut session, VARIABLES).await?;
+    let mut binary = None;
+    if variables.text("log_bin") == Some("ON") {
+        let (before, _) = Values::read(&mut session, COUNTERS).await?.logged_bytes();
+        let started = clock::now();
+        tokio::time::sleep(SAMPLE_TIME).await;
+        let (after, is_estimate) = Values::read(&mut session, COUNTERS).await?.logged_bytes();
+        binary = Some(BinaryLog {
+            bytes_per_second: (after - before).max(0.0) / (clock::now() - started).as_secs_f64(),
+            is_estimate,
+            retention_seconds: variables.retention_seconds(),
+            bytes_max: variables.positive("binlog_space_limit"),
+        });
+    }
+    session.close().await;
+    Ok(ServerLogs {
+        syncs_commits: !matches!(
+            variables.text("innodb_flush_log_at_trx_commit"),
+            Some("0" | "2")
+        ),
+        binary,
+    })
+}
+
+/// Variables or counters by name. Each server version has only some of them.
+struct Values(BTreeMap<String, String>);
+
+impl Values {
+    async fn read(session: &mut DbSession, query: &'static str) -> Result<Self, StoreError> {
+        let operation = "failed to read the server's variables";
+        let rows: Vec<(String, String)> = session.fetch_all(operation, query, vec![]).await?;
+        Ok(Values(rows.into_iter().collect()))
+    }
+
+    fn text(&self, name: &str) -> Option<&str> {
+        self.0.get(name).map(String::as_str)
+    }
+
+    fn number(&self, name: &str) -> Option<f64> {
+        self.text(name)?.parse().ok()
+    }
+
+    fn positive(&self, name: &str) -> Option<f64> {
+        self.number(name).filter(|it| *it > 0.0)
+    }
+
+    fn retention_seconds(&self) -> Option<f64> {
+        let from_days = self.positive("expire_logs_days").map(|it| it * 86_400.0);
+        let seconds = self.positive("binlog_expire_logs_seconds").or(from_days);
+        seconds.filter(|_| self.text("binlog_expire_logs_auto_purge") != Some("OFF"))
+    }
+
+    /// Returns the bytes logged since the server started, and whether that is an estimate.
+    fn logged_bytes(&self) -> (f64, bool) {
+        if let Some(bytes) = self.number("Binlog_bytes_written") {
+            return (bytes, false);
+        }
+        let rows =
+            ["inserted", "updated", "deleted"].map(|it| self.number(&format!("Innodb_rows_{it}")));
+        (
+            rows.into_iter().flatten().sum::<f64>() * BYTES_PER_ROW,
+            true,
+        )
+    }
+}
