@@ -16,7 +16,7 @@ use crate::support::clock;
 
 /// Overall timeout; a group that has not finished by then is reported as timed out. Each check has a shorter timeout of
 /// its own, except for disk and resolver calls, which can hang indefinitely.
-const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 

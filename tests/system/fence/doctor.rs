@@ -272,3 +272,45 @@ fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
         );
     }
 }
+
+#[tokio::test]
+async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_no_new_report() {
+    let site = Site::new();
+    let _collector = site.collector();
+    let config = site.collector_config("");
+    let url = Secret::new(format!("sqlite:///{}", site.database().display()));
+    let journal = Journal::new(&url).unwrap();
+    let status = DeciderStatus {
+        mode: Mode::Auto,
+        cluster_modes: [].into(),
+        is_stopped: true,
+        missing: Vec::new(),
+        hosts_in_shared_outage: 0,
+        blockers: Vec::new(),
+    };
+    let tenure = journal.acquire("ctl-1", Duration::ZERO).await;
+    let token = tenure.unwrap().unwrap().lease.token;
+    let record = json!({"checked_at": clock::utc(), "checked": ["bmc #000001"]});
+    let report = Report {
+        writes: vec![Write::Host("new".to_owned(), from_value(record).unwrap())],
+        ..Report::default()
+    };
+    journal.commit(token, &report).await.unwrap();
+    journal.announce("ctl-1", &status).await.unwrap();
+
+    let result = doctor(&config, "observe");
+    result.expect(("host", "fence devices"), "pass", "", "");
+    let steps = result.json["before_auto"].to_string();
+    assert!(steps.contains("a verified fence device"), "{steps}");
+
+    let running = std::thread::spawn(move || doctor(&config, "auto"));
+    let mut heartbeats = tokio::time::interval(Duration::from_secs(1));
+    while !running.is_finished() {
+        heartbeats.tick().await;
+        journal.renew(token, Duration::ZERO).await.unwrap();
+        journal.announce("ctl-1", &status).await.unwrap();
+    }
+    let result = running.join().unwrap();
+    result.expect(("host", "stop file"), "fail", "ctl-1 is stopped", "");
+    result.expect(("host", "coverage"), "warn", "no new report", "");
+}

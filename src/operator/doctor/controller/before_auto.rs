@@ -16,7 +16,10 @@ pub(super) fn steps(controller: &Controller, report: &Report) -> Option<Vec<Stri
     };
     let is_pass = |finding: &Finding| finding.verdict == CheckResult::Pass;
     let passes = |check, subject| about(check, subject).any(is_pass);
-    let is_clean = |check: FailoverCheck| about(Check::Host, check.as_str()).all(is_pass);
+    let is_clean = |check: FailoverCheck| {
+        let mut findings = report.findings.iter();
+        findings.all(|it| it.subject != check.as_str() || is_pass(it))
+    };
     let holds = |check: FailoverCheck| passes(Check::Host, check.as_str()) && is_clean(check);
     let steps = [
         (

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::failover_check::FailoverCheck;
 use super::{Controller, coverage, fence_checks};
@@ -14,6 +14,7 @@ use crate::db::Database;
 use crate::failover::core::coverage::{HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest};
 use crate::failover::core::{Guest, HostRecord, Incident, Order};
 use crate::failover::journal::{Journal, JournalError, RunningDecider, Ticket};
+use crate::operator::doctor::runner::OVERALL_TIMEOUT;
 use crate::operator::doctor::{Finding, some_of};
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -22,8 +23,9 @@ use crate::support::text::counted;
 /// Maximum number of hosts or incidents named in one finding.
 const NAMED: usize = 5;
 
-/// Timeout and polling interval for a new coverage report.
-const REFRESH_WAIT: Duration = Duration::from_secs(30);
+/// Timeout and polling interval for a new coverage report. The timeout counts from the start of the check, and leaves
+/// time to read the stored state.
+const REFRESH_WAIT: Duration = OVERALL_TIMEOUT.saturating_sub(Duration::from_secs(4));
 const REFRESH_POLL: Duration = Duration::from_millis(100);
 
 /// The state that the deciders have stored in the database.
@@ -78,6 +80,12 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
     ));
     if !stored.is_refreshed {
         findings.extend(blockers(&stored.deciders));
+        if settings.may_act() && stored.deciders.iter().any(|it| it.is_leader) {
+            findings.push(FailoverCheck::Coverage.about().warn(
+                "the leader made no new report, so the stored one is used",
+                "run doctor as root; if OpenStack is slow, run `compute-ha coverage`, which waits longer",
+            ));
+        }
     }
     findings.extend(autostart(&stored.guests));
     if is_running {
@@ -98,6 +106,7 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
 }
 
 async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalError> {
+    let deadline = clock::now() + REFRESH_WAIT;
     // Only the decider's account may ask for a new coverage report.
     let own = files::connection_of(&controller.args, Account::Decider);
     let journal = Journal::new(
@@ -106,14 +115,17 @@ async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalE
     )?;
     let database = Database::new(&controller.settings.database.connection, false)?;
     let stored = async {
-        let is_refreshed = may_act && refresh(&journal).await?;
+        let refreshing =
+            async { Ok::<_, JournalError>(may_act && refresh(&journal, deadline).await?) };
+        let (is_refreshed, guests) = tokio::join!(refreshing, database.all_guests());
+        let is_refreshed = is_refreshed?;
         let report = journal.published_one(LATEST_KIND, LATEST_NAME).await?;
         let rows = journal.published(HOST_KIND).await?;
         Ok(Stored {
             deciders: journal.deciders().await?,
             incidents: journal.open_incidents().await?,
             hosts: journal.host_records().await?,
-            guests: database.all_guests().await?,
+            guests: guests?,
             is_refreshed,
             report: report.map(|(_, latest)| latest),
             coverage: rows.into_iter().map(|(_, _, row)| row).collect(),
@@ -127,12 +139,12 @@ async fn read(controller: &Controller, may_act: bool) -> Result<Stored, JournalE
 
 /// Asks the leader to check the cloud and its own permissions now. Returns whether the leader produced a new report.
 /// The request fails on a read-only database.
-async fn refresh(journal: &Journal) -> Result<bool, JournalError> {
+async fn refresh(journal: &Journal, deadline: Instant) -> Result<bool, JournalError> {
     let has_leader = journal.deciders().await?.iter().any(|it| it.is_leader);
     if !has_leader {
         return Ok(false);
     }
-    let (asked_at, deadline) = (journal.now().await?, clock::now() + REFRESH_WAIT);
+    let asked_at = journal.now().await?;
     let submitted = journal
         .submit(Ticket::random(), "doctor", "", Order::RefreshCoverage)
         .await;
