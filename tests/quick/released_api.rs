@@ -1,4 +1,4 @@
-//! Guards the documented Rust API of releases 0.2 and 0.3. A break is a compile error in the generated file.
+//! Guards the documented Rust API of each release since 0.2. A break is a compile error in the generated file.
 //!
 //! `scripts/generate-api-guard` writes the file from the releases' rustdoc output.
 #![allow(unused, deprecated, clippy::all, clippy::needless_pass_by_value)]
