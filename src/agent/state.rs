@@ -297,6 +297,14 @@ mod tests {
                 include_str!("../../tests/fixtures/releases/f54a2a6/agent.json"),
                 "routes",
             ),
+            (
+                include_str!("../../tests/fixtures/releases/b795a27f/agent.json"),
+                "routes",
+            ),
+            (
+                include_str!("../../tests/fixtures/releases/6d70bce8/agent.json"),
+                "routes",
+            ),
         ] {
             let old: serde_json::Value = serde_json::from_str(text).unwrap();
             let new = upgraded(text);

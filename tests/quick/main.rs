@@ -11,6 +11,9 @@
 #[allow(dead_code)] // each of the three test binaries uses only part of this module
 #[path = "../ceilometer/mod.rs"]
 mod ceilometer;
+#[allow(dead_code, unreachable_pub)] // shared with the system tests
+#[path = "../support/releases.rs"]
+mod releases;
 #[path = "../targets/mod.rs"]
 mod targets;
 
@@ -30,6 +33,7 @@ mod ordinary_input;
 mod packaging;
 mod pipeline;
 mod released_api;
+mod released_settings;
 mod spool;
 mod status;
 mod wire_body;

@@ -29,6 +29,7 @@ pub mod process;
 pub mod publishing;
 pub mod rabbitmq;
 pub mod relay;
+pub mod releases;
 pub mod site;
 pub mod storage_servers;
 pub mod store;

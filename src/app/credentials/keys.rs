@@ -201,7 +201,8 @@ mod tests {
     #[test]
     fn released_key_files_keep_their_keys_and_gain_only_a_comment() {
         let header = "# ceilometer-ha key file, format 1\n";
-        for commit in ["3bc7489", "f54a2a6"] {
+        let with_header = |text: &str| format!("{header}{}", text.trim_start_matches(header));
+        for commit in ["3bc7489", "f54a2a6", "6d70bce8"] {
             let (ring_text, key_text) = (
                 released(commit, "host_keys"),
                 released(commit, "node-1.key"),
@@ -217,17 +218,14 @@ mod tests {
             }
             assert_eq!(
                 fs::read_to_string(&file).unwrap(),
-                format!("{header}{ring_text}{}", added.concat())
+                with_header(&ring_text) + &added.concat()
             );
 
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("key");
             write_host_key(&path, &key).unwrap();
             assert_eq!(load_host_key(&path, "node-1").unwrap(), key);
-            assert_eq!(
-                fs::read_to_string(path).unwrap(),
-                format!("{header}{key_text}")
-            );
+            assert_eq!(fs::read_to_string(path).unwrap(), with_header(&key_text));
         }
     }
 

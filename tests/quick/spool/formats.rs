@@ -10,11 +10,12 @@ use ceilometer_ha::transport::publisher::spool::record::Record;
 use ceilometer_ha::transport::publisher::spool::store::{Store, Stored};
 use tempfile::TempDir;
 
+use crate::releases::{fixture_path, releases_with};
+
 const FIRST_SEGMENT: &str = "00000000000000000001.seg";
 
 fn copy_of(release: &str) -> TempDir {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
-    let spool = folder_of(&releases.join(release), "notifier://?topic=metering_ha");
+    let spool = folder_of(&fixture_path(release, ""), "notifier://?topic=metering_ha");
     let copy = tempfile::tempdir().unwrap();
     for (path, bytes) in files(&spool) {
         fs::write(copy.path().join(path.file_name().unwrap()), bytes).unwrap();
@@ -62,7 +63,7 @@ fn an_unknown_format_is_refused_and_left_untouched() {
 
 #[test]
 fn spool_from_an_earlier_release_gets_a_version_file_and_resumes_after_restart() {
-    for release in ["3bc7489", "f54a2a6"] {
+    for release in &releases_with("spool") {
         let spool = copy_of(release);
         let (mut store, old) = open(&spool);
         assert_eq!(store.losses().damaged, 0, "{release}");

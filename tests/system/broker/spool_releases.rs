@@ -10,6 +10,7 @@ use crate::support::broker::Client;
 use crate::support::process::Process;
 use crate::support::publishing::QUEUE;
 use crate::support::rabbitmq::Server;
+use crate::support::releases::{fixture, fixture_path, releases_with};
 use crate::support::site::Site;
 use crate::support::{program, run, wait_until};
 
@@ -57,18 +58,15 @@ fn payload(body: &[u8]) -> Vec<Json> {
 fn spools_written_by_earlier_releases_are_delivered_completely() {
     let server = Server::start();
     let client = Client::of(&server);
-    for release in ["f54a2a6", "3bc7489"] {
-        let fixture = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("tests/fixtures/releases")
-            .join(release);
-        let lines = fs::read_to_string(fixture.join("spool.jsonl")).unwrap();
+    for release in &releases_with("spool") {
+        let lines = fixture(release, "spool.jsonl");
         let expected: Vec<Json> = lines
             .lines()
             .map(|it| serde_json::from_str(it).unwrap())
             .collect();
         let time = expected.last().unwrap()["timestamp"].as_str().unwrap();
         let site = Site::new();
-        let agent = start_agent(&site, &server, &fixture.join("spool"), time);
+        let agent = start_agent(&site, &server, &fixture_path(release, "spool"), time);
         let mut delivered = Vec::new();
         for reading in &expected {
             let found = wait_until(&format!("{release}: {reading}"), || {

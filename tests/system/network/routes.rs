@@ -5,6 +5,7 @@ use std::fs;
 
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, gateway_status, verdict};
 use crate::support::process::Process;
+use crate::support::releases::{fixture, releases_with};
 use crate::support::{
     first_zero_after, program, query, run_unchecked, wait_for, wait_until, wall_clock,
 };
@@ -459,10 +460,8 @@ fn outage_during_an_upgrade_is_reported_with_an_older_state_file() {
     let lab = Lab::new();
     let wanted = AgentConfig::new(&[FIRST]).compute("ping_interval = 0.02\nping_timeout = 0.2\n");
     fs::create_dir_all(lab.path("agent")).unwrap();
-    for state in [
-        include_str!("../../fixtures/releases/3bc7489/agent.json"),
-        include_str!("../../fixtures/releases/f54a2a6/agent.json"),
-    ] {
+    for release in &releases_with("agent.json") {
+        let state = fixture(release, "agent.json");
         fs::write(
             lab.path("agent/agent.json"),
             state.replace("198.51.100.", "10.77.1."),

@@ -7,27 +7,27 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::path::Path;
 use std::process::Command;
 
 use ceilometer_ha::model::{Volume, meters};
-use serde_json::Value as Json;
 
 use crate::support::process::Process;
+use crate::support::releases::{field_lines, fixture, metric_lines, released_lines};
 use crate::support::site::{Daemon, HOST, Site, reading, signed};
-use crate::support::{LIMIT, program, query, run, wait_until};
+use crate::support::{LIMIT, program, query, run, sqlite3, wait_until};
 
 const DASHBOARD_PORT: u16 = 8780;
 
 #[test]
 fn every_released_interface_is_still_offered() {
-    let mut missing = released();
+    let mut missing = released_lines("surface.txt");
     for line in flags(&missing) {
         missing.remove(&line);
     }
 
     let site = Site::new();
     let _processes = start_fleet(&site);
+    store_incident(&site);
     let mut round = 0;
     // Some fields and metrics appear only once their first reading is stored.
     wait_until("every released interface", || {
@@ -36,7 +36,8 @@ fn every_released_interface_is_still_offered() {
         let offered = [
             columns(&site),
             json_fields(&site),
-            metrics(&site),
+            metric_lines(9180, &site.scrape(Daemon::Agent)),
+            metric_lines(9181, &site.scrape(Daemon::Collector)),
             routes(&site, &missing),
         ];
         for line in offered.concat() {
@@ -44,19 +45,6 @@ fn every_released_interface_is_still_offered() {
         }
         (missing.is_empty().then_some(())).ok_or_else(|| format!("missing: {missing:#?}"))
     });
-}
-
-/// Returns the lines of every release's `surface.txt`.
-fn released() -> BTreeSet<String> {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
-    let directories = fs::read_dir(releases).unwrap().map(|f| f.unwrap().path());
-    let lists: Vec<String> = (directories.filter(|path| path.is_dir()))
-        .map(|directory| fs::read_to_string(directory.join("surface.txt")).unwrap())
-        .collect();
-    assert!(lists.len() >= 2, "only {} releases", lists.len());
-    (lists.iter().flat_map(|list| list.lines()))
-        .map(str::to_owned)
-        .collect()
 }
 
 /// Starts a collector, a dashboard and an agent with the shipped pipeline.
@@ -73,6 +61,13 @@ fn start_fleet(site: &Site) -> [Process; 3] {
     site.wait_for_health(Daemon::Agent);
     site.wait_for_agent(0);
     [collector, agent, dashboard]
+}
+
+/// Stores incident 1, so that its route has something to return.
+fn store_incident(site: &Site) {
+    let dump = fixture("6d70bce8", "sqlite-incident.sql");
+    let row = (dump.lines()).find(|line| line.starts_with("INSERT INTO \"ha_incident\""));
+    run(sqlite3(&site.database()).arg(row.unwrap()));
 }
 
 /// Sends one poll of a second host, which has lost its storage.
@@ -111,9 +106,11 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
 }
 
 fn columns(site: &Site) -> Vec<String> {
-    let columns = query(&site.database(), "PRAGMA table_info(ha_present)");
+    let names = "SELECT v.name || '.' || c.name AS name FROM sqlite_master AS v
+         JOIN pragma_table_info(v.name) AS c WHERE v.type = 'view'";
+    let columns = query(&site.database(), names);
     (columns.iter())
-        .map(|column| format!("column ha_present.{}", column["name"].as_str().unwrap()))
+        .map(|column| format!("column {}", column["name"].as_str().unwrap()))
         .collect()
 }
 
@@ -122,29 +119,7 @@ fn json_fields(site: &Site) -> Vec<String> {
     for command in ["status", "events", "meters", "resources", "samples"] {
         let output = run(compute_ha(site, command).args(["--format", "json"]));
         let value = serde_json::from_str(&output).unwrap();
-        collect_paths(format!("json {command}"), &value, &mut lines);
-    }
-    lines
-}
-
-fn collect_paths(path: String, value: &Json, paths: &mut Vec<String>) {
-    for item in value.as_array().into_iter().flatten() {
-        collect_paths(format!("{path}[]"), item, paths);
-    }
-    for (name, field) in value.as_object().into_iter().flatten() {
-        collect_paths(format!("{path}.{name}"), field, paths);
-    }
-    paths.push(path);
-}
-
-/// Returns the metric families of each daemon. `surface.txt` identifies a daemon by its default port.
-fn metrics(site: &Site) -> Vec<String> {
-    let mut lines = Vec::new();
-    for (daemon, port) in [(Daemon::Agent, 9180), (Daemon::Collector, 9181)] {
-        let text = site.scrape(daemon);
-        let names =
-            (text.lines()).filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-        lines.extend(names.map(|name| format!("metric {port} {name}")));
+        lines.extend(field_lines(format!("json {command}"), &value));
     }
     lines
 }
@@ -153,6 +128,7 @@ fn metrics(site: &Site) -> Vec<String> {
 fn routes(site: &Site, released: &BTreeSet<String>) -> Vec<String> {
     let responding = |line: &String| {
         let path = line.strip_prefix("route ")?.replace("{host}", HOST);
+        let path = path.replace("{id}", "1");
         let mut stream = TcpStream::connect((site.ip, DASHBOARD_PORT)).ok()?;
         stream.set_read_timeout(Some(LIMIT)).ok()?;
         write!(stream, "GET {path} HTTP/1.1\r\nHost: {}\r\n\r\n", site.ip).ok()?;

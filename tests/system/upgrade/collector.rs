@@ -1,23 +1,13 @@
 //! A collector's handling of outdated databases and of messages in the format of release 0.1.
 
-use ceilometer_ha::model::{Reading, Secret};
+use ceilometer_ha::model::Secret;
 use ceilometer_ha::transport::wire::{self, Signing, msgpack, proof, signature};
 use nix::sys::signal::Signal;
 
-use super::{connection, restore, wait_for_rows};
-use crate::support::site::{SECRET, Site, reading, signed};
+use super::{ANY_CLOCK, connection, newer, restore, wait_for_rows};
+use crate::support::site::{SECRET, Site, signed};
 use crate::support::store::{Scratch, on_each_engine};
 use crate::support::wait_for;
-
-/// Disables the clock check. The epochs in the dumps are timestamps, which may be ahead of this machine's clock.
-const ANY_CLOCK: &str = "clock_tolerance = 0";
-
-/// A reading that is newer than those in the dumps.
-fn newer(host: &str, seq: u64) -> Reading {
-    let mut reading = reading(host, seq);
-    reading.identity.epoch = 1_900_000_000_000;
-    reading
-}
 
 /// A datagram with a signature and an empty `ha_proof`.
 fn legacy(host: &str, seq: u64) -> Vec<u8> {

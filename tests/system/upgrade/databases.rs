@@ -7,7 +7,8 @@ use ceilometer_ha::model::{Received, UtcTime};
 use ceilometer_ha::support::clock;
 use ceilometer_ha::support::log::Chain;
 
-use super::{RELEASES, fixture, restore};
+use super::{INCIDENT_DUMP, dump_name, restore, restore_sqlite};
+use crate::support::releases::{fixture, releases_with};
 use crate::support::store::{Scratch, on_each_engine, reading, reading_of};
 
 /// Rows for tables and columns that the recorded runs left empty.
@@ -64,12 +65,12 @@ impl Content {
         } else {
             "SELECT table_name, group_concat('`', column_name, '`' ORDER BY ordinal_position)
              FROM information_schema.columns
-             WHERE table_schema = DATABASE() AND table_name NOT IN ('ha_present', 'ha_clock') GROUP BY 1"
+             WHERE table_schema = DATABASE() AND table_name NOT IN ('ha_present', 'ha_host', 'ha_clock') GROUP BY 1"
         };
         let tables = scratch.query_lines(tables).await;
         let tables = tables.iter().map(|row| row.split_once('|').unwrap());
         let queries: Vec<String> = tables
-            .filter(|(table, _)| *table != "ha_schema")
+            .filter(|(table, _)| !["ha_schema", "ha_migration"].contains(table))
             .map(|(table, columns)| format!("SELECT '{table}', {columns} FROM {table}"))
             .collect();
         let query = queries
@@ -120,7 +121,11 @@ async fn answer(scratch: &Scratch, release: &str, name: &str) -> Vec<String> {
     let queries = fixture(release, file);
     let (_, query) = queries.split_once(&format!("-- name: {name}\n")).unwrap();
     let rows = at_last_reading(scratch, query.split_once(";\n").unwrap().0).await;
-    assert!(!rows.is_empty(), "{release}: {name}");
+    // Only the dumps with an incident have a dead host.
+    assert!(
+        !rows.is_empty() || name == "dead_hosts",
+        "{release}: {name}"
+    );
     rows
 }
 
@@ -181,12 +186,16 @@ on_each_engine! {
     async fn migration_yields_the_current_schema_and_preserves_rows_and_query_results(scratch: Scratch) {
         let mut scratch = scratch;
         let fresh = fresh_schema(&scratch).await;
-        for release in RELEASES {
+        for release in &releases_with(dump_name(&scratch)) {
             restore(&mut scratch, release).await;
             scratch.run(MORE_ROWS).await;
             let content = Content::read(&scratch).await;
             let before = answers(&scratch, release).await;
 
+            if fixture(release, "sqlite.sql").contains("ha_migration") {
+                // Migration 4 only replaces the views. Repeating it tests today's even if no migration is pending.
+                scratch.run("DELETE FROM ha_migration WHERE version >= 4").await;
+            }
             Database::dbsync(&scratch.url).await.unwrap();
             assert_same_lines(&schema(&scratch).await, &fresh, release);
             content.assert_kept(&scratch, release).await;
@@ -202,8 +211,10 @@ on_each_engine! {
             let expected = ["node-1|rack-a|known|there", "node-1|rack-a|up|NULL", "node-2|NULL|down|NULL"];
             let expected = expected.map(|row| format!("{row}|{fit}"));
             assert_eq!(at_last_reading(&scratch, present).await, expected, "{release}");
-            let validity = "SELECT believed_for FROM ha_state UNION SELECT believed_for FROM ha_observer";
-            assert_eq!(scratch.query_lines(validity).await, ["3000000"], "{release}");
+            if is_legacy {
+                let validity = "SELECT believed_for FROM ha_state UNION SELECT believed_for FROM ha_observer";
+                assert_eq!(scratch.query_lines(validity).await, ["3000000"], "release 0.1 stored none");
+            }
 
             let db = Database::open(&scratch.url).await.unwrap();
             assert_eq!(db.is_taken_over().await.unwrap(), is_legacy, "release 0.1 expired no history");
@@ -280,6 +291,21 @@ on_each_engine! {
         assert_up_to_date(&scratch).await;
         assert_eq!(scratch.query_lines("SELECT * FROM ha_present").await, ["newer"]);
         assert_eq!(scratch.open().await.store(&[reading(1)]).await.unwrap().stored, 1);
+    }
+}
+
+#[tokio::test]
+async fn migration_preserves_incidents_and_dead_hosts() {
+    let mut scratch = Scratch::sqlite();
+    for release in &releases_with(INCIDENT_DUMP) {
+        restore_sqlite(&mut scratch, &fixture(release, INCIDENT_DUMP)).await;
+        let content = Content::read(&scratch).await;
+        let dead = answer(&scratch, release, "dead_hosts").await;
+        assert!(dead[0].starts_with("compute-4|"), "{release}: {dead:?}");
+
+        Database::dbsync(&scratch.url).await.unwrap();
+        content.assert_kept(&scratch, release).await;
+        assert_eq!(answer(&scratch, release, "dead_hosts").await, dead);
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::databases::interrupt_migration;
-use super::{RELEASES, connection, wait_for_rows};
+use super::{connection, wait_for_rows};
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Site};
 use crate::support::store::{Scratch, on_each_engine};
@@ -154,7 +154,8 @@ on_each_engine! {
 
 #[tokio::test]
 async fn a_migration_resumes_after_any_statement_on_mariadb() {
-    for release in RELEASES {
+    // The migration from release 0.2 includes those from all later ones.
+    for release in ["3bc7489", "f54a2a6"] {
         interrupt_migration(release, true).await;
     }
 }

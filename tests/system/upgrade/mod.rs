@@ -1,35 +1,54 @@
-//! Upgrades from released commits: their databases, their agents and their collectors.
+//! Upgrades from released commits: their databases, agents, collectors and deciders.
 //!
 //! The dumps in `tests/fixtures/releases` were written by each release's own programs. They hold two
 //! hosts, of which node-2 has lost its storage.
 
 mod collector;
 mod databases;
+mod decider;
 mod long;
 
-use std::fs;
-use std::path::Path;
+use ceilometer_ha::model::Reading;
 
 use crate::support::mariadb::DATABASE;
+use crate::support::releases::fixture;
+use crate::support::site::reading;
 use crate::support::store::Scratch;
 
-const RELEASES: [&str; 2] = ["3bc7489", "f54a2a6"];
+/// A dump of the demo's six hosts instead, with an open incident.
+const INCIDENT_DUMP: &str = "sqlite-incident.sql";
 
-fn fixture(release: &str, name: &str) -> String {
-    let releases = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
-    fs::read_to_string(releases.join(release).join(name)).unwrap()
+/// Disables the clock check. The epochs in the dumps are timestamps, which may be ahead of this machine's clock.
+const ANY_CLOCK: &str = "clock_tolerance = 0";
+
+/// A reading that is newer than those in the dumps.
+fn newer(host: &str, seq: u64) -> Reading {
+    let mut reading = reading(host, seq);
+    reading.identity.epoch = 1_900_000_000_000;
+    reading
+}
+
+fn dump_name(scratch: &Scratch) -> &'static str {
+    if scratch.is_sqlite() {
+        "sqlite.sql"
+    } else {
+        "mariadb.sql"
+    }
+}
+
+async fn restore_sqlite(scratch: &mut Scratch, dump: &str) {
+    *scratch = Scratch::sqlite();
+    scratch
+        .run(&format!("PRAGMA foreign_keys = OFF; {dump}"))
+        .await;
 }
 
 /// Replaces the content of a database with a release's dump.
 async fn restore(scratch: &mut Scratch, release: &str) {
+    let mut dump = fixture(release, dump_name(scratch));
     if scratch.is_sqlite() {
-        *scratch = Scratch::sqlite();
-        let dump = fixture(release, "sqlite.sql");
-        return scratch
-            .run(&format!("PRAGMA foreign_keys = OFF; {dump}"))
-            .await;
+        return restore_sqlite(scratch, &dump).await;
     }
-    let mut dump = fixture(release, "mariadb.sql");
     if !scratch.query_lines("SELECT version()").await[0].contains("MariaDB") {
         dump = dump.replace("utf8mb4_nopad_bin", "utf8mb4_0900_bin");
     }
