@@ -34,10 +34,35 @@ fn examine(sys: &Path) -> Option<Finding> {
     } else if kdump_comes_first {
         "kdump starts before the event is sent; add crash_kexec_post_notifiers=1 to the kernel command line"
     } else {
-        return Some(about.pass("the kernel is set to log a panic in the BMC"));
+        // Linux sends event message revision 3, and OpenBMC's dbus-sdr handler accepts only 4.
+        return Some(about.pass("the kernel is set to send a panic event; whether it is logged depends on the BMC, and some \
+             OpenBMC builds discard it"));
     };
     Some(about.warn(
         "the BMC will not learn of a kernel panic, so a failover waits for the grace period",
         advice,
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::doctor::CheckResult;
+
+    #[test]
+    fn enabled_panic_event_passes_without_promising_that_the_bmc_logs_it() {
+        let sys = tempfile::tempdir().unwrap();
+        assert!(examine(sys.path()).is_none());
+        let parameters = sys.path().join("module/ipmi_msghandler/parameters");
+        fs::create_dir_all(&parameters).unwrap();
+        fs::create_dir_all(sys.path().join("bus/platform/devices/ipmi_bmc.0")).unwrap();
+        let with = |operation| {
+            fs::write(parameters.join("panic_op"), operation).unwrap();
+            examine(sys.path()).unwrap()
+        };
+        assert_eq!(with("none\n").verdict, CheckResult::Warn);
+        let finding = with("event\n");
+        assert_eq!(finding.verdict, CheckResult::Pass);
+        assert!(finding.found.contains("depends on the BMC"));
+    }
 }
