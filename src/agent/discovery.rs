@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::pollsters::libvirt::disks::services::{Disks, discover};
+use super::pollsters::libvirt::disks::services::{Disks, Search, Services, discover};
 use super::pollsters::libvirt::link::LibvirtLink;
 use super::pollsters::libvirt::{disks, instances};
 use super::pollsters::storage::VERDICT;
@@ -22,7 +22,7 @@ const INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// Searches for the node's storage services.
 #[derive(Default)]
-pub(super) struct Discovery {
+pub(crate) struct Discovery {
     /// The guests' disks at the last successful search. They stay while libvirt fails, as it may in a storage outage.
     of_guests: Disks,
     /// The connection and its settings. It is kept, because it limits the threads that a hung libvirt can block.
@@ -30,13 +30,13 @@ pub(super) struct Discovery {
 }
 
 impl Discovery {
-    /// Returns the probe names of the services. This reads files and waits for libvirt.
-    pub(super) fn search(&mut self, configuration: &Configuration) -> BTreeSet<String> {
+    /// Searches once. This reads files and waits for libvirt.
+    pub(crate) fn search(&mut self, configuration: &Configuration) -> Search {
         let settings = &configuration.settings;
         if !settings.storage_probes.storage_discovery
             || interval_of(VERDICT, configuration).is_none()
         {
-            return BTreeSet::new();
+            return Search::default();
         }
         if interval_of(instances::NAME, configuration).is_some() {
             let wanted = &settings.libvirt;
@@ -49,11 +49,11 @@ impl Discovery {
                 );
                 (wanted.clone(), link)
             });
-            if let Ok(found) = disks::of_guests(link) {
+            if let Ok(found) = disks::of_guests(link, &settings.storage_probes.container_mounts) {
                 self.of_guests = found;
             }
         }
-        discover(&self.of_guests)
+        discover(&self.of_guests, settings)
     }
 }
 
@@ -68,10 +68,7 @@ fn interval_of(pollster: &str, configuration: &Configuration) -> Option<Duration
 }
 
 /// Returns the configuration with these services added. A scheme that the operator has listed gets none.
-pub(super) fn with_services(
-    configuration: &Configuration,
-    services: &BTreeSet<String>,
-) -> Configuration {
+pub(crate) fn with_services(configuration: &Configuration, services: &Services) -> Configuration {
     let mut configuration = configuration.clone();
     if configuration.settings.storage_probes.storage_discovery {
         let settings = Arc::make_mut(&mut configuration.settings);
@@ -79,15 +76,19 @@ pub(super) fn with_services(
             .compute
             .storage_server_address;
         let listed = BTreeSet::from_iter(entries.iter().map(|name| ProbeKind::of(name)));
-        let added = services
-            .iter()
-            .filter(|name| !listed.contains(&ProbeKind::of(name)));
+        let is_added = |name: &&String| !listed.contains(&ProbeKind::of(name));
+        let unused = services.unused.iter().filter(is_added);
+        let added = services.used.iter().filter(is_added).chain(unused.clone());
         entries.extend(added.take(SERVICES_MAX).cloned());
+        settings.unused_services = unused.cloned().collect();
     }
     configuration
 }
 
 /// Returns the configuration with the services that are found now, for a command that polls only once.
 pub(crate) fn once(configuration: &Configuration) -> Configuration {
-    with_services(configuration, &Discovery::default().search(configuration))
+    with_services(
+        configuration,
+        &Discovery::default().search(configuration).services,
+    )
 }

@@ -37,6 +37,7 @@ use self::clock_watch::ClockWatch;
 use self::discovery::Discovery;
 use self::health::AgentHealth;
 use self::lost_storage::NfsServers;
+use self::pollsters::libvirt::disks::services::Services;
 use self::pollsters::storage::io_probe;
 use self::privileges::RawSockets;
 use self::publishers::{PublisherMap, Publishers};
@@ -64,7 +65,7 @@ use crate::app::{
     process_metrics, reload, secret, signals,
 };
 use crate::config::pipeline::{Emitter, Source, tags};
-use crate::config::{Scope, StorageProbeSettings};
+use crate::config::{AllSettings, Scope};
 use crate::model::{Secret, Shared, meters};
 use crate::support::clock;
 use crate::support::metrics::Metrics;
@@ -175,7 +176,7 @@ struct Common {
 struct Running {
     /// The configuration as it was loaded, and the storage services that were discovered for it.
     configuration: Configuration,
-    services: BTreeSet<String>,
+    services: Services,
     tasks: BTreeMap<Key, Handle>,
     publisher_handles: PublisherMap,
     announcement: Announcement,
@@ -193,7 +194,7 @@ struct Handle {
     mailbox: Arc<Mailbox>,
     /// The context that the task's pollster was built from.
     context: Context,
-    probes: StorageProbeSettings,
+    settings: Arc<AllSettings>,
 }
 
 impl Agent {
@@ -234,7 +235,7 @@ impl Agent {
             self_fencing: SelfFencing::start(&settings.self_fencing, &common)?,
             running: Mutex::new(Running {
                 configuration: configuration.clone(),
-                services: BTreeSet::new(),
+                services: Services::default(),
                 tasks: BTreeMap::new(),
                 publisher_handles: PublisherMap::new(),
                 announcement: Announcement::default(),
@@ -261,11 +262,12 @@ impl Agent {
         let (mut discovery, common) = (Discovery::default(), &self.common);
         loop {
             let configuration = self.running.lock().configuration.clone();
-            let services = discovery.search(&configuration);
+            let services = discovery.search(&configuration).services;
             let mut running = self.running.lock();
             if services != running.services && !common.stop.is_set() {
                 tracing::info!(
-                    services = Vec::from_iter(services.clone()).join(", "),
+                    services = Vec::from_iter(services.used.clone()).join(", "),
+                    unused = Vec::from_iter(services.unused.clone()).join(", "),
                     "discovered storage changed"
                 );
                 running.services = services;
@@ -359,11 +361,11 @@ impl Agent {
             {
                 Some(handle) => {
                     let context = self.context(&handle.mailbox, source, configuration);
-                    let probes = &configuration.settings.storage_probes;
+                    let settings = &configuration.settings;
                     let is_same = handle.context.says_the_same(&context)
-                        && (handle.probes == *probes || pollster.name() != VERDICT);
-                    let pollster = (!is_same).then(|| pollster.build_with(&context, probes));
-                    (handle.context, handle.probes) = (context, probes.clone());
+                        && pollster.is_same_with(&handle.settings, settings);
+                    let pollster = (!is_same).then(|| pollster.build_with(&context, settings));
+                    (handle.context, handle.settings) = (context, Arc::clone(settings));
                     handle.mailbox.change(task_config, pollster);
                 }
                 None => {
@@ -404,9 +406,9 @@ impl Agent {
         let mut readiness = self.common.health.readiness();
         readiness.expect_pollster(rounds.labels(), interval, now);
         drop(readiness);
-        let probes = configuration.settings.storage_probes.clone();
+        let settings = Arc::clone(&configuration.settings);
         let task = Task {
-            pollster: pollster.build_with(&context, &probes),
+            pollster: pollster.build_with(&context, &settings),
             rounds,
             task_config,
             schedule: Schedule::new(now, interval, jitter_key),
@@ -424,7 +426,7 @@ impl Agent {
         Ok(Handle {
             mailbox,
             context,
-            probes,
+            settings,
         })
     }
 
@@ -565,7 +567,7 @@ fn task_config(
     TaskConfig {
         interval: pollster.interval(source),
         meters: source.meters.clone(),
-        settings: Arc::clone(&configuration.settings.base),
+        settings: Arc::clone(&configuration.settings),
         publisher_handles: of_source
             .map(|(_, publisher_handle)| Arc::clone(publisher_handle))
             .collect(),

@@ -162,12 +162,10 @@ fn poll_all(
     for (source, pollster) in wanted(configuration) {
         limit = limit.max(source.interval);
         let context = context(configuration, source, memory, stop);
+        let settings = &configuration.settings;
         let mut built = match pollster.name() {
-            VERDICT => {
-                let probes = &configuration.settings.storage_probes;
-                Box::new(StoragePollster::with_probes(&context, probes).one_shot())
-            }
-            _ => pollster.build(&context),
+            VERDICT => Box::new(StoragePollster::with_settings(&context, settings).one_shot()),
+            _ => pollster.build_with(&context, settings),
         };
         let meters = source.meters.clone();
         let answer = begin("poll", move || {

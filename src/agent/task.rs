@@ -21,9 +21,9 @@ use crate::agent::pollsters::storage::VERDICT;
 use crate::agent::pollsters::{Bell, Pollster, selects};
 use crate::app::Stop;
 use crate::app::stop::Woken;
-use crate::config::Settings;
+use crate::config::AllSettings;
 use crate::config::pipeline::MeterFilter;
-use crate::model::{Sample, meters};
+use crate::model::{FailReason, Sample, meters};
 use crate::support::clock;
 
 /// The settings of a task, excluding the settings that its pollster is built from.
@@ -35,7 +35,7 @@ pub(super) struct TaskConfig {
     /// The publishers that receive the readings.
     pub(super) publisher_handles: Vec<Arc<PublisherHandle>>,
     /// The current configuration.
-    pub(super) settings: Arc<Settings>,
+    pub(super) settings: Arc<AllSettings>,
 }
 
 /// Passes updates to a task. A newer update replaces one that is still pending.
@@ -207,10 +207,13 @@ impl Task {
         let took = ended.saturating_duration_since(started);
         self.rounds.ended((took, late), &samples, ended);
         self.pollster.record(self.rounds.labels());
+        // With discovery, an empty node may have no storage to probe yet.
+        let discovers = self.task_config.settings.storage_probes.storage_discovery;
+        let faults = failures(&samples).filter(|it| !discovers || *it != FailReason::NotConfigured);
         self.common
             .health
             .readiness()
-            .round_ended(self.rounds.labels(), failures(&samples), ended);
+            .round_ended(self.rounds.labels(), faults, ended);
         self.deliver(samples);
     }
 

@@ -2,7 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::draft::Draft;
@@ -20,6 +22,10 @@ pub(crate) struct AllSettings {
     /// The base settings. They are shared with the pollsters, whose public API takes this type.
     pub(crate) base: Arc<Settings>,
     pub(crate) storage_probes: StorageProbeSettings,
+    /// The entries that discovery has added to `storage_server_address` although nothing on this node uses them.
+    pub(crate) unused_services: BTreeSet<String>,
+    /// The directory of the first configuration file.
+    pub(crate) directory: PathBuf,
     pub(crate) learn_hosts: bool,
     pub(crate) accept_legacy_agents: Option<bool>,
     pub(crate) secondary_secret: Option<Secret>,
@@ -37,6 +43,8 @@ impl AllSettings {
         AllSettings {
             base: Arc::new(base),
             storage_probes: StorageProbeSettings::read(values),
+            unused_services: BTreeSet::new(),
+            directory: draft.base(None),
             learn_hosts: LearningSettings::read(values).learn_hosts,
             accept_legacy_agents: LegacySettings::read(values).accept_legacy_agents,
             secondary_secret: RotationSettings::read(values).secondary_secret,

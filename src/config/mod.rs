@@ -17,6 +17,7 @@ mod check;
 mod command;
 mod compat;
 mod connection;
+mod container_mount;
 mod decider;
 mod dns_name;
 mod draft;
@@ -83,6 +84,7 @@ pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declar
 pub(crate) use account::Account;
 pub(crate) use all_settings::AllSettings;
 pub(crate) use connection::{host_in, joined};
+pub(crate) use container_mount::ContainerMount;
 pub(crate) use dns_name::is_dns_name;
 pub(crate) use notification_brokers::notification_brokers;
 pub(crate) use options::StorageProbeSettings;

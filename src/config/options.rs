@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::command::{CommandLine, PluginSpec};
+use super::container_mount::ContainerMount;
 use super::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
 use super::quorum::Quorum;
 use super::rules::{database_url, http_url, interface, keystone_url, sources};
@@ -273,12 +274,15 @@ options! {
         host_tags: Vec<(String, String)>, takes: "list of key:value";
     }
 
-    /// The I/O probes, and the timing of I/O and service probes.
+    /// Storage discovery, the I/O probes, and the timing of I/O and service probes.
     #[non_exhaustive]
     StorageProbeSettings in "compute" {
         /// Also probe the Ceph, NFS and iSCSI servers that ceph.conf, Nova's instance directory and the guests' disks
         /// name. A scheme that storage_server_address lists is left alone.
         storage_discovery: bool = "false";
+        /// Directories that the containers of Nova and libvirt see under another path, such as
+        /// /srv/nova:/var/lib/nova. The agent needs them to find what a disk is stored on.
+        container_mounts: Vec<ContainerMount>, takes: "list of HOST_PATH:CONTAINER_PATH";
         /// Files or block devices on shared storage, of which the agent reads the first 4 KiB with direct I/O.
         storage_paths: Vec<String>, takes: "list of absolute paths", rule: storage_entries::paths;
         /// Seconds between probes of a service or path while pings succeed. Otherwise they run in every poll.

@@ -11,10 +11,7 @@ use std::path::{Component, Path};
 use super::connection::{host_in, joined, server};
 use super::spec::{InvalidValue, invalid, invalid_part};
 use super::value::items;
-use crate::model::storage_probe::{ProbeKind, is_ping};
-
-const CEPH_V2_PORT: u16 = 3300;
-const CEPH_V1_PORT: u16 = 6789;
+use crate::model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
 
 /// The supported schemes and their default ports. `tcp://` has no default, which is expressed as the invalid port 0.
 const SCHEMES: [(ProbeKind, u16); 4] = [

@@ -24,6 +24,12 @@ pub(crate) const LOCAL_DISK: &str = "local:";
 /// The prefix of a disk whose storage the agent cannot identify.
 pub(crate) const UNKNOWN_DISK: &str = "unknown:";
 
+/// The standard port of a Ceph monitor for msgr1.
+pub(crate) const CEPH_V1_PORT: u16 = 6789;
+
+/// The standard port of a Ceph monitor for msgr2.
+pub(crate) const CEPH_V2_PORT: u16 = 3300;
+
 /// How a storage probe tests its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum ProbeKind {
@@ -89,6 +95,15 @@ pub(crate) fn server(name: &str) -> Option<&str> {
         ProbeKind::Ping => Some(name),
         ProbeKind::Path => None,
         service => Some(name.strip_prefix(service.prefix())?.rsplit_once(':')?.0),
+    }
+}
+
+/// If the name is that of a Ceph monitor on one standard port, returns the other, on which it may respond instead.
+pub(crate) fn other_port(name: &str) -> Option<u16> {
+    match (ProbeKind::of(name), name.rsplit_once(':')?.1.parse().ok()?) {
+        (ProbeKind::Ceph, CEPH_V1_PORT) => Some(CEPH_V2_PORT),
+        (ProbeKind::Ceph, CEPH_V2_PORT) => Some(CEPH_V1_PORT),
+        _ => None,
     }
 }
 

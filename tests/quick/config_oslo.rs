@@ -424,6 +424,7 @@ fn a_value(spec: &'static OptionSpec) -> BoxedStrategy<String> {
         }
         ("storage_paths", _) => one_of(&["/a, /b c", "/dev/x,\n\t/y"]),
         ("storage_source_address", _) => one_of(&["10.0.0.1, fd00::1"]),
+        ("container_mounts", _) => one_of(&["/a:/b, /c d:/e"]),
         ("host_tags", _) => one_of(&["a:b, c:d"]),
         ("storage_interface", _) => "[a-z]{1,4}[0-9]".boxed(),
         ("storage_quorum", _) => one_of(&["any", "all"]),

@@ -21,7 +21,7 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
 use crate::config::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
-use crate::config::{Namespace, PluginSpec, Settings, StorageProbeSettings};
+use crate::config::{AllSettings, Namespace, PluginSpec, Settings};
 use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 
 /// The inputs for building a pollster.
@@ -269,15 +269,27 @@ impl<'a> PollsterEntry<'a> {
         matches!(self, PollsterEntry::BuiltIn(entry) if entry.is_urgent)
     }
 
-    /// Builds the pollster, and also passes it the storage probe options, which are not part of [`Context`].
-    pub(crate) fn build_with(
-        self,
-        context: &Context,
-        probes: &StorageProbeSettings,
-    ) -> Box<dyn Pollster> {
+    /// Builds the pollster, and also passes it the settings that are not part of [`Context`].
+    pub(crate) fn build_with(self, context: &Context, settings: &AllSettings) -> Box<dyn Pollster> {
+        let mounts = &settings.storage_probes.container_mounts;
         match self.name() {
-            storage::VERDICT => Box::new(storage::StoragePollster::with_probes(context, probes)),
+            storage::VERDICT => {
+                Box::new(storage::StoragePollster::with_settings(context, settings))
+            }
+            libvirt::instances::NAME => {
+                Box::new(libvirt::instances::Instances::with_mounts(context, mounts))
+            }
             _ => self.build(context),
+        }
+    }
+
+    /// Whether [`Self::build_with`] builds the same pollster with either settings.
+    pub(crate) fn is_same_with(self, old: &AllSettings, new: &AllSettings) -> bool {
+        let (before, after) = (&old.storage_probes, &new.storage_probes);
+        match self.name() {
+            storage::VERDICT => before == after && old.unused_services == new.unused_services,
+            libvirt::instances::NAME => before.container_mounts == after.container_mounts,
+            _ => true,
         }
     }
 

@@ -2,5 +2,6 @@
 
 mod check;
 mod check_probes;
+mod discovery;
 mod ipmi;
 mod plugins;

@@ -18,6 +18,7 @@ use super::link::LibvirtLink;
 use super::read_definition;
 use super::report::{DomainEvent, Event};
 use super::sys::{EventListener, LibvirtConnection};
+use crate::config::ContainerMount;
 use crate::model::{FailReason, Sample, meters};
 use crate::support::clock;
 
@@ -41,6 +42,7 @@ pub struct Instances {
     host: String,
     timeout: Duration,
     inventory: Inventory,
+    container: Vec<ContainerMount>,
     link: LibvirtLink,
     events: Receiver<Event>,
     /// Set when the event queue has overflowed.
@@ -56,6 +58,11 @@ pub struct Instances {
 impl Instances {
     /// Creates a pollster for the libvirt at `[compute] libvirt_uri`.
     pub fn new(context: &Context) -> Self {
+        Self::with_mounts(context, &[])
+    }
+
+    /// Like [`Self::new`], with `container_mounts`.
+    pub(crate) fn with_mounts(context: &Context, container: &[ContainerMount]) -> Self {
         let (sender, events) = sync_channel(EVENTS_MAX);
         let has_gap = Arc::new(AtomicBool::new(false));
         let (gap, bell) = (Arc::clone(&has_gap), context.bell.clone());
@@ -74,6 +81,7 @@ impl Instances {
             host: context.settings.host.clone(),
             timeout,
             inventory: Inventory::new(&context.settings.host, context.interval),
+            container: container.to_vec(),
             link,
             events,
             has_gap,
@@ -94,14 +102,15 @@ impl Instances {
         self.failed = None;
         self.inventory.replace(&states);
         self.read_definitions(now);
-        let storage = Resolver::new().host_storage(self.inventory.stores(), NovaConfig::read());
+        let storage = Resolver::for_nova(&self.container)
+            .host_storage(self.inventory.stores(), NovaConfig::read());
         self.inventory.set_storage(storage);
         Ok(self.inventory.round(now, clock::utc()))
     }
 
     /// Reads the domain definitions that are due, until the round times out or a request fails.
     fn read_definitions(&mut self, now: Instant) {
-        let resolver = Resolver::new();
+        let resolver = Resolver::for_nova(&self.container);
         while clock::now().saturating_duration_since(now) < self.timeout {
             let uuids = self.inventory.to_read(now, CHUNK);
             if uuids.is_empty() {

@@ -16,6 +16,7 @@ pub(crate) mod probes;
 pub mod protocol;
 pub mod round;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
@@ -33,7 +34,7 @@ use super::ping::routes::{self, Routes};
 use super::ping::{attempt, reason_of, verdict};
 use super::{Context, Pollster, failed};
 use crate::agent::pollsters::storage_memory::{BestRoute, gateway_key};
-use crate::config::{self, ComputeSettings, StorageProbeSettings};
+use crate::config::{self, AllSettings, ComputeSettings, StorageProbeSettings};
 use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
 use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
 use crate::support::clock;
@@ -58,16 +59,22 @@ pub struct StoragePollster {
 impl StoragePollster {
     /// Creates a pollster for the gateways and services of `[compute] storage_server_address`.
     pub fn new(context: &Context) -> Self {
-        Self::with_probes(context, &StorageProbeSettings::default())
+        let probes = Probes::new(context, &StorageProbeSettings::default(), &BTreeSet::new());
+        Self::with_probes(context, probes)
     }
 
     /// Like [`Self::new`], with `storage_paths` and the probe timing.
-    pub(crate) fn with_probes(context: &Context, probes: &StorageProbeSettings) -> Self {
+    pub(crate) fn with_settings(context: &Context, settings: &AllSettings) -> Self {
+        let probes = Probes::new(context, &settings.storage_probes, &settings.unused_services);
+        Self::with_probes(context, probes)
+    }
+
+    fn with_probes(context: &Context, probes: Probes) -> Self {
         let mut settings = context.settings.compute.clone();
         settings.storage_server_address.retain(|name| is_ping(name));
         StoragePollster {
             interval: context.interval,
-            probes: Probes::new(context, probes),
+            probes,
             is_one_shot: false,
             host: context.settings.host.clone(),
             plan: Plan {
@@ -212,7 +219,8 @@ impl Pollster for StoragePollster {
         for (name, gateway) in self.gateways().iter().zip(&gateways) {
             samples.extend(self.gateway_samples(name, gateway, at));
         }
-        samples.extend(probes.iter().flat_map(|it| self.probe_samples(it, at)));
+        let relevant = probes.iter().filter(|it| it.is_relevant());
+        samples.extend(relevant.flat_map(|it| self.probe_samples(it, at)));
         samples
     }
 

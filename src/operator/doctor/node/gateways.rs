@@ -44,8 +44,23 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         true => quorum_rule(&verdicts, quorum),
         false => format!("by pings, services and paths (storage_quorum = {quorum})"),
     };
-    findings.push(storage(about, &verdict, &rule));
+    let discovers = node.configuration.settings.storage_probes.storage_discovery;
+    findings.push(match verdict {
+        Err(FailReason::NotConfigured) if discovers => nothing_found(about, &node.discovery_misses),
+        _ => storage(about, &verdict, &rule),
+    });
     findings
+}
+
+/// Returns the finding for a node on which discovery has nothing to probe, such as an empty one.
+fn nothing_found(about: About<'_>, misses: &[String]) -> Finding {
+    let found = "discovery found no shared storage that responds in the instances' disks, Nova's instance \
+                 directory or Ceph's configuration";
+    about.warn(
+[&[found.to_owned()], misses].concat().join("; "),
+"until it has storage, this node is no witness and no target of a drain; list the servers in \
+         `[compute] storage_server_address`, or see docs/guide/storage.md",
+)
 }
 
 /// Returns the finding for one gateway's ping result.

@@ -51,7 +51,8 @@ fn suggest_probes(node: &Node, link: &mut LibvirtLink) -> Vec<Finding> {
     if node.source_of(&[VERDICT]).is_none() {
         return Vec::new();
     }
-    let disks = disks::of_guests(link).unwrap_or_default();
+    let mounts = &node.configuration.settings.storage_probes.container_mounts;
+    let disks = disks::of_guests(link, mounts).unwrap_or_default();
     let on_paths = probes::storage_of_paths(node);
     let configured = &node.settings().compute.storage_server_address;
     suggestions::suggest(&disks, configured, &on_paths)

@@ -44,6 +44,8 @@ const GROUPS: &[Group<Node>] = &[
 /// The context shared by the node checks.
 struct Node {
     configuration: Configuration,
+    /// The places in which discovery found no Ceph monitor, each with the reason.
+    discovery_misses: Vec<String>,
     /// A copy of the agent's saved state for gateways, libvirt and DNS names. Changes are discarded.
     memory: SharedMemory,
     stop: Stop,
@@ -54,7 +56,9 @@ struct Node {
 
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let configuration = discovery::once(&crate::agent::reader(args).read()?);
+    let loaded = crate::agent::reader(args).read()?;
+    let search = discovery::Discovery::default().search(&loaded);
+    let configuration = discovery::with_services(&loaded, &search.services);
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
@@ -66,6 +70,7 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let node = Node {
         user: AgentUser::find(&settings),
         configuration,
+        discovery_misses: search.misses,
         memory,
         stop: Stop::default(),
         runtime: runtime.handle().clone(),

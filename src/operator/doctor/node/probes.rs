@@ -11,7 +11,8 @@ use crate::operator::doctor::{Check, Finding};
 
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
-    let once = || Probes::new(context, &node.configuration.settings.storage_probes).once();
+    let settings = &node.configuration.settings;
+    let once = || Probes::new(context, &settings.storage_probes, &settings.unused_services).once();
     let as_agent = node.user.as_ref().ok().map(|user| user.run_as(once));
     as_agent.and_then(Result::ok).unwrap_or_else(once)
 }
@@ -52,6 +53,13 @@ pub(super) fn finding(probe: &ProbeReport) -> Finding {
                 false => about.pass(found),
             }
         }
+verdict if probe.is_unused => {
+let reason = verdict.err().map(|reason| reason.words());
+let error = probe.error.as_deref().or(reason).unwrap_or_default();
+about.warn(
+format!("{error}; no instance on this node is known to use this cluster"),
+format!("if this node should run instances with volumes there, {outage}"),
+)}
         Ok(result) if result.status == GatewayStatus::CameAround => {
             about.fail(error, result.status.advice())
         }

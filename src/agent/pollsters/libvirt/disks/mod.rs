@@ -4,6 +4,9 @@
 //! is `unknown`, never `local`.
 
 mod block;
+mod ceph_cluster;
+mod ceph_conf;
+mod config_files;
 mod nova_config;
 mod nova_storage;
 mod rbd;
@@ -22,6 +25,7 @@ use super::domain::{self, DiskSource, Domain};
 use super::link::LibvirtLink;
 use super::sys::LibvirtConnection;
 use crate::agent::pollsters::mounts::Mount;
+use crate::config::ContainerMount;
 use crate::model::FailReason;
 
 /// Maximum size in bytes of one instance's storage list, so that its state reading fits into a small datagram. Entries
@@ -77,7 +81,10 @@ pub(crate) fn of_device(number: &str) -> Vec<String> {
 }
 
 /// Returns the backing storage of the guests' disks, with the servers that the domain XML names.
-pub(crate) fn of_guests(link: &mut LibvirtLink) -> Result<Disks, FailReason> {
+pub(crate) fn of_guests(
+    link: &mut LibvirtLink,
+    container: &[ContainerMount],
+) -> Result<Disks, FailReason> {
     let mut domains: Vec<Domain> = Vec::new();
     for states in link
         .ask(LibvirtConnection::states)?
@@ -97,7 +104,7 @@ pub(crate) fn of_guests(link: &mut LibvirtLink) -> Result<Disks, FailReason> {
                 .filter_map(|xml| domain::parse(xml).ok()),
         );
     }
-    let resolver = Resolver::new();
+    let resolver = Resolver::for_nova(container);
     let mut found = Disks::new();
     for disk in domains.iter().flat_map(|domain| &domain.disk_sources) {
         for backing in resolver.resolve(disk) {
@@ -147,13 +154,26 @@ fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
 pub(super) struct Resolver {
     mounts: OnceCell<Vec<Mount>>,
     devices: BlockDevices,
+    /// The mounts of the containers in which Nova and libvirt run.
+    container: Vec<ContainerMount>,
 }
 
 impl Resolver {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
+        Self::for_nova(&[])
+    }
+
+    /// Creates a resolver for the paths that Nova and libvirt name.
+    pub(super) fn for_nova(container: &[ContainerMount]) -> Self {
+        // kolla-ansible shares this directory with the host, wherever the rest of /var/lib/nova comes from.
+        let volumes = ContainerMount {
+            host: NOVA_MOUNTS.into(),
+            container: NOVA_MOUNTS.into(),
+        };
         Resolver {
             mounts: OnceCell::new(),
             devices: BlockDevices::new("/sys".into()),
+            container: [&[volumes], container].concat(),
         }
     }
 
@@ -182,7 +202,7 @@ impl Resolver {
 
     fn resolve(&self, disk: &DiskSource) -> Vec<Backing> {
         match disk {
-            DiskSource::File(path) => match self.locate(Path::new(path), LINKS_MAX) {
+            DiskSource::File(path) => match self.locate(Path::new(path)) {
                 Some(path) => self.file_system(&path),
                 None => Backing::unknown("file"),
             },
@@ -200,10 +220,15 @@ impl Resolver {
         }
     }
 
+    /// Returns the host's path, without symlinks, for a path that Nova or libvirt names.
+    fn locate(&self, path: &Path) -> Option<PathBuf> {
+        self.follow(&ContainerMount::host_path(&self.container, path), LINKS_MAX)
+    }
+
     /// Resolves the symlinks in `path`, following only links that are on local disks. Returns `None` if the path
     /// appears to be local but does not exist. libvirt may run in a container, where the same path refers to a
     /// different file.
-    fn locate(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
+    fn follow(&self, path: &Path, links_left: usize) -> Option<PathBuf> {
         let is_local = |path: &Path| self.file_system(path).iter().all(Backing::is_local);
         let mut walked = PathBuf::new();
         let mut components = path.components();
@@ -211,7 +236,7 @@ impl Resolver {
             if component == Component::ParentDir {
                 // The prefix resolved so far contains no symlinks, so `..` refers to its parent directory.
                 let parent = walked.parent().unwrap_or(&walked);
-                return self.locate(&parent.join(components), links_left);
+                return self.follow(&parent.join(components), links_left);
             }
             walked.push(component);
             if !is_local(&walked) {
@@ -226,7 +251,12 @@ impl Resolver {
                     break;
                 };
                 walked.pop();
-                return self.locate(&walked.join(target).join(components), left);
+                let mut target = target.join(components);
+                // The container follows the links inside its mounts.
+                if self.container.iter().any(|it| walked.starts_with(&it.host)) {
+                    target = ContainerMount::host_path(&self.container, &target);
+                }
+                return self.follow(&walked.join(target), left);
             }
             if walked == path && !walked.starts_with(NOVA_MOUNTS) {
                 return Some(walked);

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::{Component, Path};
 
 use super::nova_config::{ImageBackend, NovaConfig};
-use super::{Backing, LINKS_MAX, Resolver, bounded};
+use super::{Backing, Resolver, bounded};
 use crate::agent::pollsters::libvirt::domain::DiskSource;
 use crate::agent::pollsters::mounts::Mount;
 
@@ -36,7 +36,8 @@ impl Resolver {
                 None => Vec::new(),
             };
         }
-        let ceph_fsid = config.and_then(|config| config.ceph_fsid);
+        let on_rbd = config.filter(|it| matches!(it.backend, ImageBackend::Rbd { .. }));
+        let ceph_fsid = on_rbd.and_then(|it| it.ceph.read_as_nova(&self.container).ok()?.fsid);
         HostStorage { stores, ceph_fsid }
     }
 
@@ -57,7 +58,7 @@ impl Resolver {
 
     /// Returns the storage locations of the directory `levels` above `path`.
     fn directory(&self, path: &Path, levels: usize) -> Vec<String> {
-        let Some(path) = self.locate(path, LINKS_MAX) else {
+        let Some(path) = self.locate(path) else {
             return Backing::unknown("file").iter().map(Backing::text).collect();
         };
         let shared = self.mount(&path).and_then(|mount| {

@@ -98,11 +98,18 @@ impl Host {
              4 1 8:16 / {root}/san rw - xfs /dev/sdb rw\n\
              5 1 0:46 /nova {root}/bound rw - ceph 10.0.0.2:6789,10.0.0.1:6789:/cloud rw\n\
              6 1 0:47 / {root}/gluster rw - fuse.glusterfs store:nova rw\n\
-             7 1 0:48 / {root}/own rw - nfs4 localhost:/nova rw\n"
+             7 1 0:48 / {root}/own rw - nfs4 localhost:/nova rw\n\
+             8 1 0:49 / /var/lib/nova/mnt/a rw - nfs4 10.0.0.2:/cinder rw\n"
         );
+        let container = [("nfs", "/var/lib/nova"), ("local", "/var/lib/nova/fast")];
+        let container = container.map(|(host, container)| ContainerMount {
+            host: self.root.join(host),
+            container: container.into(),
+        });
         Resolver {
             mounts: Mount::all(&table).into(),
             devices: BlockDevices::new(self.root.join("sys")),
+            ..Resolver::for_nova(&container)
         }
     }
 
@@ -144,6 +151,24 @@ fn files_are_local_only_if_found_on_a_local_disk() {
     ] {
         let root = host.root.display();
         let disk = format!("<disk type='file'><source file='{root}/{path}'/></disk>");
+        assert_eq!(host.describe(&disk), [expected], "{path}");
+    }
+}
+
+#[test]
+fn container_paths_resolve_through_the_innermost_mount() {
+    let host = Host::new();
+    host.write("local/disk", "");
+    host.link("local/link", "/var/lib/nova/instances");
+    for (path, expected) in [
+        ("nova/instances/disk", "nfs:10.0.0.1:/nova"),
+        ("nova/fast/disk", "local:sda"),
+        ("nova/fast/link/disk", "nfs:10.0.0.1:/nova"),
+        ("nova/mnt/a/volume", "nfs:10.0.0.2:/cinder"),
+        ("nova/mnt/unmounted/volume", "unknown:file"),
+        ("nova-2/disk", "unknown:file"),
+    ] {
+        let disk = format!("<disk type='file'><source file='/var/lib/{path}'/></disk>");
         assert_eq!(host.describe(&disk), [expected], "{path}");
     }
 }

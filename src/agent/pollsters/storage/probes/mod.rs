@@ -6,6 +6,7 @@
 //! Every round therefore schedules a probe to start shortly after the first ping, and cancels the probe if the pings
 //! succeed. If the pings time out, the probe's result is already available.
 
+mod connect;
 mod path;
 mod service;
 pub(crate) mod verdict;
@@ -27,7 +28,7 @@ use super::protocol::Protocol;
 use crate::agent::pollsters::Context;
 use crate::agent::pollsters::storage_memory::{SharedMemory, gateway_key};
 use crate::config::{ComputeSettings, StorageProbeSettings};
-use crate::model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping};
+use crate::model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port};
 use crate::model::{FailReason, GatewayStatus};
 use crate::support::clock;
 
@@ -38,6 +39,8 @@ const PING_HEAD_START: Duration = Duration::from_millis(150);
 /// The service and path probes of one pollster.
 pub(crate) struct Probes {
     entries: Vec<Entry>,
+    /// The names of the services that nothing on this node uses.
+    unused: BTreeSet<String>,
     compute: ComputeSettings,
     settings: StorageProbeSettings,
     memory: SharedMemory,
@@ -57,7 +60,11 @@ struct Entry {
 }
 
 impl Probes {
-    pub(crate) fn new(context: &Context, settings: &StorageProbeSettings) -> Self {
+    pub(crate) fn new(
+        context: &Context,
+        settings: &StorageProbeSettings,
+        unused: &BTreeSet<String>,
+    ) -> Self {
         let compute = &context.settings.compute;
         let servers = compute.storage_server_address.iter();
         let services = servers.filter(|name| !is_ping(name)).cloned();
@@ -69,6 +76,7 @@ impl Probes {
         };
         Probes {
             entries: services.chain(paths).map(entry).collect(),
+            unused: unused.clone(),
             compute: compute.clone(),
             settings: settings.clone(),
             memory: context.memory.clone(),
@@ -120,8 +128,13 @@ impl Probes {
         }
         if std::mem::take(&mut self.is_first_round) || !pings_are_up {
             let is_open = |it: &Progress| !it.is_stalled && !is_lost(it);
-            for worker in self.workers() {
-                worker.wait(deadline, is_open);
+            for Entry { name, workers } in &self.entries {
+                let relevant = workers.iter().filter(|(address, _)| {
+                    !self.unused.contains(name) || self.has_answered(name, **address)
+                });
+                for worker in relevant.flat_map(|(_, worker)| worker) {
+                    worker.wait(deadline, is_open);
+                }
             }
         }
         self.reports(pings_are_up)
@@ -179,6 +192,7 @@ impl Probes {
                 ProbeKind::Tcp | ProbeKind::Ping | ProbeKind::Path => None,
             },
             address: SocketAddr::new(ip, port_of(name)),
+            other_port: other_port(name),
             key: self.route_key(name, ip),
             timeout,
             settings: self.compute.clone(),
@@ -191,6 +205,13 @@ impl Probes {
     fn route_key(&self, name: &str, ip: IpAddr) -> String {
         let (scheme, gateway) = (ProbeKind::of(name).prefix(), gateway_key(ip, &self.compute));
         format!("{scheme}{gateway} port {}", port_of(name))
+    }
+
+    fn has_answered(&self, name: &str, address: Option<IpAddr>) -> bool {
+        match address {
+            Some(ip) => self.memory.best_route(&self.route_key(name, ip)).is_some(),
+            None => self.memory.path_location(name).is_some(),
+        }
     }
 
     fn reports(&self, pings_are_up: bool) -> Vec<ProbeReport> {
@@ -212,10 +233,7 @@ impl Probes {
         worker: &io::Result<Worker>,
         pings_are_up: bool,
     ) -> ProbeReport {
-        let has_answered = match address {
-            Some(ip) => self.memory.best_route(&self.route_key(name, ip)).is_some(),
-            None => self.memory.path_location(name).is_some(),
-        };
+        let has_answered = self.has_answered(name, address);
         let progress = worker.as_ref().map(Worker::progress).unwrap_or_default();
         let outcome = match worker {
             Err(error) => Some(Outcome::unknown(
@@ -244,6 +262,7 @@ impl Probes {
             is_pending,
             is_local: outcome.is_local,
             is_reached: progress.contact.is_some() && progress.contact >= self.pings_lost_at,
+            is_unused: self.unused.contains(name),
             storage: Vec::new(),
         }
     }
@@ -267,6 +286,7 @@ impl Probes {
             is_pending: false,
             is_local: false,
             is_reached: false,
+            is_unused: self.unused.contains(name),
             storage: Vec::new(),
         });
         report.storage = self.storage_of(name);

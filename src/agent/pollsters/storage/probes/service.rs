@@ -4,13 +4,12 @@
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::{Domain, Socket, Type};
 
+use super::connect::{NEXT_PORT_AFTER, Requests, is_readable};
 use super::verdict::Outcome;
 use super::worker::Attempt;
 use crate::agent::pollsters::ping::path::{Directness, PathState, Route};
@@ -36,6 +35,8 @@ pub(super) struct ServiceProbe {
     /// The protocol to speak after connecting. `None` if the probe only opens a TCP connection.
     pub(super) protocol: Option<Protocol>,
     pub(super) address: SocketAddr,
+    /// The port to try if that of `address` accepts no connection.
+    pub(super) other_port: Option<u16>,
     /// The key of this address among the saved routes.
     pub(super) key: String,
     pub(super) timeout: Duration,
@@ -151,6 +152,38 @@ impl ServiceProbe {
         interface: Option<&str>,
         attempt: &Attempt,
     ) -> io::Result<Result<Socket, Failure>> {
+        let mut requests = Requests::default();
+        requests
+            .pending
+            .push(self.request(interface, self.address.port())?);
+        let mut started = clock::now();
+        if let Some(port) = self.other_port {
+            if let Some(socket) = requests.wait(started + NEXT_PORT_AFTER)? {
+                return Ok(Ok(socket));
+            }
+            requests.pending.push(self.request(interface, port)?);
+            // If the agent was paused, the second request still gets its time.
+            started = started.max(clock::now() - NEXT_PORT_AFTER);
+        }
+        let mut connected = requests.wait(started + STALLED_AFTER)?;
+        if connected.is_none() && !requests.pending.is_empty() {
+            attempt.stalled();
+            connected = requests.wait(started + self.timeout)?;
+        }
+        match (connected, requests.errors.into_iter().next()) {
+            (Some(socket), _) => Ok(Ok(socket)),
+            (None, None) => Ok(Err(Failure::Remote(GatewayStatus::Silent, NO_CONNECTION))),
+            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
+            (None, Some(error)) if errno(&error) == Errno::EACCES => {
+                let error = "connection prohibited";
+                Ok(Err(Failure::Remote(GatewayStatus::Prohibited, error)))
+            }
+            (None, Some(error)) => Err(error),
+        }
+    }
+
+    /// Sends a connection request without waiting for the answer.
+    fn request(&self, interface: Option<&str>, port: u16) -> io::Result<Socket> {
         let domain = Domain::for_address(self.address);
         let socket = Socket::new(domain, Type::STREAM.nonblocking(), None)?;
         if let Some(interface) = interface {
@@ -161,25 +194,9 @@ impl ServiceProbe {
         if let Some(source) = self.settings.source_for(self.address.ip()) {
             socket.bind(&SocketAddr::new(source, 0).into())?;
         }
-        match socket.connect(&self.address.into()) {
-            Err(error) if errno(&error) != Errno::EINPROGRESS => return Err(error),
-            _ => {}
-        }
-        let started = clock::now();
-        if !is_ready(&socket, PollFlags::POLLOUT, started + STALLED_AFTER)? {
-            attempt.stalled();
-            if !is_ready(&socket, PollFlags::POLLOUT, started + self.timeout)? {
-                return Ok(Err(Failure::Remote(GatewayStatus::Silent, NO_CONNECTION)));
-            }
-        }
-        match socket.take_error()? {
-            None => Ok(Ok(socket)),
-            // At this point `EACCES` comes from an ICMPv6 error, not from a local rule.
-            Some(error) if errno(&error) == Errno::EACCES => {
-                let error = "connection prohibited";
-                Ok(Err(Failure::Remote(GatewayStatus::Prohibited, error)))
-            }
-            Some(error) => Err(error),
+        match socket.connect(&SocketAddr::new(self.address.ip(), port).into()) {
+            Err(error) if errno(&error) != Errno::EINPROGRESS => Err(error),
+            _ => Ok(socket),
         }
     }
 
@@ -200,7 +217,7 @@ impl ServiceProbe {
                     let error = "invalid reply for this protocol";
                     return Err(Failure::Remote(GatewayStatus::Unreachable, error));
                 }
-                Reply::Incomplete if is_ready(socket, PollFlags::POLLIN, deadline)? => {}
+                Reply::Incomplete if is_readable(socket, deadline)? => {}
                 Reply::Incomplete => return Err(NO_REPLY),
             }
             match socket.read(&mut chunk)? {
@@ -211,7 +228,7 @@ impl ServiceProbe {
         let now = clock::now();
         // Log out, because iSCSI targets write a log message for each session that ends without a logout.
         if logout.is_some_and(|logout| socket.write_all(&logout).is_ok()) {
-            let _ = is_ready(socket, PollFlags::POLLIN, now + LOGOUT_TIMEOUT);
+            let _ = is_readable(socket, now + LOGOUT_TIMEOUT);
             let _ = socket.read(&mut chunk);
         }
         Ok(now - started)
@@ -225,16 +242,4 @@ fn local_route(from: IpAddr) -> Route {
 
 fn errno(error: &io::Error) -> Errno {
     Errno::from_raw(error.raw_os_error().unwrap_or_default())
-}
-
-/// Waits for an event. The socket is checked after the deadline too, so a paused agent misses no reply.
-fn is_ready(socket: &Socket, event: PollFlags, deadline: Instant) -> io::Result<bool> {
-    loop {
-        let left = deadline.saturating_duration_since(clock::now());
-        let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
-        match poll(&mut [PollFd::new(socket.as_fd(), event)], timeout) {
-            Err(Errno::EINTR) => {}
-            ready => return Ok(ready? > 0),
-        }
-    }
 }

@@ -76,6 +76,8 @@ pub(crate) struct ProbeReport {
     pub(crate) is_local: bool,
     /// Whether the probe has reached the target over the network since the pings started failing.
     pub(crate) is_reached: bool,
+    /// Whether nothing on this node uses the service, so that it is probed only for the instances of other hosts.
+    pub(crate) is_unused: bool,
     /// The entries to add to `lost_storage` if the target is lost.
     pub(crate) storage: Vec<String>,
 }
@@ -89,6 +91,11 @@ impl ProbeReport {
         }
         let is_path = ProbeKind::of(&self.name) == ProbeKind::Path;
         (is_path && !self.storage.is_empty()).then(|| self.storage.join(","))
+    }
+
+    /// Whether the result concerns this node. An unused service that has never responded may be in another zone.
+    pub(crate) fn is_relevant(&self) -> bool {
+        !self.is_unused || self.result.has_answered
     }
 
     fn is_up(&self) -> bool {
@@ -114,15 +121,16 @@ pub(crate) fn combine(
     probes: &[ProbeReport],
     quorum: Quorum,
 ) -> Result<Storage, FailReason> {
+    let probes = Vec::from_iter(probes.iter().filter(|probe| probe.is_relevant()));
     let mut backends: BTreeMap<&str, Vec<&ProbeReport>> = BTreeMap::new();
-    for probe in probes {
+    for &probe in &probes {
         let members = backends.entry(backend(&probe.name)).or_default();
         members.push(probe);
     }
     backends.retain(|_, members| is_lost(members, quorum));
     let failed = backends.values().flatten().filter(|probe| probe.is_lost());
     let mut lost: BTreeSet<String> = failed.flat_map(|probe| probe.storage.clone()).collect();
-    let any = |is: fn(&ProbeReport) -> bool| probes.iter().any(is);
+    let any = |is: fn(&ProbeReport) -> bool| probes.iter().copied().any(is);
     if !backends.is_empty() {
         // The whole network is unreachable, so also report all storage that has no probe of its own as lost.
         if pings == Ok(false) && !any(|probe| probe.is_reached) {
@@ -149,7 +157,15 @@ pub(crate) fn combine(
 
 /// Returns whether too few servers of a storage backend respond for its quorum. A server on this node, such as a Ceph
 /// monitor on a converged host, counts towards the quorum but cannot satisfy it alone.
+///
+/// Unused servers neither cause nor hide the loss of those in use. If all are unused, they may belong to several
+/// clusters, so one is enough.
 fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
+    let used = Vec::from_iter(members.iter().copied().filter(|probe| !probe.is_unused));
+    let (members, quorum) = match used.is_empty() {
+        true => (members, Quorum::Any),
+        false => (used.as_slice(), quorum),
+    };
     let misses = |members: &[&ProbeReport], quorum| {
         let results = Vec::from_iter(members.iter().map(|probe| probe.result));
         judge::storage(&results, quorum) == Some(false)
@@ -165,10 +181,10 @@ mod tests {
 
     const NO_PINGS: Result<bool, FailReason> = Err(FailReason::NotConfigured);
 
-    /// Builds probe reports from space-separated `KIND=STATE` pairs, such as `nfs=up`.
+    /// Builds probe reports from space-separated `KIND=STATE` pairs, such as `nfs=up`. A `?` marks an unused one.
     fn probes(text: &str) -> Vec<ProbeReport> {
         let probe = |(index, word): (usize, &str)| {
-            let (kind, state) = word.split_once('=').unwrap();
+            let (kind, state) = word.trim_end_matches('?').split_once('=').unwrap();
             let outcome = match state {
                 "up" | "stale" | "local" => Outcome::up(Duration::ZERO, state == "local"),
                 "cut" | "frozen" => Outcome::failed(GatewayStatus::Silent, "", true),
@@ -189,6 +205,7 @@ mod tests {
                 is_pending: state == "pending",
                 is_local: outcome.is_local,
                 is_reached: matches!(state, "up" | "frozen"),
+                is_unused: word.ends_with('?'),
                 storage: vec![kind.to_owned()],
             }
         };
@@ -218,6 +235,12 @@ mod tests {
             // One of the Ceph monitors runs on this node.
             (Ok(true), "ceph=local ceph=up ceph=cut", Majority, "1"),
             (NO_PINGS, "ceph=local ceph=cut ceph=cut", Any, "0 ceph"),
+            // Cinder has clusters that this node does not use.
+            (NO_PINGS, "ceph=up ceph=cut? ceph=cut?", Majority, "1"),
+            (NO_PINGS, "ceph=cut ceph=up?", Any, "0 ceph"),
+            (NO_PINGS, "ceph=up? ceph=cut? ceph=cut?", Majority, "1"),
+            (NO_PINGS, "ceph=cut? ceph=never?", Any, "0 ceph"),
+            (NO_PINGS, "ceph=never?", Any, "not_configured"),
             // Failed pings are overridden only by a recent reply from another machine.
             (Ok(false), "nfs=up", Any, "1"),
             (Ok(false), "nfs=stale", Any, "0"),

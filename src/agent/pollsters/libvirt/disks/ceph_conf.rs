@@ -1,0 +1,84 @@
+//! Parses `ceph.conf` for the cluster's ID and monitors.
+//!
+//! Pure: no I/O and no clock.
+//!
+//! The syntax is that of Ceph's `ConfFile`, and the search for monitors that of `MonMap::build_initial`. Where Ceph
+//! rejects a file, this parser reads what it can, because Ceph's releases differ in what they accept. The fuzz target
+//! includes this file, so it uses only the standard library.
+
+use std::collections::BTreeMap;
+
+/// The options of a file, by section and normalised name.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct CephConf(BTreeMap<String, BTreeMap<String, String>>);
+
+impl CephConf {
+    /// Parses a file. Repeated sections are merged, and the last assignment wins.
+    pub(super) fn parse(text: &str) -> Self {
+        let text = text.trim_start_matches('\u{feff}');
+        let text = text.replace("\r\n", "\n").replace('\r', "\n");
+        let mut conf = CephConf::default();
+        let mut section = conf.0.entry("global".to_owned()).or_default();
+        let mut rest = text.chars();
+        while !rest.as_str().is_empty() {
+            let line = logical_line(&mut rest);
+            if let Some(heading) = line.trim_start().strip_prefix('[') {
+                let name = heading.split_once(']').map_or(heading, |(name, _)| name);
+                section = conf.0.entry(name.to_owned()).or_default();
+            } else if let Some((key, value)) = line.split_once('=') {
+                let key = Vec::from_iter(key.split_whitespace()).join("_");
+                section.insert(key.replace('-', "_"), value.trim().to_owned());
+            }
+        }
+        conf
+    }
+
+    /// Returns an option's value for `client.USER`, unless it is empty.
+    pub(super) fn client_option(&self, user: &str, key: &str) -> Option<&str> {
+        self.value(&[&format!("client.{user}"), "client", "global"], key)
+    }
+
+    /// Returns the values that name the monitors of `client.USER`, each in the syntax of `mon_host`.
+    pub(super) fn monitors(&self, user: &str) -> Vec<&str> {
+        let mut keys = ["mon_host_override", "mon_host"].into_iter();
+        if let Some(list) = keys.find_map(|key| self.client_option(user, key)) {
+            return vec![list];
+        }
+        // Only the monitor itself reads `public_addr`, but it listens there.
+        let address = |section: &String| {
+            let mut keys = ["mon_addr", "public_addrv", "public_addr"].into_iter();
+            keys.find_map(|key| self.value(&[section], key))
+        };
+        let sections = self.0.keys().filter(|name| name.starts_with("mon."));
+        let inherits = sections.clone().any(|name| address(name).is_none());
+        let inherited = self.value(&["mon", "global"], "mon_addr");
+        let own = sections.filter_map(address);
+        own.chain(inherited.filter(|_| inherits)).collect()
+    }
+
+    /// Returns the value in the first section that sets the option. An empty value hides those of later sections.
+    fn value(&self, sections: &[&str], key: &str) -> Option<&str> {
+        let value = sections.iter().find_map(|it| self.0.get(*it)?.get(key))?;
+        Some(value.as_str()).filter(|value| !value.is_empty())
+    }
+}
+
+/// Consumes one line and its continuations. Returns it without its comment, escapes and quotes.
+fn logical_line(rest: &mut impl Iterator<Item = char>) -> String {
+    let (mut line, mut quote, mut follows_equals) = (String::new(), None, false);
+    while let Some(c) = rest.next() {
+        match c {
+            '\n' => break,
+            '\\' => line.extend(rest.next().filter(|next| *next != '\n')),
+            '#' | ';' if quote.is_none() => {
+                rest.find(|next| *next == '\n');
+                break;
+            }
+            '"' | '\'' if quote == Some(c) => quote = None,
+            '"' | '\'' if quote.is_none() && follows_equals => quote = Some(c),
+            _ => line.push(c),
+        }
+        follows_equals = c == '=' || follows_equals && (c == '\\' || c.is_whitespace());
+    }
+    line
+}

@@ -1,0 +1,43 @@
+//! Reads the configuration files of Nova and Ceph, and locates the excerpts that the agent's unit makes of them.
+
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+/// Maximum bytes read from one file. Nova's sample configuration has 200 kB.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The runtime directory of the agent's unit, for commands that run outside it.
+const RUNTIME_DIRECTORY: &str = "/run/ceilometer-polling-ha";
+
+/// Returns the path of a file's excerpt.
+pub(super) fn excerpt(name: &str) -> PathBuf {
+    let directory = env::var_os("RUNTIME_DIRECTORY").unwrap_or_else(|| RUNTIME_DIRECTORY.into());
+    Path::new(&directory).join(name)
+}
+
+pub(super) fn read_file(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let file = fs::File::open(path)?;
+    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+/// Returns the sorted paths of `*.conf` in a directory, which may be missing.
+pub(super) fn conf_files(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut paths = Vec::new();
+    for entry in existing(fs::read_dir(directory))?.into_iter().flatten() {
+        paths.push(entry?.path());
+    }
+    paths.retain(|path| path.extension().is_some_and(|it| it == "conf"));
+    paths.sort();
+    Ok(paths)
+}
+
+/// Turns the error of a missing file into `None`.
+pub(super) fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

@@ -1,0 +1,62 @@
+//! Opens a TCP connection to the first of a service's ports that accepts one.
+
+use std::io;
+use std::os::fd::AsFd;
+use std::time::{Duration, Instant};
+
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
+use socket2::Socket;
+
+use crate::support::clock;
+
+/// How long a connection request may go unanswered before the next port is tried too. A firewall may silently drop the
+/// requests to one port.
+pub(super) const NEXT_PORT_AFTER: Duration = Duration::from_millis(200);
+
+/// The connection requests of one attempt.
+#[derive(Default)]
+pub(super) struct Requests {
+    pub(super) pending: Vec<Socket>,
+    /// The errors with which the server or the network answered.
+    pub(super) errors: Vec<io::Error>,
+}
+
+impl Requests {
+    /// Returns the first socket that connects, or `None` at the deadline or when all requests have failed.
+    pub(super) fn wait(&mut self, deadline: Instant) -> io::Result<Option<Socket>> {
+        while !self.pending.is_empty()
+            && let Some(index) = first_ready(&self.pending, PollFlags::POLLOUT, deadline)?
+        {
+            let socket = self.pending.remove(index);
+            match socket.take_error()? {
+                None => return Ok(Some(socket)),
+                Some(error) => self.errors.push(error),
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Waits until the socket has data or is closed.
+pub(super) fn is_readable(socket: &Socket, deadline: Instant) -> io::Result<bool> {
+    Ok(first_ready(std::slice::from_ref(socket), PollFlags::POLLIN, deadline)?.is_some())
+}
+
+/// Waits for an event. The sockets are checked after the deadline too, so a paused agent misses no reply.
+fn first_ready(
+    sockets: &[Socket],
+    event: PollFlags,
+    deadline: Instant,
+) -> io::Result<Option<usize>> {
+    let mut polled = Vec::from_iter(sockets.iter().map(|it| PollFd::new(it.as_fd(), event)));
+    loop {
+        let left = deadline.saturating_duration_since(clock::now());
+        let timeout = PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX);
+        match poll(&mut polled, timeout) {
+            Err(Errno::EINTR) => {}
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Ok(polled.iter().position(|it| it.any() != Some(false))),
+        }
+    }
+}

@@ -1,0 +1,51 @@
+//! Parses `container_mounts`, and translates a container's paths to the host's.
+//!
+//! Pure: no I/O and no clock.
+
+use std::path::{Component, Path, PathBuf};
+
+use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
+
+/// A directory of the host that a container sees under another path.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ContainerMount {
+    pub(crate) host: PathBuf,
+    pub(crate) container: PathBuf,
+}
+
+impl ContainerMount {
+    /// Returns the host's path for a path in the container. The innermost mount applies, and of two on one directory
+    /// the last.
+    pub(crate) fn host_path(mounts: &[Self], path: &Path) -> PathBuf {
+        let mounts = mounts.iter().rev();
+        let around = mounts.filter_map(|it| Some((it, path.strip_prefix(&it.container).ok()?)));
+        match around.min_by_key(|(_, below)| below.components().count()) {
+            Some((mount, below)) => mount.host.iter().chain(below).collect(),
+            None => path.to_owned(),
+        }
+    }
+}
+
+impl OptionType for ContainerMount {
+    const TYPE_NAME: &'static str = "HOST_PATH:CONTAINER_PATH";
+
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
+        let path = |text: &str| {
+            let path = PathBuf::from(text.trim());
+            let is_plain = !text.contains(|c: char| c == ':' || c.is_control())
+                && !path.components().any(|part| part == Component::ParentDir);
+            (path.is_absolute() && is_plain).then_some(path)
+        };
+        let paths = text.split_once(':');
+        match paths.and_then(|(host, container)| path(host).zip(path(container))) {
+            Some((host, container)) => Ok(ContainerMount { host, container }),
+            None => Err(invalid(
+                "comma-separated HOST_PATH:CONTAINER_PATH pairs of absolute paths",
+            )),
+        }
+    }
+
+    fn text(&self) -> String {
+        format!("{}:{}", self.host.display(), self.container.display())
+    }
+}
