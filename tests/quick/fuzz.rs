@@ -170,6 +170,11 @@ fn mutated_configuration_files_are_handled() {
 }
 
 #[test]
+fn mutated_ceph_configurations_are_handled() {
+    check_mutated("ceph_conf");
+}
+
+#[test]
 fn mutated_pipeline_files_are_handled() {
     check_mutated("yaml");
 }

@@ -12,6 +12,7 @@
     unreachable_pub
 )]
 
+mod ceph;
 mod files;
 mod frames;
 mod readings;
@@ -48,6 +49,10 @@ pub const TARGETS: &[Target] = &[
     Target {
         name: "ini",
         run: files::ini,
+    },
+    Target {
+        name: "ceph_conf",
+        run: ceph::ceph_conf,
     },
     Target {
         name: "yaml",
