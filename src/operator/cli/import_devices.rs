@@ -42,6 +42,10 @@ pub struct ImportArgs {
     /// Show the result, and write nothing
     #[arg(long)]
     dry_run: bool,
+
+    /// Only check the entries of FILE; this needs no configuration and contacts no BMC
+    #[arg(long)]
+    validate: bool,
 }
 
 fn option(text: &str) -> Result<(String, String), &'static str> {
@@ -53,6 +57,17 @@ fn option(text: &str) -> Result<(String, String), &'static str> {
 pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     if config.check_config {
         return check_config::load(config, Scope::Operator).map(drop);
+    }
+    let invalid = |problems| {
+        failed(LoadError::Invalid {
+            path: args.file.clone(),
+            problems,
+        })
+    };
+    let parse = || Import::parse(&read(&args.file)?, &defaults(args)?).map_err(invalid);
+    if args.validate {
+        parse()?.finish().map_err(invalid)?;
+        return print_line!("{} has no invalid entry", args.file.display());
     }
     // With `--output` and a host name for every BMC, no configuration file is needed.
     let settings = args
@@ -66,13 +81,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     let output = args.output.clone().or(configured);
     let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
     let output = output.ok_or_else(unset)?;
-    let invalid = |problems| {
-        failed(LoadError::Invalid {
-            path: args.file.clone(),
-            problems,
-        })
-    };
-    let mut import = Import::parse(&read(&args.file)?, &defaults(args)?).map_err(invalid)?;
+    let mut import = parse()?;
     if import.needs_matching() {
         let settings = settings.map_or_else(|| super::all_settings(config), Ok)?;
         signals::runtime()?.block_on(async {

@@ -63,6 +63,20 @@ fn sample(name: &str) -> String {
 }
 
 #[test]
+fn validation_needs_no_database_and_writes_nothing() {
+    let site = Site::new();
+    let list = "address,username,password\n127.0.0.1,fencer,";
+    let (is_success, printed) = site.import(&format!("{list}s3cret\n"), &["--validate"]);
+    assert!(is_success, "{printed}");
+    let (is_success, printed) = site.import(list, &["--validate"]);
+    assert!(
+        !is_success && printed.contains("line 2: no password"),
+        "{printed}"
+    );
+    assert_eq!(site.imported(), None);
+}
+
+#[test]
 fn every_format_gives_the_same_valid_devices_file() {
     for (name, skipped) in [
         (
