@@ -27,5 +27,6 @@ mod network;
 mod notify;
 mod openstack;
 mod operator;
+mod playbook;
 mod storage;
 mod upgrade;

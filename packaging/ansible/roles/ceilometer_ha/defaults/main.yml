@@ -1,8 +1,8 @@
 ---
 # Under kolla-ansible, set these in globals.yml. Their defaults then come from its variables; see vars/main.yml.
 
-# observe, approve or auto.
-ceilometer_ha_mode: observe
+# observe, approve or auto. A run that does not set it keeps the installed mode.
+ceilometer_ha_mode: "{{ ceilometer_ha_fleet.settings.mode | default('observe') }}"
 
 # Options for ceilometer_ha.conf, by section. They override what the role derives.
 ceilometer_ha_options: {}
@@ -20,11 +20,27 @@ ceilometer_ha_bmcs: >-
 ceilometer_ha_bmc_arguments: []
 
 # An administrator's clouds.yaml and its entry, from which the decider's own credential is made. It stays on no host.
-# The further arguments of `compute-ha setup` can be [--no-access-rules], or [--rotate] for one run. With Ceph, add
-# [--ceph-conf, /etc/ceph/ceph.conf]; the first controller then needs ceph-common and an administrator's keyring.
+# The further arguments of `compute-ha setup` can be [--service-role], or [--rotate] for one run. With Ceph, add
+# [--ceph-conf, /etc/ceph/ceph.conf]; the first controller then needs an administrator's keyring.
 ceilometer_ha_admin_file: "{{ CONFIG_DIR ~ '/clouds.yaml' if ceilometer_ha_is_kolla else ceilometer_ha_directory ~ '/admin-clouds.yaml' }}"
 ceilometer_ha_admin_cloud: "{{ 'kolla-admin-internal' if ceilometer_ha_is_kolla else '' }}"
 ceilometer_ha_setup_arguments: []
+
+# Whether the credential may call only the routes that failover needs. Every service must then have a service_type from
+# the catalog. With false, it has all of an administrator's rights, and only --rotate restricts it again.
+ceilometer_ha_access_rules: true
+
+# Files on the control node with the CA certificates of the cloud's APIs. A cacert in clouds.yaml takes precedence.
+ceilometer_ha_ca_files: >-
+  {{ query('ansible.builtin.fileglob', ceilometer_ha_kolla_ca ~ '/*.crt') | sort if ceilometer_ha_is_kolla and ceilometer_ha_kolla_ca is directory else [] }}
+
+# Ceph configuration files on the control node. Every compute node probes their monitors, also while it has no guests.
+ceilometer_ha_ceph_configs: "{{ ceilometer_ha_kolla_ceph_configs if ceilometer_ha_is_kolla and cinder_backend_ceph | default(false) | bool else [] }}"
+
+# The inventory groups whose hosts get the tags control:true and storage:true, for the gate converged_role. A host with
+# a Ceph monitor or OSD gets storage:true in any case.
+ceilometer_ha_control_groups: [controllers, control, mariadb, rabbitmq]
+ceilometer_ha_storage_groups: [storage, mons, osds, ceph-mon, ceph-osd]
 
 # Takes each node's cluster from Nova: "zone", "aggregate", or "aggregate --key KEY". Empty leaves it unset.
 ceilometer_ha_clusters_from: ""
@@ -43,8 +59,9 @@ ceilometer_ha_database_parameters: ""
 ceilometer_ha_host_keys: "{{ not ceilometer_ha_lacks_keys }}"
 
 # The controller's interfaces that receive readings, besides kolla's api_interface or the one with the default route.
-# Name the one on the storage network, so that readings survive the loss of either network.
-ceilometer_ha_further_interfaces: []
+# With "auto", each host also uses one private subnet that it shares with all controllers, preferably that of its
+# storage, so that readings survive the loss of either network. [] uses a single network.
+ceilometer_ha_further_interfaces: auto
 
 # Directory on the control node that receives Prometheus's alert rules and scrape targets. If it is set, the daemons
 # serve their metrics on the host's address instead of loopback.
@@ -73,10 +90,17 @@ ceilometer_ha_fence_packages: >-
                      else ['fence-agents-ipmilan', 'fence-agents-redfish'] if ceilometer_ha_makes_devices
                      else ['fence-agents' if ansible_facts.os_family == 'Debian' else 'fence-agents-all']) }}
 
+# Repositories that dnf enables to install them. These are off by default on Rocky, CentOS Stream and RHEL.
+ceilometer_ha_dnf_repositories: >-
+  {{ ['rhel-' ~ ansible_facts.distribution_major_version ~ '-for-' ~ ansible_facts.architecture ~ '-highavailability-rpms'
+      if ansible_facts.distribution == 'RedHat' else 'highavailability'] }}
+
 # Secret that signs readings. Generated once into a file; you can supply it from a vault instead.
 ceilometer_ha_secret: >-
   {{ lookup('ansible.builtin.password', ceilometer_ha_directory ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}
 
 # "absent" removes the packages. With ceilometer_ha_purge it also deletes configuration, state and the SQLite database.
+# It is refused while an incident is open or the incidents cannot be read, unless ceilometer_ha_force is set.
 ceilometer_ha_state: present
 ceilometer_ha_purge: false
+ceilometer_ha_force: false

@@ -51,6 +51,29 @@
   no_log: true
   when: ceilometer_ha_uses_sasl
 
+- name: Create the directory of the Ceph clusters
+  ansible.builtin.file:
+    path: /etc/ceilometer/ceph
+    state: directory
+    mode: "0755"
+  when: ceilometer_ha_has_own_agent and ceilometer_ha_ceph_texts | length > 0 and ceilometer_ha_own.ceph_configs | length == 0
+
+# The agent needs only the monitors, and gets no key.
+- name: Write the Ceph clusters of Cinder's volumes
+  ansible.builtin.copy:
+    content: "{{ ceilometer_ha_ceph_texts[item] | regex_replace('(?im)^[ \\t]*key[ \\t]*=.*$', '') }}\n"
+    dest: /etc/ceilometer/ceph/{{ item }}
+    group: ceilometer-ha
+    mode: "0640"
+  diff: false
+  loop: "{{ ceilometer_ha_ceph_texts | list if ceilometer_ha_has_own_agent else [] }}"
+
+- name: Remove the Ceph clusters that are no longer listed
+  ansible.builtin.file:
+    path: /etc/ceilometer/ceph/{{ item }}
+    state: absent
+  loop: "{{ ceilometer_ha_own.ceph_configs | reject('in', ceilometer_ha_ceph_texts) | list }}"
+
 - name: Write the decider's files
   ansible.builtin.copy:
     src: "{{ item }}"

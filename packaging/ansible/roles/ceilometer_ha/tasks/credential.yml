@@ -1,46 +1,36 @@
 ---
-- name: Choose the administrator's login
+- name: Create the decider's credential
   vars:
-    clouds: "{{ (lookup('ansible.builtin.unvault', ceilometer_ha_admin_file) | from_yaml).clouds | default({}) }}"
-    entry: "{{ ceilometer_ha_admin_cloud or clouds | first | default('') }}"
-    ca: "{{ clouds[entry].cacert | default('') }}"
+    uses_ca: "{{ hostvars[ceilometer_ha_source].ceilometer_ha_login.uses_ca | default(ceilometer_ha_ca | length > 0) }}"
   block:
-    - name: Check the administrator's file
-      ansible.builtin.assert:
-        that: entry in clouds and (ceilometer_ha_admin_cloud | length > 0 or clouds | length == 1)
-        fail_msg: "set ceilometer_ha_admin_cloud to one of the clouds in {{ ceilometer_ha_admin_file }}: {{ clouds | join(', ') }}"
-        quiet: true
-
     - name: Copy the cloud's CA certificates
       ansible.builtin.copy:
-        src: "{{ ca }}"
+        content: "{{ ceilometer_ha_ca }}\n"
         dest: /etc/ceilometer/decider/ca.pem
         mode: "0644"
-      when: ca | length > 0
+      when: uses_ca | bool
 
-    - name: Create the decider's credential, and test its rights
-      ansible.builtin.include_tasks: generate.yml
+    - name: Create the credential, and test its rights
+      ceilometer_ha_generate:
+        words: "{{ ['compute-ha', 'setup'] + ceilometer_ha_setup_words | reject('in', unusable) | list }}"
+        input: "{{ {'clouds': {'admin': login}} | to_json | from_json | to_yaml | b64encode }}"
+        writes: [/etc/ceilometer/decider/clouds.yaml, /etc/ceilometer/decider/ceph_login.conf]
       vars:
-        generated:
-          path: /etc/ceilometer/decider/clouds.yaml
-          command: "{{ ['compute-ha', 'setup'] + ceilometer_ha_setup_arguments }}"
-        input: >-
-          {{ {'clouds': {'admin': clouds[entry] | combine({'cacert': '/etc/ceilometer/decider/ca.pem'} if ca else {})}} | to_yaml }}
+        login: >-
+          {{ ceilometer_ha_admin | dict2items | rejectattr('key', 'eq', 'cacert') | items2dict
+             | combine({'cacert': '/etc/ceilometer/decider/ca.pem'} if uses_ca | bool else {}) }}
+        # Only the first controller needs the Ceph administrator's files. Without them, the installed login is kept.
+        unusable: "{{ [] if ceilometer_ha_ceph_admin.stat.exists | default(false) else ceilometer_ha_ceph_words }}"
+      register: ceilometer_ha_setup
       when: inventory_hostname == ceilometer_ha_source
 
-- name: Give the decider the credential
-  ansible.builtin.include_tasks: share.yml
-  vars:
-    shared: {path: /etc/ceilometer/decider/clouds.yaml}
+    - name: Show the rights
+      ansible.builtin.debug:
+        var: ceilometer_ha_setup.output
+      when: inventory_hostname == ceilometer_ha_source
 
-- name: Give the decider the Ceph login
-  when: "'--ceph-conf' in ceilometer_ha_setup_arguments"
-  block:
-    - name: Install the ceph program
-      ansible.builtin.package:
-        name: ceph-common
-
-    - name: Copy the login
-      ansible.builtin.include_tasks: share.yml
-      vars:
-        shared: {path: /etc/ceilometer/decider/ceph_login.conf}
+- name: Test the Ceph login; "Malformed input" means that ceph-common is too old for the key
+  ansible.builtin.command: >-
+    ceph --conf=/etc/ceilometer/decider/ceph_login.conf --keyring=/dev/null --name=client.compute-ha --connect-timeout=20 mon dump
+  changed_when: false
+  when: ceilometer_ha_has_ceph_login

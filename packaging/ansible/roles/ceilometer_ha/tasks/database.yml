@@ -20,6 +20,15 @@
     msg: "{{ ceilometer_ha_database.stderr | default('compute-ha did not run') }}"
   when: ceilometer_ha_makes_database and ceilometer_ha_database.rc | default(1) != 0
 
+- name: Create the directory of the SQLite database
+  ansible.builtin.file:
+    path: /var/lib/ceilometer-ha
+    state: directory
+    owner: ceilometer-ha
+    group: ceilometer-ha
+    mode: "0750"
+  when: ceilometer_ha_has_collector and not ceilometer_ha_makes_database
+
 - name: Create or migrate the tables
   ansible.builtin.command: runuser --user=ceilometer-ha -- ceilometer-collector-ha dbsync
   register: ceilometer_ha_tables

@@ -5,11 +5,11 @@
     creates: /etc/ceilometer/collector/host_keys
   when: inventory_hostname == ceilometer_ha_source
 
-- name: Give the collector the master keys
-  ansible.builtin.include_tasks: share.yml
-  vars:
-    shared: {path: /etc/ceilometer/collector/host_keys, owner: ceilometer-ha, group: root, mode: "0600"}
-  when: ceilometer_ha_has_collector
+- name: Give the collector the master key
+  ansible.builtin.file:
+    path: /etc/ceilometer/collector/host_keys
+    owner: ceilometer-ha
+  when: inventory_hostname == ceilometer_ha_source
 
 - name: Give the agent its key
   when: "'ceilometer-polling-ha' in ceilometer_ha_units"
@@ -17,7 +17,7 @@
   block:
     - name: Issue the host's key
       ansible.builtin.command:
-        argv: [compute-ha, key, issue, --, "{{ ceilometer_ha_options.DEFAULT.host | default(ansible_facts.nodename) }}"]
+        argv: [compute-ha, key, issue, --, "{{ ceilometer_ha_network.name }}"]
       delegate_to: "{{ ceilometer_ha_source }}"
       register: ceilometer_ha_key
       changed_when: false

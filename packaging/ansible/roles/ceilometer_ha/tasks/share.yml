@@ -1,17 +1,32 @@
 ---
-# Copies the secret file `shared.path` from the source controller.
-- name: Read the source controller's copy of {{ shared.path }}
+# The source takes the newest copy of each file that the role generates, and adds what is missing. The other controllers
+# are deployed later, and copy from it.
+- name: Read the shared files
   ansible.builtin.slurp:
-    src: "{{ shared.path }}"
-  delegate_to: "{{ ceilometer_ha_source }}"
+    src: /etc/ceilometer/{{ item }}
+  delegate_to: "{{ holder }}"
+  vars:
+    follows: "{{ ceilometer_ha_source != inventory_hostname }}"
+    holder: "{{ ceilometer_ha_source if follows else ceilometer_ha_fleet.newest[item] | default(inventory_hostname) }}"
+    wanted:
+      collector/host_keys: "{{ ceilometer_ha_has_collector and ceilometer_ha_host_keys | bool }}"
+      decider/clouds.yaml: "{{ ceilometer_ha_has_decider and ceilometer_ha_makes_credential }}"
+      decider/ceph_login.conf: "{{ ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login }}"
+      decider/fence_devices.yaml: >-
+        {{ ceilometer_ha_has_decider and ceilometer_ha_makes_devices and 'decider/fence_devices.yaml' in ceilometer_ha_fleet.newest }}
+  loop: "{{ wanted | dict2items | selectattr('value') | map(attribute='key') | list }}"
+  when: holder != inventory_hostname and item | basename not in ceilometer_ha_given_files
   register: ceilometer_ha_shared
   no_log: true
 
-- name: Write {{ shared.path }}
+- name: Write the shared files
   ansible.builtin.copy:
-    content: "{{ ceilometer_ha_shared.content | b64decode }}"
-    dest: "{{ shared.path }}"
-    owner: "{{ shared.owner | default('root') }}"
-    group: "{{ shared.group | default('compute-ha-decider') }}"
-    mode: "{{ shared.mode | default('0640') }}"
+    content: "{{ item.content | b64decode }}"
+    dest: /etc/ceilometer/{{ item.item }}
+    owner: "{{ 'root' if is_for_decider else 'ceilometer-ha' }}"
+    group: "{{ 'compute-ha-decider' if is_for_decider else 'root' }}"
+    mode: "{{ '0640' if is_for_decider else '0600' }}"
+  vars:
+    is_for_decider: "{{ item.item is match('decider/') }}"
+  loop: "{{ ceilometer_ha_shared.results | default([]) | selectattr('content', 'defined') | list }}"
   no_log: true

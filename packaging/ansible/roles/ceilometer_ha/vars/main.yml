@@ -5,19 +5,71 @@ ceilometer_ha_computes: "{{ groups.computes | default(groups.compute | default([
 # kolla-ansible passes globals.yml and passwords.yml to a foreign playbook, but not its own defaults, which are
 # therefore repeated here.
 ceilometer_ha_is_kolla: "{{ kolla_action is defined }}"
-ceilometer_ha_kolla_config: "{{ node_custom_config | default(node_config | default(CONFIG_DIR) ~ '/config') }}"
+ceilometer_ha_kolla_directory: "{{ node_config | default(CONFIG_DIR | default('/etc/kolla')) }}"
+ceilometer_ha_kolla_config: "{{ node_custom_config | default(ceilometer_ha_kolla_directory ~ '/config') }}"
+ceilometer_ha_kolla_ca: "{{ kolla_certificates_dir | default(ceilometer_ha_kolla_directory ~ '/certificates') }}/ca"
+ceilometer_ha_kolla_ceph_configs: >-
+  {{ query('ansible.builtin.fileglob', *([ceilometer_ha_kolla_config] | product(['/cinder', '/cinder/cinder-volume']) | map('join')
+                                         | select('directory') | map('regex_replace', '$', '/*.conf') | list))
+     | reject('search', '/cinder[^/]*$') | list }}
+
+# The text of each cluster's configuration, by file name. As in kolla-ansible, files of one name are merged, and each is
+# a template.
+ceilometer_ha_ceph_texts: >-
+  {%- set texts = {} -%}
+  {%- for path in ceilometer_ha_ceph_configs -%}
+  {%- set text = lookup('ansible.builtin.template', path, errors='ignore') or lookup('ansible.builtin.unvault', path) -%}
+  {%- set _ = texts.update({path | basename: texts.get(path | basename, '') ~ text ~ '%c' % 10}) -%}
+  {%- endfor -%}
+  {{ texts }}
+
+# Words that may be addresses of the storage, by which its network is recognized.
+ceilometer_ha_storage_addresses: >-
+  {{ (ceilometer_ha_ceph_texts.values() | join(' ') ~ ' ' ~ ceilometer_ha_options.compute.storage_server_address | default(''))
+     | regex_findall('[0-9]+(?:[.][0-9]+){3}|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]+') }}
+
+# The hosts whose addresses others need, but which --limit excludes.
+ceilometer_ha_excluded_hosts: >-
+  {{ (ceilometer_ha_controllers + (groups.mariadb | default([]) if ceilometer_ha_is_kolla else []))
+     | unique | reject('in', ansible_play_hosts_all) | list }}
+
+# The hosts that this run changes, and whether those are all hosts.
+ceilometer_ha_reached: "{{ ceilometer_ha_targets | select('in', ceilometer_ha_fleet.read) | list }}"
+ceilometer_ha_is_complete: "{{ (ceilometer_ha_controllers + ceilometer_ha_computes) is subset(ceilometer_ha_reached) }}"
+ceilometer_ha_node_names: >-
+  {{ ceilometer_ha_reached | select('in', ceilometer_ha_computes) | map('extract', hostvars, ['ceilometer_ha_network', 'name']) | list }}
+ceilometer_ha_controller_networks: "{{ ceilometer_ha_fleet.controllers | map('extract', hostvars, 'ceilometer_ha_network') | list }}"
+
+# The source is the controller that issues keys and runs commands for the fleet. The coordinator is the host of this run
+# that delegates to it, and whose variables apply.
+ceilometer_ha_source: "{{ ceilometer_ha_fleet.source or inventory_hostname }}"
+ceilometer_ha_coordinator: "{{ (ceilometer_ha_reached + ceilometer_ha_targets) | first }}"
+ceilometer_ha_lacks_keys: "{{ ceilometer_ha_fleet.lacks_keys }}"
+
+# The reachable controllers that run a decider after this run.
+ceilometer_ha_deciders: >-
+  {{ ceilometer_ha_fleet.deciders | reject('in', ceilometer_ha_targets) | list
+     + ceilometer_ha_fleet.controllers | map('extract', hostvars) | selectattr('ceilometer_ha_deployed_units', 'defined')
+       | selectattr('ceilometer_ha_deployed_units', 'contains', 'compute-ha-decider') | map(attribute='inventory_hostname') | list }}
+
+# Removing all controllers uninstalls the product. An unreachable host is known only by its name in the inventory.
+ceilometer_ha_uninstalls: "{{ ceilometer_ha_state == 'absent' and ceilometer_ha_controllers is subset(ceilometer_ha_targets) }}"
+ceilometer_ha_removed: >-
+  {{ ceilometer_ha_reached | map('extract', hostvars, ['ceilometer_ha_network', 'name']) | list
+     + ceilometer_ha_targets | select('in', ceilometer_ha_fleet.skipped) | list if ceilometer_ha_state == 'absent' else [] }}
 
 # ProxySQL admits only the users in its own files, and reads them only when it restarts. The daemons fail over between
 # Galera's members by themselves, so they connect to those directly.
 ceilometer_ha_kolla_database_servers: >-
-  {{ (ceilometer_ha_galera | map('extract', hostvars, 'ceilometer_ha_address') | list
-      if enable_proxysql | default(enable_mariadb | default(true)) | bool
-      else [database_address | default(kolla_internal_fqdn | default(kolla_internal_vip_address))
-            | regex_replace('^([0-9a-fA-F]*:.*)$', '[\\1]')])
-     | map('regex_replace', '$', ':' ~ database_port | default(3306)) | list }}
+  {{ ceilometer_ha_galera if enable_proxysql | default(enable_mariadb | default(true)) | bool
+     else [database_address | default(kolla_internal_fqdn | default(kolla_internal_vip_address))
+           | regex_replace('^([0-9a-fA-F]*:.*)$', '[\\1]') ~ ':' ~ database_port | default(3306)] }}
+# While a member is unreachable, the installed list keeps its address and its place.
 ceilometer_ha_galera: >-
-  {{ groups.mariadb | default([]) | map('extract', hostvars) | selectattr('ceilometer_ha_is_in_default_shard')
-     | map(attribute='inventory_hostname') | list }}
+  {{ ((ceilometer_ha_fleet.settings.database_servers | default([]) if groups.mariadb | default([]) | intersect(ceilometer_ha_fleet.skipped) else [])
+      + groups.mariadb | default([]) | select('in', ceilometer_ha_fleet.read) | map('extract', hostvars)
+        | selectattr('ceilometer_ha_is_in_default_shard') | map(attribute='ceilometer_ha_address')
+        | map('regex_replace', '$', ':' ~ database_port | default(3306)) | list) | unique | list }}
 
 ceilometer_ha_suffix: "{{ '_*.deb' if ansible_facts.os_family == 'Debian' else '-[0-9]*.rpm' }}"
 
@@ -58,20 +110,35 @@ ceilometer_ha_uses_sasl: >-
 # The address on which the daemons serve their metrics.
 ceilometer_ha_listen: "{{ ceilometer_ha_address if ceilometer_ha_prometheus_directory | length > 0 else '127.0.0.1' }}"
 
-# The files whose change restarts each unit.
-ceilometer_ha_inputs:
-  ceilometer-polling-ha: [ceilometer_ha.conf, pipeline_ha.yaml, host_key]
-  ceilometer-collector-ha: [ceilometer_ha.conf, collector]
-  compute-ha: [ceilometer_ha.conf]
-  compute-ha-decider: [ceilometer_ha.conf, decider]
+ceilometer_ha_may_act: >-
+  {{ (ceilometer_ha_options.decider.mode | default(ceilometer_ha_mode) ~ ceilometer_ha_options.decider.cluster_modes | default(''))
+     is search('approve|auto') }}
 
-# The hosts whose addresses others need. Prometheus's targets name every host.
-ceilometer_ha_needed_hosts: >-
-  {{ (ceilometer_ha_controllers + (groups.mariadb | default([]) if ceilometer_ha_is_kolla else [])
-      + (ceilometer_ha_computes if ceilometer_ha_prometheus_directory | length > 0 else []))
-     | unique | list }}
+ceilometer_ha_roles: >-
+  {{ (['control'] if group_names | intersect(ceilometer_ha_control_groups) else [])
+     + (['storage'] if group_names | intersect(ceilometer_ha_storage_groups) or ceilometer_ha_own.runs_ceph else []) }}
 
-# The compute nodes that this run has deployed.
-ceilometer_ha_reached_nodes: >-
-  {{ ceilometer_ha_computes | map('extract', hostvars) | selectattr('ceilometer_ha_source', 'defined')
-     | map(attribute='inventory_hostname') | list }}
+# A controller that is also a compute node is checked in its second pass, when all collectors run.
+ceilometer_ha_checks_node: >-
+  {{ ceilometer_ha_has_own_agent
+     and (ceilometer_ha_deployed_units is defined or inventory_hostname not in ceilometer_ha_controllers | intersect(ceilometer_ha_computes)) }}
+
+ceilometer_ha_further_packages: >-
+  {{ (ceilometer_ha_fence_packages if ceilometer_ha_has_decider and (ceilometer_ha_makes_devices or ceilometer_ha_decider_files) else [])
+     + (['ceph-common'] if ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login else [])
+     + (['libsasl2-modules' if ansible_facts.os_family == 'Debian' else 'cyrus-sasl-md5'] if ceilometer_ha_uses_sasl else []) }}
+
+ceilometer_ha_clouds: "{{ (lookup('ansible.builtin.unvault', ceilometer_ha_admin_file) | from_yaml).clouds | default({}) }}"
+ceilometer_ha_admin: "{{ ceilometer_ha_clouds[ceilometer_ha_admin_cloud or ceilometer_ha_clouds | first] }}"
+ceilometer_ha_ca: >-
+  {{ query('ansible.builtin.file', *([ceilometer_ha_admin.cacert] if ceilometer_ha_admin.cacert | default('') else ceilometer_ha_ca_files))
+     | join('%c' % 10) }}
+
+ceilometer_ha_setup_words: >-
+  {{ ceilometer_ha_setup_arguments
+     + ([] if ceilometer_ha_access_rules | bool or '--no-access-rules' in ceilometer_ha_setup_arguments else ['--no-access-rules']) }}
+ceilometer_ha_ceph_words: >-
+  {{ ceilometer_ha_setup_arguments[ceilometer_ha_setup_arguments.index('--ceph-conf'):][:2] if '--ceph-conf' in ceilometer_ha_setup_arguments
+     else ceilometer_ha_setup_arguments | select('match', '--ceph-conf=') | list }}
+ceilometer_ha_has_ceph_login: >-
+  {{ ceilometer_ha_makes_credential and ceilometer_ha_ceph_words | length > 0 or 'decider/ceph_login.conf' in ceilometer_ha_fleet.newest }}

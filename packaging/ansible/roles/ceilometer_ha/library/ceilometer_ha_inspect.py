@@ -1,0 +1,76 @@
+#!/usr/bin/python
+"""Reports what is installed on a host. It changes nothing, and returns no secret."""
+from __future__ import annotations
+
+import configparser
+import glob
+import re
+from pathlib import Path
+
+from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-found]
+
+ETC = Path("/etc/ceilometer")
+SHARED = ["ceilometer_ha.conf", "collector/host_keys", "decider/clouds.yaml", "decider/ceph_login.conf",
+          "decider/fence_devices.yaml"]
+SERVICES = {"nova": "nova-api/nova.conf", "cinder": "cinder-api/cinder.conf", "neutron": "neutron-server/neutron.conf",
+            "glance": "glance-api/glance-api.conf", "placement": "placement-api/placement.conf",
+            "barbican": "barbican-api/barbican.conf"}
+PACKAGES = ["ceilometer-*", "compute-ha*", "ceph-common", "fence-agents*", "ipmitool", "libsasl2-*", "openssh-client",
+            "snmp"]
+# The data directories of monitors and OSDs, as the packages and as cephadm lay them out.
+CEPH_DAEMONS = ["mon/*", "osd/*", "*-*/mon.*", "*-*/osd.*"]
+
+
+def read_options(path: Path) -> dict[str, str]:
+    """Returns the options as SECTION.NAME, or none if the file does not exist."""
+    parser = configparser.RawConfigParser(strict=False, allow_no_value=True)
+    parser.read(path, encoding="utf-8-sig")
+    return {f"{section}.{name}": (value or "").strip("\"'") for section in parser
+            for name, value in parser[section].items()}
+
+
+def items(text: str) -> list[str]:
+    return text.replace(",", " ").split()
+
+
+def debian_packages(module: AnsibleModule) -> dict[str, str]:
+    """Returns the version of each relevant package that is installed."""
+    if not module.get_bin_path("dpkg-query"):
+        return {}
+    command = ["dpkg-query", "--show", "--showformat=${db:Status-Status} ${Package} ${Version}\n", *PACKAGES]
+    _, output, _ = module.run_command(command, expand_user_and_vars=False)
+    return dict(re.findall(r"^installed (\S+) (\S+)$", output, re.MULTILINE))
+
+
+def main() -> None:
+    module = AnsibleModule({"kolla_directory": {"type": "path", "required": True}}, supports_check_mode=True)
+    paths = {name: Path(module.params["kolla_directory"], path) for name, path in SERVICES.items()}
+    services = []
+    path = ETC / "ceilometer_ha.conf"
+    try:
+        options = read_options(path)
+        for name, path in paths.items():
+            if theirs := read_options(path):
+                services.append({"name": name, "type": theirs.get("keystone_authtoken.service_type", "")})
+    except (configparser.Error, UnicodeError) as error:
+        # The error's text quotes the line, which can hold a password.
+        module.fail_json(msg=f"{path} is not a valid INI file ({type(error).__name__})")
+    servers = re.search(r"@([^@/]*)/[^@]*$", options.get("database.connection", ""))
+    module.exit_json(
+        changed=False,
+        is_configured=any(it.startswith("publisher.telemetry_secret") for it in options),
+        has_keys=options.get("collector.host_keys_file", "").startswith(f"{ETC}/collector/"),
+        has_decider=any(Path(it, "systemd/system/compute-ha-decider.service").exists() for it in ("/lib", "/usr/lib")),
+        files={it: (ETC / it).stat().st_mtime for it in SHARED if (ETC / it).exists()},
+        settings={"mode": options.get("decider.mode", "observe").lower(),
+                  "collectors": items(options.get("publisher.collectors", "")),
+                  "observers": items(options.get("collector.observers", "")),
+                  "database_servers": items(servers[1] if servers else "")},
+        packages=debian_packages(module),
+        ceph_configs=sorted(it.name for it in ETC.glob("ceph/*.conf")),
+        runs_ceph=any(glob.glob(f"/var/lib/ceph/{it}") for it in CEPH_DAEMONS),
+        services=services)
+
+
+if __name__ == "__main__":
+    main()

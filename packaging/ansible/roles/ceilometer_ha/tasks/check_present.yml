@@ -1,0 +1,41 @@
+---
+- name: Check the variables
+  ansible.builtin.fail:
+    msg: "{{ problems }}"
+  when: problems | length > 0
+  vars:
+    problems: "{{ checks | rejectattr('holds') | map(attribute='otherwise') | list }}"
+    files: "{{ query('ansible.builtin.fileglob', ceilometer_ha_packages ~ '/ceilometer-ha-common' ~ ceilometer_ha_suffix) }}"
+    missing: "{{ ([ceilometer_ha_bmcs] | select | list + ceilometer_ha_ca_files + ceilometer_ha_ceph_configs) | reject('file') | list }}"
+    checks:
+      - holds: "{{ ceilometer_ha_mode in ['observe', 'approve', 'auto'] }}"
+        otherwise: ceilometer_ha_mode must be observe, approve or auto
+      - holds: "{{ ceilometer_ha_network.missing | length == 0 }}"
+        otherwise: "these interfaces have no address: {{ ceilometer_ha_network.missing | join(', ') }}"
+      - holds: "{{ files | length == 1 }}"
+        otherwise: "{{ ceilometer_ha_packages }} must hold the packages of one version; run `make release`"
+      - holds: "{{ not (ceilometer_ha_may_act and enable_masakari | default(false) | bool) }}"
+        otherwise: Masakari is enabled, and a second evacuation damages an instance; disable it, or stay in observe mode
+      - holds: "{{ ceilometer_ha_admin_file is file or 'clouds.yaml' in ceilometer_ha_given_files or 'decider/clouds.yaml' in ceilometer_ha_fleet.newest
+          or not (ceilometer_ha_has_decider and (ceilometer_ha_is_kolla or ceilometer_ha_may_act) or ceilometer_ha_clusters_from | length > 0) }}"
+        otherwise: "{{ ceilometer_ha_admin_file }} does not exist; under kolla-ansible, `post-deploy` writes it"
+      - holds: "{{ missing | length == 0 }}"
+        otherwise: "{{ missing | join(', ') }} does not exist"
+      - holds: "{{ ceilometer_ha_makes_devices or 'fence_devices.yaml' in ceilometer_ha_given_files
+          or 'decider/fence_devices.yaml' in ceilometer_ha_fleet.newest or ceilometer_ha_options.decider.fence_devices_file is defined
+          or not (ceilometer_ha_has_decider and ceilometer_ha_may_act) }}"
+        otherwise: "no host could be fenced; list the BMCs in {{ ceilometer_ha_directory }}/bmcs.csv, or stay in observe mode"
+      - holds: "{{ not (ceilometer_ha_uses_sasl and libvirt_tls | default(false) | bool) }}"
+        otherwise: with libvirt_tls, open libvirt's read-only socket and set ceilometer_ha_options.compute.libvirt_uri
+
+- name: Check that the repositories have the further packages; ceph-common needs one of Ceph's
+  ansible.builtin.dnf:
+    name: "{{ ceilometer_ha_further_packages }}"
+    enablerepo: "{{ ceilometer_ha_dnf_repositories }}"
+  check_mode: true
+  changed_when: false
+  when: ansible_facts.os_family != 'Debian' and ceilometer_ha_has_decider and ceilometer_ha_further_packages | length > 0
+
+- name: Check the cloud
+  ansible.builtin.include_tasks: check_cloud.yml
+  when: inventory_hostname == ceilometer_ha_source and ceilometer_ha_has_decider and ceilometer_ha_makes_credential

@@ -1,0 +1,133 @@
+"""Tests the role's filters, which are pure functions."""
+import sys
+import unittest
+from ipaddress import ip_interface
+from pathlib import Path
+
+import yaml
+
+sys.path.insert(0, str(Path(__file__).parents[2] / "packaging/ansible/roles/ceilometer_ha/filter_plugins"))
+
+from ceilometer_ha_checks import node_failures, rule_problems  # noqa: E402
+from ceilometer_ha_fleet import devices, fleet, scrape_jobs  # noqa: E402
+from ceilometer_ha_network import collectors, network  # noqa: E402
+
+
+def host(name, interfaces, **variables):
+    facts = {"nodename": name, "interfaces": list(interfaces)}
+    for device, texts in interfaces.items():
+        found = [ip_interface(it) for it in texts.split()]
+        v4 = [{"address": str(it.ip), "netmask": str(it.netmask)} for it in found if it.version == 4]
+        v6 = [{"address": str(it.ip), "prefix": it.network.prefixlen, "scope": "host" if it.is_loopback else "global"}
+              for it in found if it.version == 6]
+        facts[device.replace("-", "_")] = {"ipv4": [*v4, {}][0], "ipv4_secondaries": v4[1:], "ipv6": v6}
+    return network({"ansible_facts": facts, **variables}, True, name.startswith("ctl"), name.startswith("node"))
+
+
+def machine(name, number, **variables):
+    return host(name, {"eth0": f"192.0.2.{number}/24", "br-0a1b": "172.18.0.1/16", "docker0": "172.17.0.1/16",
+                       "eth1": f"203.0.113.{number}/24", "eth2": f"198.51.100.{number}/24"}, **variables)
+
+
+class Addresses(unittest.TestCase):
+    def test_address_is_the_one_that_kolla_ansible_chooses(self):
+        for texts, family, expected in [
+                ("127.0.0.1/8 192.0.2.1/32", "ipv4", "192.0.2.1"),
+                ("127.0.0.1/8 192.0.2.250/32 192.0.2.1/32", "ipv4", "192.0.2.1"),
+                ("127.0.0.1/8", "ipv4", "127.0.0.1"),
+                ("192.0.2.250/24", "ipv4", "192.0.2.250"),
+                ("::1/128 2001:db8::250/128 2001:db8::1/128", "IPv6", "[2001:db8::1]")]:
+            found = host("ctl", {"br-api": texts}, api_interface="br-api", network_address_family=family,
+                         kolla_internal_vip_address="192.0.2.250", kolla_external_vip_address="2001:db8::250")
+            self.assertEqual(found["api"], expected, texts)
+
+    def test_libvirt_has_its_own_interface_and_family(self):
+        interfaces = {"eth0": "192.0.2.21/24", "eth1": "2001:db8::21/64"}
+        self.assertEqual(host("node", interfaces, migration_interface="eth1")["missing"], ["eth1"])
+        found = host("node", interfaces, migration_interface="eth1", migration_address_family="ipv6")
+        self.assertEqual((found["api"], found["libvirt"]), ("192.0.2.21", "[2001:db8::21]"))
+
+    def test_readings_take_one_more_shared_network(self):
+        for storage, variables, second in [
+                (["198.51.100.10"], {}, ["198.51.100.11"]),
+                ([], {}, ["203.0.113.11"]),
+                ([], {"storage_interface": "eth2"}, ["198.51.100.11"]),
+                ([], {"kolla_external_vip_interface": "eth1"}, ["198.51.100.11"]),
+                (["198.51.100.10"], {"ceilometer_ha_further_interfaces": ["eth1"]}, ["203.0.113.11"]),
+                (["198.51.100.10"], {"ceilometer_ha_further_interfaces": []}, [])]:
+            found = collectors(machine("node", 21, **variables), [machine("ctl", 11, **variables)], storage, [])
+            self.assertEqual(found, ["192.0.2.11", *second], variables)
+
+    def test_unreachable_controller_keeps_the_addresses_that_the_node_can_reach(self):
+        installed = ["192.0.2.11", "192.0.2.12", "198.51.100.11", "198.51.100.12"]
+        controllers, storage = [machine("ctl-2", 12)], ["198.51.100.10"]
+        self.assertEqual(collectors(machine("node", 21), controllers, storage, installed), installed)
+        single = host("node", {"eth0": "192.0.2.21/24"})
+        self.assertEqual(collectors(single, controllers, storage, installed), installed[:2])
+
+
+def controller(mode, time, is_configured=True):
+    return {"is_configured": is_configured, "has_keys": True, "has_decider": True, "services": [],
+            "files": {"ceilometer_ha.conf": time, "collector/host_keys": time}, "settings": {"mode": mode}}
+
+
+def bmcs(**addresses):
+    levels = {name: {"levels": [{"agent": "fence_ipmilan", "ip": it, "password": "0123"}]}
+              for name, it in addresses.items()}
+    return yaml.safe_dump({"hosts": levels})
+
+
+class Fleet(unittest.TestCase):
+    def test_outdated_or_replaced_controller_does_not_set_the_mode_or_the_keys(self):
+        results = {"new": controller("observe", 9, False), "old": controller("auto", 1),
+                   "current": controller("approve", 5), "off": {"unreachable": True}}
+        found = fleet(results, list(results), list(results), False)
+        self.assertEqual(found["settings"]["mode"], "approve")
+        self.assertEqual(found["newest"]["collector/host_keys"], "current")
+        self.assertEqual((found["skipped"], found["errors"]), (["off"], []))
+        self.assertEqual(fleet(results, list(results), ["node"], False)["source"], "current")
+        self.assertEqual(fleet(results, list(results), ["current"], True)["source"], "old")
+
+    def test_failure_on_a_reachable_host_is_no_outage(self):
+        found = fleet({"ctl": {"failed": True, "msg": "Missing sudo password"}}, ["ctl"], ["ctl"], False)
+        self.assertEqual((found["skipped"], found["errors"]), ([], ["ctl: Missing sudo password "]))
+
+    def test_fence_device_is_kept_until_its_host_or_its_address_is_gone(self):
+        both = bmcs(a="192.0.2.1", b="192.0.2.2")
+        for imported, nodes, removed, is_complete, expected, unmatched in [
+                (bmcs(a="192.0.2.1"), ["a"], [], False, both, []),
+                (bmcs(a="192.0.2.1"), ["a", "B.example"], [], True, both, ["b"]),
+                (bmcs(a="192.0.2.1"), ["a"], [], True, bmcs(a="192.0.2.1"), []),
+                (bmcs(a="192.0.2.2"), ["a"], [], False, bmcs(a="192.0.2.2"), []),
+                ("", ["b"], ["b"], False, bmcs(a="192.0.2.1"), [])]:
+            merged = devices(both, imported, nodes, removed, is_complete)
+            self.assertEqual(yaml.safe_load(merged["text"]), yaml.safe_load(expected))
+            self.assertEqual(merged["unmatched"], unmatched)
+
+    def test_unread_hosts_stay_scrape_targets(self):
+        first, second, old, new = (machine(*it) for it in [("ctl-1", 11), ("ctl-2", 12), ("old", 21), ("new", 22)])
+        installed = yaml.safe_dump(scrape_jobs("", [first, second, old], [first, second], []))
+        jobs = scrape_jobs(installed, [second, new], [second], ["old"])["scrape_configs"]
+        self.assertEqual([[it["targets"][0][8:] for it in job["static_configs"]] for job in jobs],
+                         [["11:9180", "12:9180", "22:9180"], ["11:9181", "12:9181"], ["11:9182", "12:9182"]])
+
+
+class Checks(unittest.TestCase):
+    def test_remedy_names_the_type_in_this_catalog(self):
+        services = [{"name": "nova", "type": "compute"}, {"name": "cinder", "type": "volume"}]
+        for listed in "volumev3", "block-storage":
+            [problem] = rule_problems(services * 3, ["compute", listed], "/etc/kolla/config")
+            for part in f"service_type = {listed}", "/etc/kolla/config/cinder.conf", "access_rules: false":
+                self.assertIn(part, problem)
+        self.assertEqual(rule_problems(services, ["compute", "volume"], ""), [])
+        self.assertEqual(rule_problems(services, ["compute"], ""), [])
+
+    def test_only_failures_that_an_outage_explains_are_excused(self):
+        for failed, is_complete, count in [
+                ({"publisher": "udp://192.0.2.12:4953", "agent": ""}, False, 0),
+                ({"publisher": "udp://192.0.2.12:4953"}, True, 1),
+                ({"publisher": "udp://[2001:db8::11]:4953", "agent": ""}, False, 2),
+                ({"gateway": "198.51.100.12", "storage": "", "libvirt": ""}, False, 2)]:
+            findings = [{"check": check, "subject": subject, "verdict": "fail", "found": "", "advice": ""}
+                        for check, subject in failed.items()]
+            self.assertEqual(len(node_failures({"findings": findings}, ["[2001:db8::11]"], is_complete)), count, failed)
