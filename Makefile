@@ -89,6 +89,7 @@ test-hosts: release ## Build the packages and test them on whole hosts
 	@scripts/install-host-parts
 	@scripts/install-kolla-parts
 	scripts/build-release-packages f54a2a6
+	scripts/build-release-packages 6d70bce8
 	cargo nextest run --profile long --filterset 'binary(hosts) or test(/^long::kolla::/)'
 
 test-fresh: ## Run the README's commands in a new Debian root file system

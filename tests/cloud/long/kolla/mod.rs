@@ -1,0 +1,150 @@
+//! Runs the playbook on a cloud with kolla-ansible's settings. Needs `make release`.
+
+mod quick_start;
+mod routine;
+
+use std::fs;
+use std::process::Output;
+
+use serde_json::Value as Json;
+
+use crate::lab::{Lab, items, wait_for};
+
+const PLAYBOOK: &str = concat!(
+    env!("CARGO_MANIFEST_DIR"),
+    "/target/dist/ansible/deploy.yml"
+);
+const HOSTS: [&str; 5] = ["ctl-1", "ctl-2", "node-1", "node-2", "node-3"];
+
+/// The list of BMCs names no host.
+const BMCS: &str = "address,username,password,cipher\n\
+    203.0.113.23,fencer,fencer,3\n203.0.113.21,fencer,fencer,3\n203.0.113.22,fencer,fencer,3\n";
+
+/// What a run prints if Cinder keeps kolla-ansible's `service_type`.
+const REMEDIES: [&str; 3] = [
+    "Cinder",
+    "service_type = block-storage",
+    "ceilometer_ha_access_rules: false",
+];
+
+/// Both controllers, on the management and the storage network.
+const COLLECTORS: &str = "collectors = 192.0.2.11, 192.0.2.12, 198.51.100.11, 198.51.100.12\n";
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Runs a playbook with these arguments, and checks that it prints no secret even when it is verbose.
+#[track_caller]
+fn play(lab: &Lab, playbook: &str, arguments: &str) -> Result<String, String> {
+    let line =
+        format!("kolla-ansible deploy -vv --diff -i multinode --playbook {playbook} {arguments}");
+    println!("{line}");
+    let output = lab.attempt(&Vec::from_iter(line.split_whitespace()));
+    assert_no_secret(lab, &text(&output));
+    match output.status.success() {
+        true => Ok(text(&output)),
+        false => Err(text(&output)),
+    }
+}
+
+#[track_caller]
+fn deploy(lab: &Lab, arguments: &str) -> String {
+    play(lab, PLAYBOOK, arguments).unwrap_or_else(|printed| panic!("{printed}"))
+}
+
+/// Checks that a run fails with these words, before it has changed any host.
+#[track_caller]
+fn assert_refused(lab: &Lab, arguments: &str, words: &[&str]) {
+    let printed = play(lab, PLAYBOOK, arguments).unwrap_err();
+    assert_contains(&printed, words);
+    assert_unchanged(&printed);
+}
+
+#[track_caller]
+fn assert_unchanged(printed: &str) {
+    assert_eq!(
+        printed.matches("changed=0 ").count(),
+        HOSTS.len(),
+        "{printed}"
+    );
+}
+
+#[track_caller]
+fn assert_contains(text: &str, words: &[&str]) {
+    for word in words {
+        assert!(text.contains(word), "{word} is not in:\n{text}");
+    }
+}
+
+fn set_globals(lab: &Lab, variables: &Json) {
+    fs::create_dir_all(lab.kolla("globals.d")).unwrap();
+    fs::write(lab.kolla("globals.d/ha.json"), variables.to_string()).unwrap();
+}
+
+fn host_of(lab: &Lab, instance: &str) -> String {
+    let server = lab.server(instance);
+    server["OS-EXT-SRV-ATTR:host"].as_str().unwrap().to_owned()
+}
+
+/// Reads a file below a host's `/etc/ceilometer`.
+#[track_caller]
+fn installed(lab: &Lab, host: &str, name: &str) -> String {
+    lab.run(&["ssh", host, &format!("cat /etc/ceilometer/{name}")])
+}
+
+#[track_caller]
+fn assert_no_secret(lab: &Lab, text: &str) {
+    let generated = fs::read_dir(lab.kolla("config/ceilometer-ha")).unwrap();
+    let generated = generated.map(|it| fs::read_to_string(it.unwrap().path()).unwrap());
+    let on_host = "cd /etc/ceilometer && cut -d' ' -f3 host_key collector/host_keys | grep -E '^[0-9a-f]{64}$'; \
+                   sed -n 's/.*_secret: \"\\(.*\\)\"/\\1/p' decider/clouds.yaml";
+    let on_host = String::from_utf8(lab.attempt(&["ssh", "ctl-2", on_host]).stdout).unwrap();
+    let given = ["s3cret", "fencer,fencer", "password: admin"].map(str::to_owned);
+    for secret in generated
+        .chain(given)
+        .chain(on_host.lines().map(str::to_owned))
+    {
+        assert!(!text.contains(secret.trim()), "{secret} is in:\n{text}");
+    }
+}
+
+/// Runs `compute-ha` on the second controller, which the tests never stop.
+#[track_caller]
+fn command(lab: &Lab, line: &str) -> String {
+    lab.run(&["ssh", "ctl-2", &format!("compute-ha {line}")])
+}
+
+fn query(lab: &Lab, line: &str) -> Json {
+    let output = lab.attempt(&["ssh", "ctl-2", &format!("compute-ha {line} --format json")]);
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+/// Waits until the host's latest incident is in this state, and returns it.
+#[track_caller]
+fn wait_for_incident(lab: &Lab, host: &str, state: &str) -> Json {
+    wait_for(&format!("{host} to be {state}"), || {
+        let report = query(lab, &format!("incidents --host {host}"));
+        let latest = items(&report["incidents"]).max_by_key(|it| it["id"].as_u64());
+        let found = latest.filter(|it| it["state"] == state).cloned();
+        found.ok_or(format!("{report:#}"))
+    })
+}
+
+/// Returns an evacuated host to service.
+#[track_caller]
+fn recover(lab: &Lab, host: &str) {
+    let incident = wait_for_incident(lab, host, "evacuated");
+    command(lab, &format!("recover {}", incident["id"]));
+    wait_for_incident(lab, host, "recovered");
+}
+
+/// Approves the failover of a failed host, and checks its verdict and the guest's disk.
+#[track_caller]
+fn approve_failover(lab: &Lab, host: &str, verdict: &str) {
+    let incident = wait_for_incident(lab, host, "needs_operator");
+    assert_eq!(incident["verdict"], verdict);
+    command(lab, &format!("approve {}", incident["id"]));
+    wait_for_incident(lab, host, "evacuated");
+    lab.verify(&["web"]);
+}

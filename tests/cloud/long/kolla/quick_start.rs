@@ -1,0 +1,169 @@
+//! Follows docs/guide/get-protected.md on a cloud without any of the product.
+
+use serde_json::json;
+
+use super::*;
+
+#[test]
+fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
+    let lab = Lab::up(&["--kolla"]);
+    let [web] = lab.boot(["web:node-1:port,boot-volume"]);
+    fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), BMCS).unwrap();
+    set_globals(&lab, &json!({"ceilometer_ha_mode": "auto"}));
+    assert_refused(
+        &lab,
+        "-e enable_masakari=yes -e migration_interface=eth7",
+        &["Masakari is enabled", "have no address: eth7"],
+    );
+    assert_refused(&lab, "", &REMEDIES);
+
+    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
+    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
+    lab.run(&["reconfigure"]);
+    assert_contains(&deploy(&lab, ""), &["1 protected"]);
+    assert_installation_is_clean(&lab);
+
+    println!("{}", command(&lab, "drain node-1 --reason test"));
+    lab.verify(&["web"]);
+    command(&lab, "drain node-1 --end");
+    let failed = host_of(&lab, &web);
+    assert_ne!(failed, "node-1");
+    wait_for("the host to be protected", || {
+        let report = query(&lab, "coverage");
+        let is_protected = report["summary"]["instances"]["protected"] == 1;
+        is_protected.then_some(()).ok_or(format!("{report:#}"))
+    });
+    lab.run(&["fault", "power-loss", &failed]);
+    wait_for_incident(&lab, &failed, "evacuated");
+    lab.verify(&["web"]);
+
+    // This run names no mode, and skips the fenced host.
+    set_globals(&lab, &json!({}));
+    let printed = deploy(&lab, "");
+    assert_unchanged(&printed);
+    assert_contains(&printed, &[&format!("Skipped as unreachable: {failed}.")]);
+
+    // The probation only shortens the test.
+    let options = json!({"decider": {"recovery_probation": 5}});
+    set_globals(
+        &lab,
+        &json!({"ceilometer_ha_mode": "approve", "ceilometer_ha_options": options}),
+    );
+    deploy(&lab, "--limit control");
+    recover(&lab, &failed);
+    deploy(&lab, "--limit compute -e ceilometer_ha_clusters_from=zone");
+    wait_for("the cluster", || {
+        let report = query(&lab, "coverage");
+        let found =
+            Vec::from_iter(items(&report["hosts"]).map(|it| json!([it["cluster"], it["mode"]])));
+        (found == vec![json!(["nova", "approve"]); 3])
+            .then_some(())
+            .ok_or(format!("{report:#}"))
+    });
+    wait_for_open_steps(&lab, 1);
+
+    let drill = format!("drill {} --instance web --yes", host_of(&lab, &web));
+    println!("{}", command(&lab, &drill));
+    lab.verify(&["web"]);
+    assert_node_cannot_report_for_another(&lab);
+    assert_only_the_decider_writes_the_journal(&lab);
+
+    // The other nodes are empty, so only the monitors from Cinder's ceph.conf make them witnesses.
+    let cut = host_of(&lab, &web);
+    lab.run(&["fault", "storage-cut", &cut]);
+    approve_failover(&lab, &cut, "failed_storage");
+}
+
+fn assert_installation_is_clean(lab: &Lab) {
+    for host in HOSTS {
+        let traces = "journalctl --no-pager; ps axww; grep -rs '' /run/ceilometer-ha-*; true";
+        assert_no_secret(lab, &lab.run(&["ssh", host, traces]));
+        assert_contains(&installed(lab, host, "ceilometer_ha.conf"), &[COLLECTORS]);
+    }
+    assert_contains(
+        &installed(lab, "ctl-1", "ceilometer_ha.conf"),
+        &["host_tags = control:true"],
+    );
+    assert!(lab.kolla("config/prometheus/ceilometer-ha.rules").exists());
+    let status = query(lab, "status");
+    let rejected = Vec::from_iter(items(&status["collectors"]).map(|it| &it["refused"]));
+    assert_eq!(rejected, [&json!({}); 2], "{status:#}");
+    assert_eq!(status["problems"], json!([]));
+}
+
+#[track_caller]
+fn wait_for_open_steps(lab: &Lab, count: usize) {
+    wait_for("doctor's list to shrink", || {
+        let report = query(lab, "doctor");
+        let steps = report["before_auto"].as_array();
+        steps
+            .is_some_and(|it| it.len() == count)
+            .then_some(())
+            .ok_or(format!("{report:#}"))
+    });
+}
+
+/// node-2 reports as node-3 with its own key, and as an invented host with the shared secret alone.
+fn assert_node_cannot_report_for_another(lab: &Lab) {
+    for (name, key, reason) in [
+        ("node-3", "/tmp/key", "bad_proof"),
+        ("node-9", "", "shared_proof"),
+    ] {
+        let forge = format!(
+            "umask 077; sed 's/^node-2 /{name} /' /etc/ceilometer/host_key >/tmp/key; \
+             OS_DEFAULT__HOST={name} OS_DEFAULT__STATE_PATH=$(mktemp -d) OS_COMPUTE__CLUSTER=forged \
+             OS_PUBLISHER__HOST_KEY_FILE={key} ceilometer-polling-ha --once --publish"
+        );
+        lab.run(&["ssh", "node-2", &forge]);
+        wait_for("the rejection", || {
+            let log = lab.run(&[
+                "ssh",
+                "ctl-1",
+                "journalctl --no-pager --unit ceilometer-collector-ha",
+            ]);
+            let is_rejected = log.contains(&format!("reason=\"{reason}\" from=\"192.0.2.22:"));
+            is_rejected.then_some(()).ok_or(log.clone())
+        });
+    }
+    let status = query(lab, "status").to_string();
+    assert!(
+        status.contains("node-3") && !status.contains("forged"),
+        "{status}"
+    );
+}
+
+fn assert_only_the_decider_writes_the_journal(lab: &Lab) {
+    // `runuser` has the dashboard's rights.
+    for prefix in [
+        "runuser -u ceilometer-ha --",
+        "OS_DATABASE__CONNECTION=$(cat /etc/ceilometer/collector/database_connection)",
+    ] {
+        let refusal =
+            text(&lab.attempt(&["ssh", "ctl-1", &format!("{prefix} compute-ha approve 1")]));
+        assert!(refusal.contains("command denied"), "{refusal}");
+    }
+    for account in ["reader", "collector"] {
+        let password =
+            fs::read_to_string(lab.kolla(&format!("config/ceilometer-ha/database_{account}")))
+                .unwrap();
+        let login = format!(
+            "MYSQL_PWD={} mariadb --user=ceilometer_ha_{account} ceilometer_ha",
+            password.trim()
+        );
+        let statement = "UPDATE ha_incident SET state = 'fenced'";
+        let refusal = text(&lab.attempt(&[
+            "on",
+            "ctl-1",
+            "sh",
+            "-c",
+            &format!("{login} -e \"{statement}\""),
+        ]));
+        assert!(refusal.contains("UPDATE command denied"), "{refusal}");
+    }
+    let peek = "nsenter --mount --target $(systemctl show --value -p MainPID compute-ha) ls /etc/ceilometer/collector";
+    assert_eq!(
+        lab.run(&["ssh", "ctl-1", peek]),
+        "",
+        "the dashboard sees the collector's secrets"
+    );
+}
