@@ -2,7 +2,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help programs demo run test test-system test-long test-servers test-hosts test-fresh check-features check-msrv release packages rpm lint bench fuzz
+.PHONY: help programs demo run test test-system test-long test-servers test-hosts test-fresh check-features check-msrv release packages rpm docs lint check-deps bench fuzz
 
 # sudo keeps neither the PATH nor the home of whoever called it, so look where rustup put Rust.
 ifeq ($(shell command -v cargo 2>/dev/null),)
@@ -15,6 +15,7 @@ endif
 STANDALONE := $(CURDIR)/target/standalone
 SERVERS := $(CURDIR)/target/servers
 MSRV := $(shell sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+CARGO_DENY := cargo-deny-0.19.0
 QUICK_TESTS := $(shell grep -v '^#' .config/quick-tests)
 SLOW_TESTS := $(shell grep -v '^#' .config/slow-tests)
 
@@ -104,6 +105,10 @@ packages: ## Build the Debian packages into target/packages
 rpm: ## Build the RPM packages into target/rpm
 	@scripts/build-rpm
 
+docs: ## Build the manual as a searchable site in target/docs/site, and check its links; needs micromamba
+	@scripts/install-packages python3
+	@scripts/build-docs
+
 lint: ## Check format and lints
 	@scripts/install-build-parts
 	@scripts/install-test-parts tools
@@ -111,6 +116,11 @@ lint: ## Check format and lints
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	scripts/lint-scripts
 	cargo clippy --all-targets -- -D warnings
+
+check-deps: ## Check the dependencies' licences and sources; needs micromamba
+	@scripts/install-build-parts
+	@scripts/install-conda-parts $(CARGO_DENY)
+	'$(SERVERS)/$(CARGO_DENY)/bin/cargo-deny' --locked check --config .config/deny.toml licenses bans sources $(DENY_CHECKS)
 
 bench: ## Run the benchmarks
 	@scripts/install-build-parts
