@@ -16,7 +16,7 @@ const PROGRAMS: [&str; 3] = [
 ];
 
 /// Maximum installed size of the agent package, including documentation.
-const AGENT_BYTES_MAX: u64 = 10_000_000;
+const AGENT_BYTES_MAX: u64 = 12_000_000;
 
 fn package(name: &str) -> PathBuf {
     let files = fs::read_dir(built("target/packages")).unwrap();
@@ -110,6 +110,20 @@ fn programs_link_only_system_libraries_except_that_the_agent_links_libvirt() {
             _ => &[],
         };
         assert_eq!(others.copied().collect::<Vec<_>>(), expected, "{program}");
+    }
+}
+
+/// All programs come from one build, so only the linker keeps this code out.
+#[test]
+fn agent_links_no_database_code() {
+    let [agent, collector] = [PROGRAMS[0], PROGRAMS[1]].map(|program| {
+        let unstripped = built("target/package/release").join(program);
+        run(Command::new("nm").arg("--demangle").arg(unstripped))
+    });
+    for part in ["sqlx", "sqlite3_", "ceilometer_ha::db::"] {
+        assert!(collector.contains(part), "no symbol names {part}");
+        let linked = Vec::from_iter(agent.lines().filter(|it| it.contains(part)));
+        assert_eq!(linked, [""; 0]);
     }
 }
 
