@@ -13,7 +13,7 @@ use ceilometer_ha::operator::dashboard;
 use ceilometer_ha::operator::doctor::controller;
 use clap::{Parser, Subcommand};
 
-/// Inspect and manage compute-node health monitoring.
+/// Monitor compute nodes, fence failed ones and evacuate their instances.
 ///
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 urgent problem found by `status --problems`.
 #[derive(Parser)]
@@ -57,8 +57,8 @@ enum Command {
     /// Serve the web dashboard and JSON API on [dashboard] http_listen
     Serve,
 
-    /// Check the database, schema, collector, message broker, clocks, keys, hosts and delivery paths, and suggest
-    /// fixes; exit 1 if a check fails. Read-only
+    /// Check the database, schema, collector, message broker, clocks, keys, hosts, delivery paths and failover, and
+    /// suggest fixes; exit 1 if a check fails. It changes nothing, but asks the decider for a new coverage report
     Doctor {
         /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]
@@ -86,8 +86,8 @@ enum Command {
     /// List the running deciders and the open and recent host failures, or show one failure's timeline. Read-only
     Incidents(failover::IncidentsArgs),
 
-    /// Allow the decider to fence the hosts of these incidents; for a fenced host, retry the evacuations that Nova
-    /// refused or could not place
+    /// Allow the decider to fence or drain the hosts of these incidents; for a fenced host, retry the evacuations that
+    /// were refused, found no room, failed or are stuck
     Approve(failover::ApproveArgs),
 
     /// State that an incident's host is powered off, so that its instances are evacuated. If the host is in fact
