@@ -36,7 +36,7 @@ async fn acceptance(
         match outcome {
             Outcome::Accepted => print_line!("  accepted by {name}")?,
             Outcome::Unknown(why) => {
-                print_line!("warning: cannot test whether {name} accepts the credential: {why}")?
+                print_line!("warning: cannot test whether {name} accepts the credential: {why}")?;
             }
             Outcome::Rejected { cause, remedy } => {
                 lines.push(format!("{name} rejects {what}: {cause}"));
