@@ -466,7 +466,7 @@ fn every_alert_has_a_severity_and_an_explanation() {
     let rules: Vec<&str> = text.split("- alert: ").skip(1).collect();
     assert!(!rules.is_empty());
     for rule in rules {
-        for key in ["expr:", "severity:", "summary:", "description:"] {
+        for key in ["expr:", "severity:", "summary:", "runbook:", "description:"] {
             assert!(rule.contains(key), "no {key} in {rule}");
         }
     }
