@@ -72,6 +72,17 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let cut = host_of(&lab, &web);
     lab.run(&["fault", "storage-cut", &cut]);
     approve_failover(&lab, &cut, "failed_storage");
+    assert_setup_notices_a_rejection(&lab);
+}
+
+/// If the playbook cannot read Cinder's configuration, `setup` itself finds that the credential is rejected.
+fn assert_setup_notices_a_rejection(lab: &Lab) {
+    fs::remove_file(lab.kolla("config/cinder.conf")).unwrap();
+    lab.run(&["reconfigure"]);
+    let arguments = "--limit ctl-1 -e node_config_directory=/nonexistent";
+    let printed = play(lab, PLAYBOOK, arguments).unwrap_err();
+    assert_contains(&printed, &REMEDIES);
+    assert_contains(&printed, &["401 Unauthorized"]);
 }
 
 fn assert_installation_is_clean(lab: &Lab) {

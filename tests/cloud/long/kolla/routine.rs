@@ -97,7 +97,7 @@ fn install_previous_release(lab: &Lab) {
 }
 
 fn upgrade(lab: &Lab) {
-    // No reachable host has Cinder's configuration, so `setup` itself finds that 0.4's credential is rejected.
+    // 0.4 succeeded although Cinder rejects its credential.
     set_globals(lab, &json!({}));
     let credential = installed(lab, "ctl-2", "decider/clouds.yaml");
     assert_contains(&play(lab, PLAYBOOK, "").unwrap_err(), &REMEDIES);
