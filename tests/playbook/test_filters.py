@@ -38,8 +38,12 @@ class Addresses(unittest.TestCase):
                 ("192.0.2.250/24", "ipv4", "192.0.2.250"),
                 ("::1/128 2001:db8::250/128 2001:db8::1/128", "IPv6", "[2001:db8::1]")]:
             found = host("ctl", {"br-api": texts}, api_interface="br-api", network_address_family=family,
-                         kolla_internal_vip_address="192.0.2.250", kolla_external_vip_address="2001:db8::250")
+                         kolla_internal_vip_address="192.0.2.250", kolla_external_vip_address="2001:DB8:0::250")
             self.assertEqual(found["api"], expected, texts)
+
+    def test_single_address_may_be_virtual_unless_the_virtual_ones_are_known(self):
+        found = host("ctl", {"eth0": "2001:db8::250/128 2001:db8::1/64"}, network_address_family="ipv6")
+        self.assertEqual(found["api"], "[2001:db8::1]")
 
     def test_libvirt_has_its_own_interface_and_family(self):
         interfaces = {"eth0": "192.0.2.21/24", "eth1": "2001:db8::21/64"}
@@ -123,11 +127,11 @@ class Checks(unittest.TestCase):
         self.assertEqual(rule_problems(services, ["compute"], ""), [])
 
     def test_only_failures_that_an_outage_explains_are_excused(self):
-        for failed, is_complete, count in [
+        for failed, all_are_up, count in [
                 ({"publisher": "udp://192.0.2.12:4953", "agent": ""}, False, 0),
                 ({"publisher": "udp://192.0.2.12:4953"}, True, 1),
                 ({"publisher": "udp://[2001:db8::11]:4953", "agent": ""}, False, 2),
                 ({"gateway": "198.51.100.12", "storage": "", "libvirt": ""}, False, 2)]:
             findings = [{"check": check, "subject": subject, "verdict": "fail", "found": "", "advice": ""}
                         for check, subject in failed.items()]
-            self.assertEqual(len(node_failures({"findings": findings}, ["[2001:db8::11]"], is_complete)), count, failed)
+            self.assertEqual(len(node_failures({"findings": findings}, ["[2001:db8::11]"], all_are_up)), count, failed)

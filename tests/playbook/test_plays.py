@@ -10,6 +10,17 @@ from pathlib import Path
 
 ANSIBLE = Path(__file__).resolve().parents[2] / "packaging/ansible"
 NETWORK = "mount -t sysfs sysfs /sys; ip link set lo up; ip address add 192.0.2.1/32 dev lo"
+HOSTS = """
+[control]
+off ansible_host=127.0.0.1
+on ansible_connection=local ansible_python_interpreter=/usr/bin/python3
+[compute]
+on
+[osds]
+on
+[mariadb:children]
+control
+"""
 
 
 class Plays(unittest.TestCase):
@@ -20,7 +31,7 @@ class Plays(unittest.TestCase):
         (self.directory / name).parent.mkdir(parents=True, exist_ok=True)
         (self.directory / name).write_text(text)
 
-    def play(self, variables):
+    def play(self, variables, code=0):
         self.write("variables.json", json.dumps(variables))
         home = str(self.directory / "home")
         script = f"{NETWORK}; exec ansible-playbook -i hosts -e @variables.json deploy.yml"
@@ -28,7 +39,7 @@ class Plays(unittest.TestCase):
             ["unshare", "--net", "--mount", "sh", "-ec", script], cwd=self.directory, text=True, input="",
             env={**os.environ, "ANSIBLE_ROLES_PATH": str(ANSIBLE / "roles"), "ANSIBLE_HOME": home,
                  "ANSIBLE_REMOTE_TEMP": home, "LC_ALL": "C.UTF-8"}, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        self.assertEqual(done.returncode, 0, done.stdout)
+        self.assertEqual(done.returncode, code, done.stdout)
         return done.stdout
 
     def test_a_hundred_nodes_take_five_batches(self):
@@ -40,10 +51,14 @@ class Plays(unittest.TestCase):
         sizes = [int(it.partition(".")[0]) for it in self.play({}).split("batch of ")[1:]]
         self.assertEqual(sizes, [1, 25, 25, 25, 24])
 
+    def test_first_installation_is_refused_while_a_controller_is_off(self):
+        self.write("hosts", HOSTS)
+        role = {"role": "ceilometer_ha", "ceilometer_ha_stage": "prepare"}
+        self.write("deploy.yml", json.dumps([{"hosts": "control", "gather_facts": False, "roles": [role]}]))
+        self.assertIn("a first installation needs every controller", self.play({}, code=2))
+
     def test_configuration_follows_the_inventory_while_a_controller_is_off(self):
-        self.write("hosts", "[control]\noff ansible_host=127.0.0.1\n"
-                            "on ansible_connection=local ansible_python_interpreter=/usr/bin/python3\n"
-                            "[compute]\non\n[osds]\non\n[mariadb:children]\ncontrol\n")
+        self.write("hosts", HOSTS)
         self.write("config/cinder/east.conf", "[global]\nmon_host = {{ monitor }}\n")
         self.write("config/cinder/cinder-volume/east.conf", "[client]\n")
         self.write("config/cinder/cinder-volume.conf", "[DEFAULT]\n")

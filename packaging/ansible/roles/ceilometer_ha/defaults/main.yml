@@ -35,6 +35,7 @@ ceilometer_ha_ca_files: >-
   {{ query('ansible.builtin.fileglob', ceilometer_ha_kolla_ca ~ '/*.crt') | sort if ceilometer_ha_is_kolla and ceilometer_ha_kolla_ca is directory else [] }}
 
 # Ceph configuration files on the control node. Every compute node probes their monitors, also while it has no guests.
+# They replace the contents of /etc/ceilometer/ceph.
 ceilometer_ha_ceph_configs: "{{ ceilometer_ha_kolla_ceph_configs if ceilometer_ha_is_kolla and cinder_backend_ceph | default(false) | bool else [] }}"
 
 # The inventory groups whose hosts get the tags control:true and storage:true, for the gate converged_role. A host with
@@ -100,7 +101,8 @@ ceilometer_ha_secret: >-
   {{ lookup('ansible.builtin.password', ceilometer_ha_directory ~ '/telemetry_secret', length=48, chars=['hexdigits']) }}
 
 # "absent" removes the packages. With ceilometer_ha_purge it also deletes configuration, state and the SQLite database.
-# It is refused while an incident is open or the incidents cannot be read, unless ceilometer_ha_force is set.
 ceilometer_ha_state: present
 ceilometer_ha_purge: false
+
+# Lets a removal proceed although incidents are open or unreadable, and an installation succeed although a failover would not.
 ceilometer_ha_force: false

@@ -27,10 +27,10 @@ def rule_problems(services: Sequence[Record], catalog: Sequence[str], overrides:
     return sorted(problems)
 
 
-def node_failures(report: Record, running: Sequence[str], is_complete: bool) -> list[str]:
+def node_failures(report: Record, running: Sequence[str], all_are_up: bool) -> list[str]:
     """Lists the failed checks of a node, except those that another host's outage explains.
 
-    `running` are the addresses of the controllers that were reached. `is_complete` means that every host was.
+    `running` are the addresses of the controllers that were reached.
     """
     def is_excused(finding: Record) -> bool:
         if finding["check"] == "publisher":
@@ -39,7 +39,7 @@ def node_failures(report: Record, running: Sequence[str], is_complete: bool) -> 
         return bool(finding["check"] == "gateway")
 
     failed = [it for it in report["findings"] if it["verdict"] == "fail"]
-    excused = [it for it in failed if not is_complete and is_excused(it)]
+    excused = [it for it in failed if not all_are_up and is_excused(it)]
     # An agent is not ready while any collector is unreachable. The last play checks that its readings arrive.
     excused += [it for it in failed if it["check"] == "agent" and excused]
     return [f"{it['check']} {it['subject']}: {it['found']}; {it['advice']}" for it in failed if it not in excused]

@@ -2,7 +2,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface
+from ipaddress import IPv4Interface, IPv6Interface, ip_address, ip_interface, ip_network
 from typing import Any
 
 Record = Mapping[str, Any]
@@ -19,9 +19,15 @@ def addresses_on(host: Record, name: str, family: str) -> list[IPv4Interface | I
     else:
         entries = [facts.get("ipv4", {}), *facts.get("ipv4_secondaries", [])]
         texts = [f"{it['address']}/{it['netmask']}" for it in entries if it.get("address")]
-    virtual = [host.get("kolla_internal_vip_address"), host.get("kolla_external_vip_address")]
+    named = [host.get(f"kolla_{side}_vip_address") for side in ("internal", "external")]
+
+    def is_virtual(it: IPv4Interface | IPv6Interface) -> bool:
+        if any(named):
+            return any(is_within(str(vip), [ip_network(it.ip)]) for vip in named)
+        return it.network.prefixlen == 128
+
     # Without HAProxy, the "virtual" address is the host's own, so it is ranked last instead of being dropped.
-    return sorted(map(ip_interface, texts), key=lambda it: (it.ip.is_loopback, str(it.ip) in virtual))
+    return sorted(map(ip_interface, texts), key=lambda it: (it.ip.is_loopback, is_virtual(it)))
 
 
 def in_url(address: IPv4Interface | IPv6Interface) -> str:

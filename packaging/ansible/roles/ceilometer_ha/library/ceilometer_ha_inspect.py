@@ -11,7 +11,7 @@ from ansible.module_utils.basic import AnsibleModule  # type: ignore[import-not-
 
 ETC = Path("/etc/ceilometer")
 SHARED = ["ceilometer_ha.conf", "collector/host_keys", "decider/clouds.yaml", "decider/ceph_login.conf",
-          "decider/fence_devices.yaml"]
+          "decider/fence_devices.yaml", "decider/ca.pem"]
 SERVICES = {"nova": "nova-api/nova.conf", "cinder": "cinder-api/cinder.conf", "neutron": "neutron-server/neutron.conf",
             "glance": "glance-api/glance-api.conf", "placement": "placement-api/placement.conf",
             "barbican": "barbican-api/barbican.conf"}

@@ -22,6 +22,9 @@
           `compute-ha recover {{ it.id }}`, or leave it as it is with `compute-ha abandon {{ it.id }} --reason removal`. {% endfor %}
       vars:
         open: "{{ (ceilometer_ha_incidents.stdout | from_json).incidents | rejectattr('closed_at') | list }}"
-        affected: "{{ open | map(attribute='host') | ceilometer_ha_among(ceilometer_ha_removed) }}"
+        names: "{{ open | map(attribute='host') | list }}"
+        # An unreachable host may be any of those that the inventory has under another name.
+        unlisted: "{{ names | difference(names | ceilometer_ha_among(groups.all)) if ceilometer_ha_reached != ceilometer_ha_targets else [] }}"
+        affected: "{{ names | ceilometer_ha_among(ceilometer_ha_removed) + unlisted }}"
         blocking: "{{ open if ceilometer_ha_fleet.deciders is subset(ceilometer_ha_targets) else open | selectattr('host', 'in', affected) | list }}"
       when: blocking | length > 0

@@ -58,10 +58,10 @@
     mode: "0755"
   when: ceilometer_ha_has_own_agent and ceilometer_ha_ceph_texts | length > 0 and ceilometer_ha_own.ceph_configs | length == 0
 
-# The agent needs only the monitors, and gets no key.
+# The agent needs only the monitors, and gets no secret.
 - name: Write the Ceph clusters of Cinder's volumes
   ansible.builtin.copy:
-    content: "{{ ceilometer_ha_ceph_texts[item] | regex_replace('(?im)^[ \\t]*key[ \\t]*=.*$', '') }}\n"
+    content: "{{ ceilometer_ha_ceph_texts[item] | regex_replace('(?im)^[^=\\n]*(key|secret|password|token)[^=\\n]*=.*$', '') }}\n"
     dest: /etc/ceilometer/ceph/{{ item }}
     group: ceilometer-ha
     mode: "0640"
@@ -73,6 +73,12 @@
     path: /etc/ceilometer/ceph/{{ item }}
     state: absent
   loop: "{{ ceilometer_ha_own.ceph_configs | reject('in', ceilometer_ha_ceph_texts) | list }}"
+
+- name: Remove the copy of the BMC passwords that release 0.4 kept
+  ansible.builtin.file:
+    path: /etc/ceilometer/decider/.imported.yaml
+    state: absent
+  when: ceilometer_ha_own.has_decider
 
 - name: Write the decider's files
   ansible.builtin.copy:

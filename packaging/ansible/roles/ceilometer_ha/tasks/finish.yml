@@ -27,6 +27,7 @@
           ceilometer_ha_protection:
             hosts: "{{ ceilometer_ha_node_names }}"
           register: ceilometer_ha_protection
+          ignore_errors: "{{ ceilometer_ha_force | bool }}"
           when: ceilometer_ha_may_act
 
         - name: Run doctor
@@ -45,7 +46,8 @@
         - name: Show the result, and the remaining steps
           ansible.builtin.debug:
             msg: >-
-              {{ [ceilometer_ha_protection.summary | default('The mode is observe, so no instance is protected yet')]
+              {{ [ceilometer_ha_protection.summary | default(ceilometer_ha_protection.msg) if ceilometer_ha_may_act
+                  else 'The mode is observe, so no instance is protected yet']
                  + (ceilometer_ha_doctor.stdout | from_json).before_auto | default([]) }}
   always:
     - name: List the skipped hosts

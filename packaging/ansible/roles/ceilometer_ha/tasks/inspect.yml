@@ -41,6 +41,10 @@
         otherwise: none of the selected hosts is reachable
       - holds: "{{ ceilometer_ha_state == 'absent' or ceilometer_ha_fleet.controllers | length == 0 or ceilometer_ha_fleet.source != '' }}"
         otherwise: no reachable controller has ceilometer-ha yet; include the controllers in --limit
+      # A first installation makes a new master key, which would replace that of a controller that is off.
+      - holds: "{{ ceilometer_ha_state == 'absent' or ceilometer_ha_fleet.newest | length > 0
+          or ceilometer_ha_controllers is subset(ceilometer_ha_fleet.controllers) }}"
+        otherwise: a first installation needs every controller; start the unreachable ones, or remove them from the inventory
   run_once: true
   when: problems | length > 0
 

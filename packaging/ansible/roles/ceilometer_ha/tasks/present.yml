@@ -62,7 +62,7 @@
     msg: "{{ failures }}"
   vars:
     running: "{{ ceilometer_ha_network | ceilometer_ha_collectors(ceilometer_ha_controller_networks, ceilometer_ha_storage_addresses, []) }}"
-    failures: "{{ ceilometer_ha_checked.stdout | from_json | ceilometer_ha_node_failures(running, ceilometer_ha_is_complete) }}"
+    failures: "{{ ceilometer_ha_checked.stdout | from_json | ceilometer_ha_node_failures(running, not ceilometer_ha_fleet.skipped) }}"
   when: ceilometer_ha_checks_node and failures | length > 0
 
 - name: Record what this host runs

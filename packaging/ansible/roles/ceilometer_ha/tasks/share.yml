@@ -14,7 +14,10 @@
       decider/ceph_login.conf: "{{ ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login }}"
       decider/fence_devices.yaml: >-
         {{ ceilometer_ha_has_decider and ceilometer_ha_makes_devices and 'decider/fence_devices.yaml' in ceilometer_ha_fleet.newest }}
-  loop: "{{ wanted | dict2items | selectattr('value') | map(attribute='key') | list }}"
+    # A replaced controller also needs the files whose input is no longer on the control node.
+    missing: >-
+      {{ ceilometer_ha_fleet.newest | select('match', 'decider/') | reject('in', ceilometer_ha_own.files) | list if ceilometer_ha_has_decider else [] }}
+  loop: "{{ wanted | dict2items | selectattr('value') | map(attribute='key') | list | union(missing) }}"
   when: holder != inventory_hostname and item | basename not in ceilometer_ha_given_files
   register: ceilometer_ha_shared
   no_log: true
