@@ -294,12 +294,19 @@ impl BatchWriter {
 
     /// Logs and counts a failed write, which will be retried. `pause` is the current retry pause.
     fn failed(&self, size: usize, error: &StoreError, pause: Duration, now: Instant) {
+        let why = Chain(error).to_string();
         if is_conflict(error) && pause < CONFLICT_PAUSE {
-            tracing::debug!(size, "a batch conflicted with another writer; retrying");
+            if let Some(kept_back) = now_and_then("store_conflict", "", now) {
+                tracing::info!(
+                    size,
+                    why,
+                    kept_back,
+                    "a batch conflicted with another writer; retrying"
+                );
+            }
             return;
         }
         ERRORS.inc(&[]);
-        let why = Chain(error).to_string();
         if let Some(kept_back) = now_and_then("store_failed", "", now) {
             tracing::error!(size, kept_back, "failed to store a batch: {why}; retrying");
         }
