@@ -486,7 +486,13 @@ fn migrating_guest_is_reported_by_both_nodes_then_only_the_target() {
         "running (migrated)",
         &["running (migrated): resumed migrated"],
     );
-    source.wait_for_rounds(&site, &[2, 1]);
+    // The guest is stopped and then undefined, and each of the two events can start a poll.
+    wait_until("a round without the guest", || {
+        match source.rounds(&site)[..] {
+            [2, 1] | [2, 1, 1] => Ok(()),
+            ref rounds => Err(format!("{rounds:?}")),
+        }
+    });
     let left = texts(&source.history(&site, "guest"));
     assert!(
         left.contains(&"shutoff (migrated): stopped migrated".to_owned()),
