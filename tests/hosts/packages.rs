@@ -122,7 +122,9 @@ fn agent_links_no_database_code() {
     });
     for part in ["sqlx", "sqlite3_", "ceilometer_ha::db::"] {
         assert!(collector.contains(part), "no symbol names {part}");
-        let linked = Vec::from_iter(agent.lines().filter(|it| it.contains(part)));
+        // Identical destructors are merged, and keep the name of any one of their types.
+        let symbols = agent.lines().filter(|it| !it.contains("drop_in_place<"));
+        let linked = Vec::from_iter(symbols.filter(|it| it.contains(part)));
         assert_eq!(linked, [""; 0]);
     }
 }
