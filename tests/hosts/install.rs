@@ -461,8 +461,9 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     };
 
     // An installation without keys stays as it is.
-    let keys = |is_wanted: bool| json!({"ceilometer_ha_host_keys": is_wanted});
-    ansible.play(&older, &keys(false)).unwrap();
+    ansible
+        .play(&older, &json!({"ceilometer_ha_host_keys": false}))
+        .unwrap();
     let first = deployment.wait_for_epoch_after(0);
     deployment.wait_for_external_probes();
     let recap = ansible.play(&older, &json!({})).unwrap();
@@ -489,7 +490,21 @@ fn playbook_deploys_a_reporting_fleet_and_is_idempotent() {
     let [controller, node] = versions();
     assert!(controller != "0.0.9-1" && node == "0.0.9-1", "{node}");
 
-    ansible.play(&older, &keys(true)).unwrap();
+    let (bmcs, password) = (deployment.lab.path("bmcs.csv"), "{{s3cret}}");
+    fs::write(
+        &bmcs,
+        format!("host,address,username,password\n{NODE},127.0.0.1,fencer,{password}\n"),
+    )
+    .unwrap();
+    let variables = json!({
+        "ceilometer_ha_host_keys": true,
+        "ceilometer_ha_bmcs": bmcs,
+        "ceilometer_ha_decider_files": [],
+        "ceilometer_ha_prometheus_directory": deployment.lab.path("prometheus"),
+    });
+    ansible.play(&older, &variables).unwrap();
+    let imported = fs::read_to_string(deployment.controller.file(devices)).unwrap();
+    assert!(imported.contains(password), "{imported}");
     assert_eq!(versions(), ["0.0.9-1"; 2], "the playbook downgrades");
     deployment.wait_for_epoch_after(first);
     assert_eq!(deployment.node_status().unwrap()["quality"], "host_key");
