@@ -548,7 +548,7 @@ impl<'a> Ansible<'a> {
         let lab = &deployment.lab;
         let shipped = Path::new(env!("CARGO_MANIFEST_DIR")).join("packaging/ansible");
         run(Command::new("cp")
-            .arg("-r")
+            .arg("-rL")
             .arg(shipped)
             .arg(lab.path("ansible")));
         let pipeline = include_str!("../../pipeline_ha.yaml").to_owned() + PIPELINE_MARKER;
