@@ -179,12 +179,10 @@ impl DbSession {
     }
 
     /// Lets other collectors keep their caches, because this transaction has changed only hosts that it has claimed.
-    pub(crate) async fn mark_as_collector(&mut self, collector: &str) -> Result<(), StoreError> {
-        match self {
-            DbSession::Sqlite(_) => Ok(()),
-            DbSession::Mysql(session) => session.mark_as_collector(collector).await,
+    pub(crate) fn mark_as_collector(&mut self, collector: &str) {
+        if let DbSession::Mysql(session) = self {
+            session.mark_as_collector(collector);
         }
-        .map_err(during("failed to commit the transaction"))
     }
 
     /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs concurrently with

@@ -224,7 +224,7 @@ impl Writer {
 async fn commit(transaction: &mut Transaction) -> Result<(), StoreError> {
     let session = &mut transaction.session;
     if !transaction.invalidates_caches {
-        session.mark_as_collector(&transaction.collector).await?;
+        session.mark_as_collector(&transaction.collector);
     }
     session.commit("failed to commit the transaction").await
 }

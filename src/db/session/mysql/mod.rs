@@ -2,7 +2,8 @@
 //!
 //! Every write transaction first locks the single row of `ha_writer`. This serializes collectors,
 //! which prevents deadlocks and duplicate `resource` rows, and shows each collector whether another
-//! has written since its last transaction.
+//! has written since its last transaction. The row is updated at the commit, and only if the
+//! transaction has written something else.
 
 mod migration_lock;
 
@@ -174,6 +175,7 @@ impl MysqlServers {
             turn: u32::try_from(name() >> 32).unwrap_or_default(),
             found: String::new(),
             writing: None,
+            has_written: false,
             written: None,
             used_at: clock::now(),
             migration_lock: None,
@@ -359,6 +361,8 @@ pub(crate) struct MysqlSession {
     /// The text in `ha_writer` before the open transaction, and within it.
     found: String,
     writing: Option<String>,
+    /// Whether the open transaction has run a statement that can change rows.
+    has_written: bool,
     /// The text in `ha_writer` after the session's last commit, if known.
     written: Option<String>,
     /// When the last statement finished.
@@ -388,21 +392,23 @@ impl MysqlSession {
         }
     }
 
-    pub(super) async fn mark_as_collector(&mut self, collector: &str) -> Result<(), sqlx::Error> {
-        let log = writer_log::append(&self.found, collector, self.turn);
-        let text = format!("UPDATE ha_writer SET writer = '{log}' WHERE id = 1");
-        self.writing = Some(log);
-        self.run_text(AssertSqlSafe(text)).await
+    pub(super) fn mark_as_collector(&mut self, collector: &str) {
+        self.writing = Some(writer_log::append(&self.found, collector, self.turn));
     }
 
     pub(super) async fn commit(&mut self) -> Result<(), sqlx::Error> {
         // If the commit gets no reply, its outcome is unknown.
-        self.written = None;
+        let before = self.written.take();
         if self.access == Access::Migrate {
             return self.unlock_migration().await;
         }
+        let text = self.writing.clone().filter(|_| self.has_written);
+        if let Some(text) = &text {
+            let update = format!("UPDATE ha_writer SET writer = '{text}' WHERE id = 1");
+            self.run_text(AssertSqlSafe(update)).await?;
+        }
         self.end_transaction("COMMIT").await?;
-        self.written = self.writing.take();
+        (self.written, self.writing) = (text.or(before), None);
         Ok(())
     }
 
@@ -410,6 +416,7 @@ impl MysqlSession {
         if self.is_broken {
             return Err(sqlx::Error::WorkerCrashed);
         }
+        self.writing = None;
         self.end_transaction("ROLLBACK").await
     }
 
@@ -418,6 +425,7 @@ impl MysqlSession {
         text: SqlStr,
         values: Vec<SqlValue>,
     ) -> Result<SqlDone, sqlx::Error> {
+        self.has_written = true;
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
         let limit = self.limit();
         let result = within(limit, query.execute(&mut self.conn)).await;
@@ -431,6 +439,7 @@ impl MysqlSession {
     /// Runs statements without parameters. In a migration they run one by one, and objects that an interrupted run
     /// already created are skipped.
     pub(super) async fn run_all(&mut self, texts: &str) -> Result<(), sqlx::Error> {
+        self.has_written = true;
         if self.access != Access::Migrate {
             return self.run_text(AssertSqlSafe(texts)).await;
         }
@@ -495,7 +504,7 @@ impl MysqlSession {
         self.record_result(result).map(|_| ())
     }
 
-    /// Begins a transaction, locks `ha_writer` and records this session as the writer. The stored value differs each
+    /// Begins a transaction and locks `ha_writer`. The value that the commit stores there differs each
     /// time, so that Galera detects concurrent writes on two nodes as a conflict.
     async fn lock_writer(&mut self) -> Result<OtherWriters, sqlx::Error> {
         self.turn = self.turn.wrapping_add(1);
@@ -503,11 +512,8 @@ impl MysqlSession {
             self.start_transaction(),
             format!("{} {}", self.name, self.turn),
         );
-        let texts = format!(
-            "{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE; \
-             UPDATE ha_writer SET writer = '{own}' WHERE id = 1"
-        );
-        self.writing = Some(own);
+        let texts = format!("{start}; SELECT writer FROM ha_writer WHERE id = 1 FOR UPDATE");
+        (self.writing, self.has_written) = (Some(own), false);
         let work = raw_sql(AssertSqlSafe(texts)).fetch_one(&mut self.conn);
         let result = within(STATEMENT_LIMIT, work).await;
         self.found = self.record_result(result)?.try_get_unchecked(0)?;
