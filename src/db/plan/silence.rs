@@ -17,6 +17,9 @@ use super::listening::Period;
 /// How long a collector's heartbeat, and with it a proof of silence, remains valid.
 pub(crate) const VALID_MICROS: i64 = 5_000_000;
 
+/// A renewal must extend a proof by more than this. Several collectors then renew it no more often than one does.
+const RENEWAL_MICROS: i64 = 600_000;
+
 /// A proof that a host is silent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Silence {
@@ -65,7 +68,8 @@ impl OverdueHost {
                 until,
             })
         });
-        let renews = |new: &Silence| new.until > valid.map_or(sent_at, |old| old.until);
+        let renews =
+            |new: &Silence| new.until > valid.map_or(sent_at, |old| old.until + RENEWAL_MICROS);
         proofs
             .filter(renews)
             .min_by_key(|proof| (proof.since, -proof.until))
