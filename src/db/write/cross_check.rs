@@ -39,26 +39,41 @@ impl Corrections {
 /// Finds the rows that need to change.
 pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
     let operation = "failed to compare external probes with agent readings";
-    let text =
-        "SELECT observer, host, verdict, since FROM ha_present WHERE meter = 'host.connectivity'";
-    let probes: Vec<(String, String, String, i64)> =
-        session.fetch_all(operation, text, vec![]).await?;
-    if probes.is_empty() {
+    let text = "SELECT resource_id, min(volume) FROM ha_state WHERE meter = 'host.connectivity' GROUP BY resource_id";
+    let probed: Vec<(String, f64)> = session.fetch_all(operation, text, vec![]).await?;
+    if probed.is_empty() {
         return Ok(Corrections::default());
     }
-    let text = "SELECT agent.observer, agent.received_at, liveness.ping_failed_at FROM ha_observer AS agent \
+    let text = "SELECT agent.observer, liveness.ping_failed_at FROM ha_observer AS agent \
          LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
-    let agents: Vec<(String, i64, Option<i64>)> =
-        session.fetch_all(operation, text, vec![]).await?;
+    let agents: Vec<(String, Option<i64>)> = session.fetch_all(operation, text, vec![]).await?;
     let text = "SELECT alias, observer FROM ha_host_alias";
     let stored: Vec<(String, String)> = session.fetch_all(operation, text, vec![]).await?;
 
     let names: HostNames<'_> = agents.iter().map(|agent| agent.0.as_str()).collect();
-    let resolved = names.resolve_all(probes.iter().map(|probe| probe.1.as_str()));
+    let resolved = names.resolve_all(probed.iter().map(|probe| probe.0.as_str()));
     let agent_of = |name: &str| match resolved.get(name) {
         Some(Resolved::Host(agent)) => Some(*agent),
         _ => None,
     };
+    // Evaluating a probe is expensive, and can change nothing for a host that has never failed one.
+    let failing = probed.iter().filter(|(_, lowest)| *lowest != 1.0);
+    let failing = failing.map(|(name, _)| agent_of(name).unwrap_or(name));
+    let marked = agents.iter().filter(|(_, failed_at)| failed_at.is_some());
+    let doubtful = BTreeSet::from_iter(failing.chain(marked.map(|(host, _)| host.as_str())));
+    let spellings = probed.iter().map(|(name, _)| name.as_str());
+    let spellings =
+        Vec::from_iter(spellings.filter(|name| doubtful.contains(agent_of(name).unwrap_or(name))));
+    let text = "SELECT observer, host, verdict, since FROM ha_present \
+         WHERE meter = 'host.connectivity' AND resource IN (*)";
+    let probes: Vec<(String, String, String, i64)> = session
+        .fetch_for(operation, text, vec![], &spellings)
+        .await?;
+    let text = "SELECT agent.observer, agent.received_at, liveness.ping_failed_at FROM ha_observer AS agent \
+         LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer WHERE agent.observer IN (*)";
+    let agents: Vec<(String, i64, Option<i64>)> = session
+        .fetch_for(operation, text, vec![], &Vec::from_iter(doubtful))
+        .await?;
     // For each host: whether any probe is answered, and the latest time at which a probe's result changed.
     let mut results: BTreeMap<&str, (bool, i64)> = BTreeMap::new();
     for (observer, name, verdict, since) in &probes {
