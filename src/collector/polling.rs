@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::fleet::show;
-use crate::db::Database;
+use crate::db::{ChangeFeed, Database};
 use crate::status::FleetStatus;
 use crate::support::clock;
 use crate::support::metrics::metrics;
@@ -33,6 +33,12 @@ const CROSS_CHECK_EVERY: Duration = Duration::from_secs(1);
 /// therefore polled less often.
 const FLEET_SHARE: u32 = 20;
 
+/// While nothing changes, the pause between snapshots grows with the fleet.
+const CALM_PAUSE_PER_HOST: Duration = Duration::from_millis(50);
+
+/// The longest such pause, which keeps the metrics from expiring.
+const CALM_PAUSE_MAX: Duration = Duration::from_secs(30);
+
 /// How often to poll which hosts have their own keys. It matches the interval at which key use is recorded.
 const KEYS_EVERY: Duration = Duration::from_secs(60);
 /// The shorter polling interval that replaces `KEYS_EVERY` until the database has answered for the first time.
@@ -56,11 +62,21 @@ pub(super) async fn headroom(database: Arc<Database>) {
 
 /// Keeps the fleet metrics up to date.
 pub(super) async fn fleet(database: Arc<Database>) {
+    let (mut feed, mut due_at) = (ChangeFeed::default(), clock::now());
     loop {
+        let changed = feed.poll(&database).await;
         let begun = clock::now();
+        if begun < due_at
+            && changed.is_ok_and(|it| !it.is_reset && it.urgent.is_empty() && it.others.is_empty())
+        {
+            tokio::time::sleep(FLEET_EVERY).await;
+            continue;
+        }
         if let Ok(rows) = database.fleet_in_brief().await
             && let Ok(liveness) = database.liveness().await
         {
+            let hosts = u32::try_from(rows.observers.len()).unwrap_or(u32::MAX);
+            due_at = begun + CALM_PAUSE_MAX.min(CALM_PAUSE_PER_HOST * hosts);
             // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
             let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
             if let Ok(status) = status.await {
