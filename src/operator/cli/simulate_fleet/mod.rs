@@ -2,6 +2,8 @@
 
 mod history;
 mod manifest;
+mod observers;
+mod shipped;
 mod template;
 mod verify;
 
@@ -12,6 +14,7 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 
 use self::manifest::{HostState, SentTimes};
+use self::observers::{SimulatedObserver, UNDECIDED};
 use self::template::FrameTemplate;
 use crate::app::sender::{CommandPublishers, Sent};
 use crate::app::{ConfigArgs, DaemonError, Stop, output};
@@ -27,6 +30,8 @@ use crate::transport::wire::Signing;
 const HOSTS_MAX: u32 = 100_000;
 /// Instance polling interval, as in the shipped pipeline. A longer `--interval` takes precedence.
 const INSTANCES_EVERY: Duration = Duration::from_secs(30);
+/// An agent repeats Ceilometer's meters in every this many instance polls.
+const METERS_EVERY: u32 = 19;
 /// Minimum sleep duration. If a host's poll is due sooner than this, the poll is sent immediately.
 const SLEEP_MIN: Duration = Duration::from_millis(2);
 /// Interval between progress updates on a terminal.
@@ -51,6 +56,12 @@ pub struct FleetArgs {
     /// Storage gateways per host
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=16))]
     gateways: u32,
+    /// Also send the rest of the shipped pipeline: host details, disks, instance and power.state
+    #[arg(long)]
+    complete: bool,
+    /// Number of observers, each of which probes every host on two networks
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=16))]
+    observers: u32,
     /// Polling interval of each host
     #[arg(long, value_name = "SECONDS", default_value = "1", value_parser = seconds)]
     interval: Duration,
@@ -60,6 +71,9 @@ pub struct FleetArgs {
     /// Start the hosts one after another over this time instead of all at once; it is part of --for
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     ramp: Option<Duration>,
+    /// Begin the faults after this time instead of halfway through
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    faults_after: Option<Duration>,
     /// Number of hosts that lose their storage halfway through; each host gets at most one fault
     #[arg(long, value_name = "N", default_value_t = 0)]
     cut: u32,
@@ -119,6 +133,7 @@ enum Fault {
 /// The state of one simulated host.
 struct SimulatedHost {
     name: String,
+    number: u32,
     address: Ipv4Addr,
     fault: Fault,
     /// Clock offset in microseconds; positive if the clock is ahead.
@@ -160,7 +175,9 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     let publishers = (fleet.publisher.as_slice(), crate::config::pipeline::COMPACT);
     super::send(args, publishers, |_, signing, sending, stop| {
         let mut hosts = hosts(fleet, signing);
-        let (sent, late) = send_all(fleet, &mut hosts, sending, stop);
+        let observers =
+            Vec::from_iter((1..=fleet.observers).map(|it| SimulatedObserver::new(it, signing)));
+        let (sent, late) = send_all(fleet, (&mut hosts, &observers), sending, stop);
         if let Some(file) = &fleet.manifest {
             let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
             let reported = reporting.map(|host| (host.name.clone(), host.reported));
@@ -202,6 +219,7 @@ fn hosts(fleet: &FleetArgs, signing: &Signing) -> Vec<SimulatedHost> {
             address: Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() + number),
             fault,
             skew,
+            number,
             name,
             reported: HostState {
                 is_double: Some(false),
@@ -223,12 +241,12 @@ fn stable_hash(host: &str, number: u32) -> u128 {
 /// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
 fn send_all(
     fleet: &FleetArgs,
-    hosts: &mut [SimulatedHost],
+    (hosts, observers): (&mut [SimulatedHost], &[SimulatedObserver]),
     mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (Sent, Duration) {
     let started = clock::now();
-    let middle = started + fleet.length / 2;
+    let middle = started + fleet.faults_after.unwrap_or(fleet.length / 2);
     let spacing = fleet.interval / fleet.hosts;
     let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
     let (mut late, mut last_progress) = (Duration::ZERO, started);
@@ -237,6 +255,12 @@ fn send_all(
         if round_at >= started + fleet.length {
             break;
         }
+        let probed = probed(
+            hosts,
+            observers,
+            round_at - started,
+            round_at.checked_duration_since(middle),
+        );
         for (number, host) in (0..).zip(&mut *hosts) {
             let due = round_at + spacing * number;
             let now = clock::now();
@@ -244,6 +268,11 @@ fn send_all(
                 break 'all;
             }
             late = late.max(now.saturating_duration_since(due));
+            for (turn, observer) in (0..).zip(observers) {
+                if number == turn * fleet.hosts / fleet.observers {
+                    observer.send((fleet, round), &probed, &mut sending, stop);
+                }
+            }
             let has_failed = due >= middle;
             let begins_at = started + host.start_delay;
             if due < begins_at || (has_failed && host.fault == Fault::Silent) {
@@ -253,13 +282,20 @@ fn send_all(
             let has_instances = (round + number) % instances_every == 0;
             if has_failed && host.fault == Fault::Lossy && round % LOSS_EVERY == 0 {
                 host.health(fleet, has_failed, drop);
-                drop(has_instances.then(|| host.instance_poll(fleet)));
+                drop(has_instances.then(|| host.instance_poll(fleet, false)));
                 continue;
             }
             sending.pretend(&host.signing, host.address);
             host.send_health(fleet, has_failed, &mut sending, stop);
             if has_instances {
-                sending.send(&host.instance_poll(fleet), stop);
+                let turn = (round + number) / instances_every + host.number;
+                let has_meters =
+                    host.reported.instances.is_none() || turn.is_multiple_of(METERS_EVERY);
+                if fleet.complete {
+                    let details = shipped::host_info(&host.name, host.number, host.now());
+                    sending.send(&host.emit(INSTANCES_EVERY, vec![details]), stop);
+                }
+                sending.send(&host.instance_poll(fleet, has_meters), stop);
                 host.reported.instances = Some(fleet.instances);
             }
         }
@@ -272,6 +308,27 @@ fn send_all(
     }
     output::progress("");
     (sending.finish(), late)
+}
+
+/// The hosts that the observers probe, in name order, at this time since the start and since the faults began.
+fn probed(
+    hosts: &[SimulatedHost],
+    observers: &[SimulatedObserver],
+    since_start: Duration,
+    since_faults: Option<Duration>,
+) -> Vec<(String, u32, Option<bool>)> {
+    let started = hosts
+        .iter()
+        .filter(|it| !observers.is_empty() && it.start_delay <= since_start);
+    let mut probed = Vec::from_iter(started.map(|host| {
+        let answers = match since_faults.filter(|_| host.fault == Fault::Silent) {
+            Some(silence) => (silence >= UNDECIDED).then_some(false),
+            None => Some(true),
+        };
+        (host.name.clone(), host.number, answers)
+    }));
+    probed.sort_unstable();
+    probed
 }
 
 /// Returns the number of polling rounds in the period `every`, at least one.
@@ -319,9 +376,21 @@ impl SimulatedHost {
         batch
     }
 
-    fn instance_poll(&self, fleet: &FleetArgs) -> Batch {
+    /// `has_meters` adds Ceilometer's meters to a complete poll.
+    fn instance_poll(&self, fleet: &FleetArgs, has_meters: bool) -> Batch {
         let interval = fleet.interval * rounds_between(INSTANCES_EVERY, fleet.interval);
-        self.emit(interval, self.instances(fleet, self.now()))
+        let mut samples = self.instances(fleet, self.now());
+        if fleet.complete {
+            let round = samples.pop();
+            let states = Vec::from_iter(samples.into_iter().map(shipped::with_disks));
+            let meters = states
+                .iter()
+                .filter(|_| has_meters)
+                .flat_map(|it| shipped::ceilometer_meters(&self.name, it));
+            samples = Vec::from_iter(meters);
+            samples.extend(states.into_iter().chain(round));
+        }
+        self.emit(interval, samples)
     }
 
     /// Emits the polls of one interval, with one batch per pollster, as an agent does. Returns the state that the
@@ -354,7 +423,10 @@ impl SimulatedHost {
         let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
         let pollsters: [Pollster<'_>; 3] = [
             &|now| self.storage(fleet, is_up, now),
-            &|now| one(meters::HEARTBEAT, 0, now),
+            &|now| match fleet.complete {
+                true => vec![shipped::heartbeat(host, false, now)],
+                false => one(meters::HEARTBEAT, 0, now),
+            },
             &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
         ];
         for (pollster, poll) in pollsters.iter().enumerate() {
