@@ -28,6 +28,9 @@ enum Command {
         /// take hours
         #[arg(long)]
         widen: bool,
+        /// Restore the table layout that collectors of release 0.4 and earlier write; stop all collectors first
+        #[arg(long, conflicts_with = "widen")]
+        for_downgrade: bool,
     },
     /// Delete samples older than [database] metering_time_to_live, and rows that no sample refers to; a running
     /// collector also does this
@@ -42,7 +45,11 @@ fn main() -> ExitCode {
     let args: Args = app::arguments();
     app::exit(match args.command {
         None => collector::run(&args.config),
-        Some(Command::Dbsync { widen }) => collector::dbsync(&args.config, widen),
+        Some(Command::Dbsync {
+            for_downgrade: true,
+            ..
+        }) => collector::prepare_downgrade(&args.config),
+        Some(Command::Dbsync { widen, .. }) => collector::dbsync(&args.config, widen),
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),
     })
 }

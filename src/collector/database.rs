@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::app::{DaemonError, files};
 use crate::config::{Connection, Settings};
-use crate::db::{Database, StoreError, StoreErrorKind};
+use crate::db::{Database, StoreError, StoreErrorKind, SwitchState};
 use crate::model::Secret;
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
@@ -14,6 +14,9 @@ use crate::support::log::{Chain, now_and_then};
 const RETRY_TRANSIENT: Duration = Duration::from_secs(1);
 /// The pause after an error that an operator has to fix, such as a missing privilege.
 const RETRY_PERMANENT: Duration = Duration::from_secs(10);
+
+/// How often a collector checks whether the other collectors now allow the quiet layout.
+const SWITCH_EVERY: Duration = Duration::from_secs(10);
 
 /// Opens the database. An SQLite file is created if missing. On a server the first `dbsync` is left
 /// to the operator, because the database may belong to a running Ceilometer.
@@ -31,6 +34,9 @@ pub(super) async fn open(settings: &Settings) -> Result<Database, DaemonError> {
     let error = match migrated {
         Ok(actions) => {
             log_actions(&actions);
+            if !switch_layout(connection).await {
+                tokio::spawn(retry_switch(connection.clone()));
+            }
             let (database, outage) = Database::open_or_wait(connection).await.map_err(failed)?;
             outage.inspect(log_outage);
             return Ok(database);
@@ -56,7 +62,10 @@ async fn retry_migration(connection: Secret) {
     loop {
         tokio::time::sleep(pause).await;
         let error = match Database::upgrade(&connection).await {
-            Ok(actions) => return log_actions(&actions),
+            Ok(actions) => {
+                log_actions(&actions);
+                return retry_switch(connection).await;
+            }
             Err(error) => error,
         };
         log_failure(&error);
@@ -64,6 +73,38 @@ async fn retry_migration(connection: Secret) {
             StoreErrorKind::Passing => RETRY_TRANSIENT,
             StoreErrorKind::Lasting => RETRY_PERMANENT,
         };
+    }
+}
+
+/// Switches to the quiet layout if that is due. Returns whether the database has it.
+async fn switch_layout(connection: &Secret) -> bool {
+    match Database::switch_layout(connection).await {
+        Ok(SwitchState::Waiting(_) | SwitchState::Outdated) => false,
+        Ok(found) => {
+            log_actions(found.outcome().as_slice());
+            true
+        }
+        Err(error) => {
+            let is_lasting = error.kind() == StoreErrorKind::Lasting;
+            if is_lasting && let Some(kept_back) = now_and_then("switch_failed", "", clock::now()) {
+                tracing::warn!(
+                    kept_back,
+                    "unchanged readings are still written, because the switch to the quiet layout failed: {}; \
+                     with separate accounts, run compute-ha setup-database",
+                    Chain(&error)
+                );
+            }
+            false
+        }
+    }
+}
+
+async fn retry_switch(connection: Secret) {
+    loop {
+        tokio::time::sleep(SWITCH_EVERY).await;
+        if switch_layout(&connection).await {
+            return;
+        }
     }
 }
 

@@ -121,9 +121,13 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
     let connection = &settings.database.connection;
     let failed = |error| DaemonError::failed("dbsync", error);
     let runtime = signals::runtime()?;
-    let done = runtime
+    let mut done = runtime
         .block_on(Database::dbsync(connection))
         .map_err(failed)?;
+    let found = runtime
+        .block_on(Database::switch_layout(connection))
+        .map_err(failed)?;
+    done.extend(found.outcome());
     done.iter()
         .try_for_each(|line| output::print_line!("{line}"))?;
     if !widen {
@@ -139,6 +143,21 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
         "finished in {:.1} s",
         clock::now().duration_since(began).as_secs_f64()
     )
+}
+
+/// Restores the tables that the collectors of earlier releases write.
+#[doc(hidden)]
+pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
+    let Some(Loaded { settings, .. }) = app::check_config::load(args, Scope::Collector)? else {
+        return Ok(());
+    };
+    process::keep_files_private();
+    let restored =
+        signals::runtime()?.block_on(Database::restore_layout(&settings.database.connection));
+    match restored.map_err(|error| DaemonError::failed("dbsync", error))? {
+        true => output::print_line!("restored the layout of release 0.4"),
+        false => output::print_line!("nothing to do: the database has the layout of release 0.4"),
+    }
 }
 
 /// A running collector.
@@ -186,6 +205,8 @@ impl Part for Reloadable {
         self.limits.set(limits(&configuration.settings.collector));
         self.database
             .set_history(configuration.settings.database.history());
+        self.database
+            .set_sparse_history(configuration.settings.sparse_history);
         self.configure_verifier(configuration, secret);
         self.learns_hosts.set(learns_hosts(configuration));
         self.signing
@@ -207,6 +228,7 @@ impl Collector {
         let name = heartbeat::name(settings);
         let database = database::open(settings).await?.of_collector(&name);
         database.set_history(settings.database.history());
+        database.set_sparse_history(settings.sparse_history);
         let database = Arc::new(database);
         polling::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;

@@ -13,7 +13,7 @@ use crate::db::{
     WaitingFrames,
 };
 use crate::model::Authentication;
-use crate::model::{Received, Shared, Standing};
+use crate::model::{Received, Shared, Standing, meters};
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
 use crate::support::metrics::metrics;
@@ -22,6 +22,7 @@ use crate::transport::receiver::latest_state::newest_of;
 use crate::transport::receiver::receipt::Receipt;
 use crate::transport::receiver::repeat_queue::RepeatBatch;
 use crate::transport::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
+use crate::transport::wire::RepeatedFrame;
 
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -33,6 +34,9 @@ const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// Time after the start of shutdown from which failed writes are no longer retried. A retry could wait for a database
 /// lock beyond [`crate::app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
+
+/// Kept frames are accounted for at each collector heartbeat, and after this long if none arrives.
+const VOUCH_AFTER: Duration = Duration::from_millis(1100);
 
 metrics! {
     /// Metrics of database writes.
@@ -85,7 +89,9 @@ impl BatchWriter {
         QUARANTINED.set(&[], 0_u32);
         let mut waiting = WaitingFrames::default();
         if self.store_all(&from, &mut waiting).await.is_none() {
-            record_shutdown_loss(from.only_here() + waiting.readings());
+            record_shutdown_loss(
+                from.only_here() + waiting.readings() + self.database.kept_readings(),
+            );
         }
         self.database.close().await;
     }
@@ -93,9 +99,13 @@ impl BatchWriter {
     /// Returns `None` if a write was abandoned.
     async fn store_all(&self, from: &Outlet, waiting: &mut WaitingFrames) -> Option<()> {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
+        let mut vouched_at = clock::now();
         while let Some(job) = from.next_job(|| self.limits(thins)).await {
             if let Job::Work(work) = &job
-                && self.store_frames_before(work, waiting).await.is_none()
+                && self
+                    .store_frames_before(work, waiting, &mut vouched_at)
+                    .await
+                    .is_none()
             {
                 record_shutdown_loss(match work {
                     Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
@@ -110,6 +120,14 @@ impl BatchWriter {
                 }
                 Job::Work(Work::Batch(batch)) => self.store(batch).await?,
                 Job::Repeats(RepeatBatch { frames, since }) => {
+                    let mut frames = self.database.keep_unchanged(frames);
+                    if clock::now() > vouched_at + VOUCH_AFTER {
+                        frames.extend(self.vouch(&mut vouched_at).await?);
+                    }
+                    if frames.is_empty() {
+                        from.committed(clock::now());
+                        continue;
+                    }
                     let repeats = waiting.before_frames(frames, clock::now());
                     self.store_repeats(repeats, since, waiting).await?
                 }
@@ -117,24 +135,68 @@ impl BatchWriter {
             from.committed(clock::now());
             thins = report.thins;
         }
+        let returned = self.vouch(&mut vouched_at).await?;
+        self.store_waited(waiting.before_frames(returned, clock::now()), waiting)
+            .await?;
         self.store_waited(waiting.before_shutdown(), waiting).await
     }
 
-    /// Stores the waiting frames of the work's hosts, and before a heartbeat also those that are due.
-    async fn store_frames_before(&self, work: &Work, waiting: &mut WaitingFrames) -> Option<()> {
+    /// Stores the waiting frames of the work's hosts, and before a heartbeat also the kept ones and those that are due.
+    async fn store_frames_before(
+        &self,
+        work: &Work,
+        waiting: &mut WaitingFrames,
+        vouched_at: &mut Instant,
+    ) -> Option<()> {
         let (queued, alone, heartbeat) = match work {
             Work::Batch(batch) => (&batch.messages, &[][..], batch.sign),
             Work::States(states) => (&states.waiting, &states.alone[..], states.sign),
         };
         let messages = queued.iter().chain(alone.iter().map(|it| &it.message));
+        // A frame that was accounted for after its host's shutdown would make the host a user of its path again.
+        let has_shutdown = messages
+            .clone()
+            .any(|it| it.meter.name == meters::SHUTDOWN.name);
         let hosts = messages.filter_map(|it| Some(it.identity.as_ref()?.observer.as_str()));
         let of_hosts = waiting.before_messages(hosts);
         self.store_waited(of_hosts, waiting).await?;
-        if heartbeat.is_some() {
-            let due = waiting.before_frames(Vec::new(), clock::now());
+        if heartbeat.is_some() || has_shutdown {
+            let returned = self.vouch(vouched_at).await?;
+            let due = waiting.before_frames(returned, clock::now());
             self.store_waited(due, waiting).await?;
         }
         Some(())
+    }
+
+    /// Accounts for the kept frames, and returns those that must be stored after all.
+    async fn vouch(&self, vouched_at: &mut Instant) -> Option<Vec<RepeatedFrame>> {
+        let size = self.database.kept_readings();
+        let vouched = match self.database.keeps_frames() {
+            true => {
+                self.persist((size, 0), clock::now(), || self.database.vouch())
+                    .await?
+            }
+            false => return Some(Vec::new()),
+        };
+        *vouched_at = clock::now();
+        self.record_frames(vouched.arrivals.iter().map(|it| &it.frame), *vouched_at);
+        record_report(
+            &vouched.report,
+            &[] as &[Received],
+            &self.health,
+            *vouched_at,
+        );
+        Some(vouched.returned)
+    }
+
+    /// Records the observers and clock offsets of frames.
+    fn record_frames<'f>(&self, frames: impl Iterator<Item = &'f RepeatedFrame>, now: Instant) {
+        let mut observers = self.health.observers();
+        for frame in frames {
+            if let Some((last, arrived_at)) = frame.measurements.last() {
+                observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
+            }
+        }
     }
 
     async fn store_waited(&self, repeats: Repeats, waiting: &mut WaitingFrames) -> Option<()> {
@@ -192,13 +254,8 @@ impl BatchWriter {
         });
         let stored = stored.await?;
         waiting.keep(&repeats, &stored.waiting, began_at);
-        let (now, mut observers) = (clock::now(), self.health.observers());
-        for frame in frames.iter().skip(repeats.waited) {
-            if let Some((last, arrived_at)) = frame.measurements.last() {
-                observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
-            }
-        }
-        drop(observers);
+        let now = clock::now();
+        self.record_frames(frames.iter().skip(repeats.waited), now);
         let (report, decoded) = (stored.report, stored.decoded);
         record_report(&report, &decoded, &self.health, now);
         // Freeing the frames takes a tenth as long as storing them, so do it on another thread.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::options::{
     CatalogSettings, DeciderSettings, LearningSettings, LegacySettings, NotifySettings,
-    NovaExchangeSettings, RotationSettings, Settings, StorageProbeSettings,
+    NovaExchangeSettings, RotationSettings, Settings, SparseSettings, StorageProbeSettings,
 };
 use super::values::Values;
 use crate::model::Secret;
@@ -27,6 +27,7 @@ pub(crate) struct AllSettings {
     /// The directory of the first configuration file.
     pub(crate) directory: PathBuf,
     pub(crate) learn_hosts: bool,
+    pub(crate) sparse_history: bool,
     pub(crate) accept_legacy_agents: Option<bool>,
     pub(crate) secondary_secret: Option<Secret>,
     pub(crate) nova_control_exchange: String,
@@ -46,6 +47,7 @@ impl AllSettings {
             unused_services: BTreeSet::new(),
             directory: draft.base(None),
             learn_hosts: LearningSettings::read(values).learn_hosts,
+            sparse_history: SparseSettings::read(values).sparse_history,
             accept_legacy_agents: LegacySettings::read(values).accept_legacy_agents,
             secondary_secret: RotationSettings::read(values).secondary_secret,
             nova_control_exchange: NovaExchangeSettings::read(values).nova_control_exchange,

@@ -463,6 +463,14 @@ options! {
             deprecated: &[("database", "time_to_live")];
     }
 
+    /// Further settings of the history.
+    #[non_exhaustive]
+    SparseSettings in "database" {
+        /// Sample heartbeats, host details, external probes, gateway states, hypervisor connectivity and instance counts
+        /// every ten minutes instead of every history_interval. Their changes are always recorded.
+        sparse_history: bool = "false";
+    }
+
     /// Export to Gnocchi.
     GnocchiSettings in "dispatcher_gnocchi" {
         /// Gnocchi endpoint, such as http://controller:8041. Default: the metric service in Keystone's catalog.

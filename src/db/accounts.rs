@@ -8,6 +8,7 @@ use sqlx::AssertSqlSafe;
 
 use super::error::StoreError;
 use super::schema;
+use super::schema::switch::{self, SwitchState};
 use super::session::{Access, DbSession, DbTarget, values};
 use crate::config::{Account, MysqlConnection};
 use crate::model::Secret;
@@ -78,13 +79,41 @@ pub(crate) async fn set_up(
             schema::dbsync(&target).await?;
         }
     }
-    let text = "SELECT CAST(table_name AS CHAR) FROM information_schema.tables \
-                WHERE table_schema = ? AND table_type = 'BASE TABLE'";
-    let tables: Vec<String> = server
-        .fetch_all(READING, text, values![database.clone()])
-        .await?;
+    // A dry run has not migrated the database, so it cannot tell whether a switch would be due.
+    let is_readable = !is_dry_run || changes.is_empty();
+    let is_due = is_readable && switch::inspect(&target).await? == SwitchState::Due;
+    if is_due {
+        changes.push("switch to the quiet layout".to_owned());
+    }
+    if is_due && !is_dry_run {
+        // The collectors need their privileges on the renamed tables from the moment of the switch.
+        switch::reserve_names(&target).await?;
+        changes.extend(set_up_accounts(&mut server, accounts, false).await?);
+        switch::to_quiet(&target).await?;
+    }
+    for change in set_up_accounts(&mut server, accounts, is_dry_run).await? {
+        if !changes.contains(&change) {
+            changes.push(change);
+        }
+    }
+    server.close().await;
+    Ok(changes)
+}
+
+/// Creates the accounts, and gives them their privileges on the existing tables. Returns one line for each change.
+async fn set_up_accounts(
+    server: &mut DbSession,
+    accounts: &[(Account, MysqlConnection)],
+    is_dry_run: bool,
+) -> Result<Vec<String>, AccountError> {
+    let mut changes = Vec::new();
     for (role, account) in accounts {
-        for (change, statements) in plan(&mut server, account, &wanted(*role, &tables)).await? {
+        let text = "SELECT CAST(table_name AS CHAR) FROM information_schema.tables \
+                    WHERE table_schema = ? AND table_type = 'BASE TABLE'";
+        let tables: Vec<String> = server
+            .fetch_all(READING, text, values![&account.database])
+            .await?;
+        for (change, statements) in plan(server, account, &wanted(*role, &tables)).await? {
             if !is_dry_run {
                 server
                     .run_all("failed to change an account", statements.expose())
@@ -96,7 +125,6 @@ pub(crate) async fn set_up(
             verify(*role, account).await?;
         }
     }
-    server.close().await;
     Ok(changes)
 }
 

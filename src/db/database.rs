@@ -8,6 +8,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use super::connection::ManagedConnection;
 use super::error::{StoreError, StoreErrorKind};
 use super::plan::listening::Receptions;
+use super::plan::steady::SteadyFrames;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 use crate::config::HistorySettings;
@@ -47,7 +48,9 @@ pub struct Database {
     writer: Option<Mutex<Writer>>,
     pub(crate) reader: Mutex<ManagedConnection>,
     history: Shared<HistorySettings>,
+    is_history_sparse: Shared<bool>,
     pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
+    pub(super) steady: Arc<parking_lot::Mutex<SteadyFrames>>,
 }
 
 impl Database {
@@ -84,8 +87,17 @@ impl Database {
     pub(crate) fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
-        let receptions = Arc::default();
-        let writer = || Writer::new(target.clone(), history.clone(), Arc::clone(&receptions));
+        let (is_history_sparse, receptions, steady) =
+            (Shared::new(false), Arc::default(), Arc::default());
+        let writer = || {
+            let history = (history.clone(), is_history_sparse.clone());
+            Writer::new(
+                target.clone(),
+                history,
+                Arc::clone(&receptions),
+                Arc::clone(&steady),
+            )
+        };
         let writer = is_written.then(|| Mutex::new(writer()));
         let reader = Mutex::new(ManagedConnection::new(target.clone(), Access::Read));
         Ok(Database {
@@ -93,7 +105,9 @@ impl Database {
             writer,
             reader,
             history,
+            is_history_sparse,
             receptions,
+            steady,
         })
     }
 
@@ -124,6 +138,11 @@ impl Database {
     /// Sets downsampling and retention. By default every sample is stored and kept forever.
     pub fn set_history(&self, history: HistorySettings) {
         self.history.set(history);
+    }
+
+    /// Applies `[database] sparse_history`.
+    pub(crate) fn set_sparse_history(&self, is_sparse: bool) {
+        self.is_history_sparse.set(is_sparse);
     }
 
     /// The current downsampling and retention settings.

@@ -52,5 +52,6 @@ pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
 #[cfg(feature = "decider")]
 pub(crate) use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+pub(crate) use self::schema::switch::SwitchState;
 pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;

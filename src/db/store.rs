@@ -12,7 +12,9 @@ use super::session::Access;
 use super::write::cross_check;
 use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
 use super::write::report::{StoreReport, StoredRepeats};
+use super::write::steady::Vouched;
 use crate::model::{NovaNotification, Received};
+use crate::transport::wire::RepeatedFrame;
 
 impl Database {
     /// Stores a batch atomically, except for individual messages that are rejected.
@@ -30,6 +32,26 @@ impl Database {
         repeats: &Repeats,
     ) -> Result<StoredRepeats, StoreError> {
         self.writer()?.await.store_repeats(repeats).await
+    }
+
+    /// Keeps the frames in memory that may need no storing, and returns the others. [`Database::vouch`] must follow.
+    pub(crate) fn keep_unchanged(&self, frames: Vec<RepeatedFrame>) -> Vec<RepeatedFrame> {
+        self.steady.lock().keep(frames)
+    }
+
+    /// Whether [`Database::vouch`] has anything to do.
+    pub(crate) fn keeps_frames(&self) -> bool {
+        self.steady.lock().has_work()
+    }
+
+    /// The number of readings that only this process holds.
+    pub(crate) fn kept_readings(&self) -> usize {
+        self.steady.lock().pending_readings()
+    }
+
+    /// Records the arrival of the kept frames in the watermarks.
+    pub(crate) async fn vouch(&self) -> Result<Vouched, StoreError> {
+        self.writer()?.await.vouch().await
     }
 
     /// Updates current state from these readings before their history is stored. Returns the number of states updated.

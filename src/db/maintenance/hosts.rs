@@ -4,12 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use sqlx::AssertSqlSafe;
+
 use crate::config::nearest::all_nearest;
 use crate::db::error::StoreError;
 use crate::db::plan::probed_host;
 use crate::db::plan::rounds;
 use crate::db::plan::seq_set::SeqSet;
 use crate::db::schema;
+use crate::db::schema::conditions::later;
+use crate::db::schema::layout::Layout;
 use crate::db::session::{OnConflict, SqlTable, table, values};
 use crate::db::write::transaction::{RETIRED, Transaction, seen_of};
 use crate::model::{UtcTime, meters};
@@ -179,13 +183,16 @@ impl Transaction {
             });
         }
         // Record the host's silent period as a change, so that timelines still show it after the removal.
-        let text = "INSERT INTO ha_change \
+        let last_seen = later("state.received_at", "heartbeat.received_at");
+        let text = AssertSqlSafe(format!(
+            "INSERT INTO ha_change \
              (since, observer, meter, resource_id, epoch, seq, volume, before_volume, before_until) \
              SELECT ?, state.observer, meter, resource_id, heartbeat.epoch, first_seq + round_place, volume, volume, \
-             heartbeat.received_at FROM ha_state AS state JOIN ha_round AS heartbeat \
+             {last_seen} FROM ha_state AS state JOIN ha_round AS heartbeat \
              ON heartbeat.observer = state.observer AND heartbeat.round = state.round \
              WHERE state.observer = ? AND meter = 'compute.heartbeat' AND heartbeat.round = ? \
-             AND heartbeat.received_at < ? - heartbeat.believed_for";
+             AND {last_seen} < ? - heartbeat.believed_for"
+        ));
         let values = values![self.now, host, rounds::HEARTBEAT_ROUND, self.now];
         self.session
             .run("failed to delete the host's current state", text, values)
@@ -204,7 +211,10 @@ impl Transaction {
                 true => &mut forgotten.states,
                 false => &mut forgotten.states_of_others,
             };
-            let text = "DELETE FROM ha_state WHERE observer = ? AND meter = ? AND resource_id = ?";
+            let text = AssertSqlSafe(format!(
+                "DELETE FROM {} WHERE observer = ? AND meter = ? AND resource_id = ?",
+                self.layout.name("ha_state")
+            ));
             let values = values![observer, meter, resource_id];
             *count += self
                 .session
@@ -282,8 +292,15 @@ impl Transaction {
     }
 
     /// Deletes an observer's rows from a table and returns their number.
-    async fn delete_from(&mut self, table: &str, observer: &str) -> Result<u64, StoreError> {
-        let text = format!("DELETE FROM {table} WHERE observer IN (*)");
+    async fn delete_from(
+        &mut self,
+        table: &'static str,
+        observer: &str,
+    ) -> Result<u64, StoreError> {
+        let text = format!(
+            "DELETE FROM {} WHERE observer IN (*)",
+            self.layout.name(table)
+        );
         self.session
             .run_for(
                 "failed to delete the host's current state",
@@ -346,6 +363,9 @@ impl Transaction {
         }
         let count = rows.len();
         self.session.put(&RETIRED_EPOCHS, rows).await?;
+        if self.layout == Layout::Quiet {
+            self.delete_from("ha_steady", observer).await?;
+        }
         self.invalidate_caches();
         Ok(count)
     }

@@ -147,6 +147,12 @@ pub(crate) struct RoundPlace {
 }
 
 impl KnownState {
+    /// Whether both have the same value and metadata, from the same run of the agent.
+    pub(crate) fn is_like(&self, other: &KnownState) -> bool {
+        let content = |it: &KnownState| (it.run.order.epoch, it.run.volume.to_bits(), it.tags);
+        content(self) == content(other)
+    }
+
     /// The state after a newer reading.
     fn moved(before: Option<KnownState>, row: &Row<'_>, reading: &AgentReading<'_>) -> Self {
         let run = match &before {

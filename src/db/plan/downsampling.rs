@@ -9,7 +9,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 use super::rows::AgentReading;
-use crate::model::meters;
+use crate::model::{Meter, meters};
 
 /// The range over which the hosts' downsampling periods are staggered, in microseconds. A fleet that wrote all its
 /// history at once would keep the database busy for seconds.
@@ -18,14 +18,35 @@ const SPREAD_MICROS: u64 = INSTANCE_STATE_MICROS.unsigned_abs();
 /// The interval between history samples of an instance whose state does not change, in microseconds.
 const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 
-/// The downsampling period in microseconds. History keeps one reading per meter, resource and period, or every reading
-/// if the period is 0.
+/// The interval at which unchanged frames are stored although watermarks account for them. It equals the period of the
+/// rare samples, so that one write serves both.
+pub(crate) const CHECKPOINT_MICROS: i64 = INSTANCE_STATE_MICROS;
+
+/// The meters that sparse history samples as rarely as instance states. `ha_change` has all their changes and gaps.
+static SPARSE_METERS: [Meter; 8] = [
+    meters::HEARTBEAT,
+    meters::HOST,
+    meters::GATEWAY_STATUS,
+    meters::HYPERVISOR_CONNECTIVITY,
+    meters::HOST_CONNECTIVITY,
+    meters::HOST_NETWORK_CONNECTIVITY,
+    meters::HOST_NETWORK_STATUS,
+    meters::INSTANCE_ROUND,
+];
+
+/// History keeps one reading per meter, resource and period, or every reading if the period is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Downsampling(i64);
+pub(crate) struct Downsampling {
+    period_micros: i64,
+    is_sparse: bool,
+}
 
 impl From<Duration> for Downsampling {
     fn from(interval: Duration) -> Self {
-        Downsampling(i64::try_from(interval.as_micros()).unwrap_or(i64::MAX))
+        Downsampling {
+            period_micros: i64::try_from(interval.as_micros()).unwrap_or(i64::MAX),
+            is_sparse: false,
+        }
     }
 }
 
@@ -39,6 +60,29 @@ pub(crate) struct NewestSample {
 }
 
 impl Downsampling {
+    /// Applies `[database] sparse_history`, which has no effect if every reading is kept.
+    pub(crate) fn sparse(self, is_sparse: bool) -> Self {
+        let is_sparse = is_sparse && self.period_micros != 0;
+        Downsampling { is_sparse, ..self }
+    }
+
+    /// Whether an unchanged reading of this meter leaves its state alone. Agents repeat these meters only for history,
+    /// long after the previous reading has expired, and their rows are the widest.
+    pub(crate) fn is_history_only(self, meter: &str) -> bool {
+        self.is_sparse && (meter == meters::INSTANCE.name || meter == meters::POWER_STATE.name)
+    }
+
+    /// Whether history omits some readings that have this polling interval.
+    pub(crate) fn thins(self, interval: Option<i64>) -> bool {
+        self.period(interval).is_some()
+    }
+
+    /// Whether two timestamps of a host lie in different periods.
+    pub(crate) fn differ_in_period(self, observer: &str, first: i64, second: i64) -> bool {
+        let number = |at| period_number(observer, at, self.period_micros.max(1));
+        number(first) != number(second)
+    }
+
     /// Decides whether a new reading is stored in history. `newest` is the newest sample of the reading's state, and is
     /// updated if the reading is stored. It is not tracked for meters that are not downsampled.
     ///
@@ -79,8 +123,7 @@ impl Downsampling {
     ) -> Option<bool> {
         let period = self.for_meter(meter).period(reading.interval)?;
         Some(newest.is_none_or(|newest| {
-            let period_offset = period_offset(reading.observer);
-            let number = |at: i64| (at - period_offset).div_euclid(period);
+            let number = |at| period_number(reading.observer, at, period);
             let periods = number(reading.observed_at.unix_micros()) - number(newest.at);
             periods > 0 || (periods < 0 && is_first(period, reading))
         }))
@@ -107,18 +150,29 @@ impl Downsampling {
         usize::try_from(share).unwrap_or_default()
     }
 
-    /// The period for a meter. Instance states use a longer period than other meters.
+    /// The period for a meter. Instance states and sparse meters use a longer period than the others.
     fn for_meter(self, meter: &str) -> Self {
-        match self.0 != 0 && meter == meters::INSTANCE_STATE.name {
-            true => Downsampling(self.0.max(INSTANCE_STATE_MICROS)),
+        let is_sparse = self.is_sparse && SPARSE_METERS.iter().any(|it| it.name == meter);
+        match self.period_micros != 0 && (is_sparse || meter == meters::INSTANCE_STATE.name) {
+            true => Downsampling {
+                period_micros: self.period_micros.max(INSTANCE_STATE_MICROS),
+                ..self
+            },
             false => self,
         }
     }
 
     /// The length of a downsampling period; None if every reading with this polling interval is kept.
     fn period(self, interval: Option<i64>) -> Option<i64> {
-        (self.0 != 0 && interval? < self.0).then_some(self.0)
+        let period = self.period_micros;
+        (period != 0 && interval? < period).then_some(period)
     }
+}
+
+/// The number of the period in which a host's timestamp lies.
+pub(crate) fn period_number(observer: &str, at: i64, period: i64) -> i64 {
+    at.saturating_sub(period_offset(observer))
+        .div_euclid(period)
 }
 
 /// The offset at which a host's downsampling periods begin.

@@ -42,6 +42,19 @@ pub(crate) struct Repeat {
     pub(crate) repeats: i64,
     pub(crate) observed_at: i64,
     pub(crate) received_at: i64,
+    /// The timestamp of the poll from which history last got all instances, if no instance's row records that.
+    pub(crate) sampled_at: Option<i64>,
+}
+
+/// A stored state that [concerns](concerns_list) its host's instance list.
+#[derive(Debug)]
+pub(crate) struct ListedState {
+    pub(crate) meter: String,
+    pub(crate) resource_id: String,
+    pub(crate) observed_at: i64,
+    /// For `instance.round`: how far the sequence numbers have advanced, and how many repeats there were.
+    pub(crate) repeats: Option<(i64, i64)>,
+    pub(crate) state: KnownState,
 }
 
 /// One complete instance poll within a batch.
@@ -161,13 +174,60 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
 }
 
 impl InstanceList {
-    /// Whether a poll has the same content as this list and arrived before the list expired.
-    pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>) -> bool {
+    /// Rebuilds the list from a host's rows. None unless the newest of them are exactly one complete poll.
+    pub(crate) fn from_rows(mut rows: Vec<ListedState>) -> Option<Self> {
+        rows.sort_by_key(|it| it.state.run.order);
+        let round = rows
+            .last()
+            .filter(|it| it.meter == meters::INSTANCE_ROUND.name)?;
+        let (stored, count) = (round.state.run.order, as_count(round.state.run.volume)?);
+        let poll = rows.get(rows.len().checked_sub(usize::try_from(count).ok()? + 1)?..)?;
+        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        for (row, seq) in poll.iter().zip(stored.seq - i64::from(count)..) {
+            if row.state.run.order != (ReadingOrder { seq, ..stored }) {
+                return None;
+            }
+            (
+                &row.resource_id,
+                row.state.run.volume.to_bits(),
+                row.state.tags,
+            )
+                .hash(&mut hasher);
+        }
+        let samples = poll.iter().rev().skip(1).map(|it| it.state.in_history);
+        let oldest = samples.min_by_key(|it| it.map(|it| it.at)).flatten();
+        let (advance, repeats) = round.repeats.unwrap_or_default();
+        let later = |own: NewestSample| NewestSample {
+            at: round
+                .state
+                .in_history
+                .map_or(own.at, |it| it.at.max(own.at)),
+            ..own
+        };
+        Some(InstanceList {
+            digest: hasher.finish(),
+            paths: ReceivePaths::clone(&round.state.paths),
+            stored_seq: stored.seq,
+            repeats,
+            order: ReadingOrder {
+                seq: stored.seq + advance,
+                ..stored
+            },
+            observed_at: round.observed_at,
+            received_at: round.state.run.received_at,
+            instance_sample: oldest.map(later),
+            round_sample: round.state.in_history,
+        })
+    }
+
+    /// Whether a poll has the same content as this list and arrived before the list expired. Unless `is_quiet`, it must
+    /// also have come over the same paths.
+    pub(crate) fn is_repeated_by(&self, poll: &InstancePoll<'_, '_>, is_quiet: bool) -> bool {
         let round = &poll.round;
         let expires_at = self.received_at.saturating_add(round.believed_for);
         let first = poll.rows.first().and_then(|row| row.reading);
         poll.digest == self.digest
-            && poll.paths == self.paths
+            && (is_quiet || poll.paths == self.paths)
             && round.order.epoch == self.order.epoch
             && first.is_some_and(|first| first.order > self.order)
             && round.observed_at.unix_micros() > self.observed_at
@@ -175,11 +235,12 @@ impl InstanceList {
     }
 
     /// Records a poll that repeats this list. Returns None if a history sample is due, because the rows of the states
-    /// must then be rewritten. Readings of meters that are not downsampled are added to `history`.
+    /// must then be rewritten. If `is_quiet`, that holds only for first samples, and the `instance.round` row records
+    /// the later ones. The readings that need no such write are added to `history`.
     pub(crate) fn repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,
-        downsampling: Downsampling,
+        (downsampling, is_quiet): (Downsampling, bool),
         history: &mut HistoryPart,
     ) -> Option<Repeat> {
         let round = &poll.round;
@@ -188,15 +249,25 @@ impl InstanceList {
             (&meters::INSTANCE_STATE, instances, self.instance_sample),
             (&meters::INSTANCE_ROUND, &[*round_row], self.round_sample),
         ];
-        let mut kept = Vec::new();
+        let (mut kept, mut sampled_at) = (Vec::new(), None);
         for (meter, rows, newest) in parts {
             match downsampling.is_due(&meter.name, round, newest) {
                 None => kept.extend(rows.iter().map(|row| row.index)),
+                Some(true) if is_quiet && newest.is_some() => {
+                    kept.extend(rows.iter().map(|row| row.index));
+                    sampled_at = Some(round.observed_at.unix_micros());
+                }
                 Some(true) if history.reserve(newest.is_none(), rows.len()) => return None,
                 Some(_) => {}
             }
         }
         history.rows.extend(kept);
+        for sample in [&mut self.instance_sample, &mut self.round_sample]
+            .into_iter()
+            .flatten()
+        {
+            sample.at = sampled_at.unwrap_or(sample.at);
+        }
         self.repeats += 1;
         self.order = round.order;
         (self.observed_at, self.received_at) = (round.observed_at.unix_micros(), round.received_at);
@@ -205,6 +276,7 @@ impl InstanceList {
             repeats: self.repeats,
             observed_at: self.observed_at,
             received_at: self.received_at,
+            sampled_at,
         })
     }
 }

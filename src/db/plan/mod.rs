@@ -18,4 +18,5 @@ pub(super) mod rounds;
 pub(super) mod rows;
 pub(super) mod seq_set;
 pub(super) mod silence;
+pub(super) mod steady;
 pub(super) mod value_run;

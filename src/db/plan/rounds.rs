@@ -169,6 +169,12 @@ pub(crate) fn may_share(meter: &str) -> bool {
         .any(|unshared| unshared.name == meter)
 }
 
+/// [`may_share`] as an SQL condition on the column `meter`.
+pub(crate) fn may_share_condition() -> String {
+    let unshared = UNSHARED_METERS.each_ref().map(|meter| &*meter.name);
+    format!("meter NOT IN ('{}')", unshared.join("', '"))
+}
+
 /// Whether readings with sequence numbers from `first` to `last` can share a row.
 pub(crate) fn may_span(first: i64, last: i64) -> bool {
     last - first <= SPAN_MAX && last <= SEQ_MAX

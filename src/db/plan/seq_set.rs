@@ -72,6 +72,19 @@ impl SeqSet {
         true
     }
 
+    /// Inserts all numbers of another set.
+    pub(crate) fn merge(&mut self, other: &SeqSet) {
+        self.runs.extend(&other.runs);
+        self.runs.sort_unstable_by_key(|run| run.first);
+        self.runs.dedup_by(|next, run| {
+            let is_joined = next.first <= run.last.saturating_add(1);
+            if is_joined {
+                run.last = run.last.max(next.last);
+            }
+            is_joined
+        });
+    }
+
     pub(crate) fn contains(&self, seq: u64) -> bool {
         let at = self.runs.partition_point(|run| run.last < seq);
         self.runs.get(at).is_some_and(|run| run.first <= seq)

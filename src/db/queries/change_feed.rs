@@ -11,6 +11,7 @@ use crate::db::database::{Database, with_reader};
 use crate::db::error::StoreError;
 use crate::db::plan::rounds::HEARTBEAT_ROUND;
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::db::schema::layout::Layout;
 use crate::db::session::{DbSession, Engine, values};
 use crate::model::{CollectorRow, ObserverRow, UtcTime};
 
@@ -134,16 +135,27 @@ impl ChangeFeed {
         let now = UtcTime::from_unix_micros(session.now().await?);
         let agents = fleet::agents(session).await?;
         let collectors = fleet::collectors(session).await?;
-        let text = AssertSqlSafe(format!(
+        let layout = Layout::read(session).await?;
+        let paths = layout.name("ha_path");
+        let mut text = format!(
             "SELECT observer FROM ha_round WHERE received_at + believed_for BETWEEN ? AND ? \
-             UNION SELECT path.observer FROM ha_path AS path LEFT JOIN ha_round AS heartbeat \
+             UNION SELECT path.observer FROM {paths} AS path LEFT JOIN ha_round AS heartbeat \
              ON heartbeat.observer = path.observer AND heartbeat.round = {HEARTBEAT_ROUND} \
              WHERE path.received_at <= ? - {TIMEOUT_MICROS_MIN} AND path.received_at + {PATH_TIMEOUT} BETWEEN ? AND ?"
-        ));
+        );
         let since = self.listed_at.replace(now).unwrap_or(now);
         let (from, to) = (since.unix_micros(), now.unix_micros());
+        let mut values = values![from, to, to, from, to];
+        if layout == Layout::Quiet {
+            text += " UNION SELECT steady.observer FROM ha_watermark AS mark JOIN ha_steady AS steady \
+                 ON steady.watermark = mark.id WHERE mark.oldest + mark.believed_for BETWEEN ? AND ? \
+                 UNION SELECT steady.observer FROM ha_steady AS steady JOIN ha_watermark AS mark \
+                 ON mark.id = steady.watermark WHERE steady.received_at <= ? \
+                 AND steady.received_at + mark.believed_for BETWEEN ? AND ?";
+            values.extend(values![from, to, to, from, to]);
+        }
         let operation = "failed to list hosts with overdue readings";
-        let expired = session.fetch_all(operation, text, values![from, to, to, from, to]);
+        let expired = session.fetch_all(operation, AssertSqlSafe(text), values);
         Ok(Roster {
             now,
             agents,

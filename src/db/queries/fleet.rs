@@ -8,7 +8,7 @@ use super::name_lists::fetch_for_names;
 use crate::db::error::StoreError;
 use crate::db::json;
 use crate::db::plan::rounds::HEARTBEAT_ROUND;
-use crate::db::schema::conditions::{FUTURE_MICROS_MAX, is_shared};
+use crate::db::schema::conditions::{FUTURE_MICROS_MAX, is_shared, later};
 use crate::db::session::{DbSession, FromRow, SqlRow, intact, values};
 use crate::model::{
     CollectorRow, Fleet, ObserverRow, PathRow, Place, ReadingStatus, Rival, RoundRow, StateRow,
@@ -128,8 +128,12 @@ pub(crate) async fn changes_since(
         observers.insert(observer);
         mark.change = id;
     }
-    let text = "SELECT observer FROM ha_round WHERE round = ? \
-         AND received_at + believed_for >= ? AND received_at + believed_for < ? LIMIT ?";
+    let text = AssertSqlSafe(format!(
+        "SELECT state.observer FROM ha_state AS state JOIN ha_round AS heartbeat ON heartbeat.observer = state.observer \
+         AND heartbeat.round = ? WHERE state.meter = 'compute.heartbeat' \
+         AND {} + heartbeat.believed_for BETWEEN ? AND ? - 1 LIMIT ?",
+        later("state.received_at", "heartbeat.received_at")
+    ));
     let from = since.at.unix_micros().saturating_sub(SILENT_WITHIN);
     let remaining = i64::try_from(limit - observers.len()).unwrap_or(0);
     let values = values![HEARTBEAT_ROUND, from, mark.at.unix_micros(), remaining];
@@ -410,6 +414,7 @@ pub(crate) async fn clocks_in_history(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::db::schema::layout::Layout;
     use crate::db::schema::view::views;
     use crate::db::session::Engine;
 
@@ -420,7 +425,7 @@ mod tests {
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
             .unwrap();
-        let views = views(Engine::Sqlite);
+        let views = views(Engine::Sqlite, Layout::Plain);
         let liveness = include_str!("../sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
         for text in [include_str!("../sql/ha_sqlite.sql"), &liveness, &views] {
             raw_sql(AssertSqlSafe(text))

@@ -93,6 +93,6 @@ pub(super) fn is_unusable() -> String {
 }
 
 /// The later of two times, or the second if the first is null.
-pub(super) fn later(first: &str, second: &str) -> String {
+pub(crate) fn later(first: &str, second: &str) -> String {
     format!("CASE WHEN {first} > {second} THEN {first} ELSE {second} END")
 }

@@ -19,8 +19,8 @@ pub(crate) const IGNORING_MICROS: i64 = 2_000_000;
 /// flap.
 pub(crate) const FAILED_PROBE_SECONDS: i64 = 3;
 
-/// The SQL that defines `ha_host`, without the leading `CREATE VIEW`.
-pub(super) fn definition(engine: Engine) -> String {
+/// The SQL that defines `ha_host`, without the leading `CREATE VIEW`. `states` is the table of the stored states.
+pub(super) fn definition(engine: Engine, states: &str) -> String {
     let (is_shared, is_overdue, is_proven) = (is_shared(), is_overdue(), is_proven());
     let (overdue_reason, is_unusable) = (overdue_reason("'silent'"), is_unusable());
     let unproven_since = later("collector.listened_since", "agent.received_at");
@@ -87,9 +87,9 @@ FROM (
     CROSS JOIN ha_observer AS agent
     {JOINS}
     {COLLECTOR_JOINS}
-    LEFT JOIN ha_state AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
+    LEFT JOIN {states} AS heartbeat_state ON heartbeat_state.observer = agent.observer AND heartbeat_state.meter = 'compute.heartbeat'
         AND heartbeat_state.resource_id = agent.observer
-    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
+    LEFT JOIN {states} AS shutdown_state ON shutdown_state.observer = agent.observer AND shutdown_state.meter = 'compute.shutdown'
         AND shutdown_state.resource_id = agent.observer AND shutdown_state.epoch = agent.epoch
     LEFT JOIN ha_maintenance AS maintenance ON maintenance.observer = agent.observer AND maintenance.expires_at > clock.now
     LEFT JOIN ha_maintenance AS ended_maintenance ON ended_maintenance.observer = agent.observer AND ended_maintenance.expires_at <= clock.now

@@ -1,5 +1,6 @@
 //! Lists and applies the migrations of the `ha_*` tables and views.
 
+use super::layout::Layout;
 use super::versions::{Installed, MIGRATION_LOG, run_ddl};
 use super::view;
 use crate::db::error::StoreError;
@@ -42,6 +43,11 @@ const MIGRATIONS: &[Migration] = &[
         sqlite: "",
         mysql: "",
     },
+    Migration {
+        description: "add ha_watermark and ha_steady",
+        sqlite: include_str!("../sql/005_watermarks.sql"),
+        mysql: include_str!("../sql/005_watermarks.sql"),
+    },
 ];
 
 /// The migrations that a database lacks, with their numbers. The list is empty if a newer build has migrated the
@@ -75,7 +81,8 @@ pub(super) async fn apply_pending(
         let text = engine.choose(migration.sqlite, migration.mysql);
         run_ddl(session, "failed to apply a schema migration", text).await?;
     }
-    run_ddl(session, "failed to create the views", &view::views(engine)).await?;
+    let views = view::views(engine, Layout::read(session).await?);
+    run_ddl(session, "failed to create the views", &views).await?;
     MIGRATION_LOG.create(session).await?;
     let mut done = Vec::new();
     for (number, Migration { description, .. }) in pending {
@@ -159,6 +166,7 @@ mod tests {
             "8912ab0d38064957",
             "9db7cfc34827bfea",
             "e3b0c44298fc1c14",
+            "78e6e30414992731",
         ];
         assert_eq!(found, frozen, "append a migration; never edit one");
     }
@@ -172,9 +180,15 @@ mod tests {
             "da48c7d2a9cae5bb",
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
+            "1dfb77d3c7642924",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
-        let current = checksum(&view::views(Engine::Sqlite), &view::views(Engine::Mysql));
+        let views = |engine| {
+            [Layout::Plain, Layout::Quiet]
+                .map(|it| view::views(engine, it))
+                .concat()
+        };
+        let current = checksum(&views(Engine::Sqlite), &views(Engine::Mysql));
         assert_eq!(
             delivered.last(),
             Some(&current.as_str()),

@@ -11,8 +11,11 @@ mod ceilometer;
 pub(crate) mod conditions;
 pub(crate) mod host_view;
 mod info;
+pub(crate) mod layout;
 pub(super) mod legacy;
 mod migrations;
+pub(crate) mod steady_views;
+pub(crate) mod switch;
 mod versions;
 pub(crate) mod view;
 

@@ -7,6 +7,8 @@ use super::conditions::{
     overdue_reason,
 };
 use super::host_view;
+use super::layout::Layout;
+use super::steady_views::{self, EARLIEST, REPEATS, SHARED_ROUND, greatest};
 use crate::db::plan::identity::RIVAL_SLACK_MICROS;
 use crate::db::session::Engine;
 
@@ -30,6 +32,54 @@ fn is_contested() -> String {
     )
 }
 
+/// How much later than a failed poll an unchanged frame must have arrived to count as newer, in microseconds. Such a
+/// frame has no stored sequence number to compare.
+const AFTER_FAILURE_MICROS: i64 = 500_000;
+
+/// The parts of `ha_present` that account for unchanged frames. In the plain layout they add nothing.
+#[derive(Default)]
+struct Steady {
+    /// The statements that create the views for the renamed tables.
+    tables: String,
+    received_at: String,
+    seen_at: String,
+    /// Terms that are added to the stored `observed_at` and `rounds`.
+    since_stored: String,
+    polls: String,
+    /// A further condition for a failed poll to void a reading.
+    is_after_failure: String,
+}
+
+impl Steady {
+    fn of(engine: Engine, layout: Layout, stored_at: &str, stored_seen_at: &str) -> Self {
+        if layout == Layout::Plain {
+            return Steady {
+                received_at: stored_at.to_owned(),
+                seen_at: stored_seen_at.to_owned(),
+                ..Steady::default()
+            };
+        }
+        let repeated_at = steady_views::of_state(engine, EARLIEST);
+        let received_at = greatest(engine, stored_at, &repeated_at);
+        let polls = greatest(engine, "0", &steady_views::of_state(engine, REPEATS));
+        let tables = steady_views::queries(engine);
+        Steady {
+            tables: tables
+                .map(|(name, query)| steady_views::create(engine, name, &query))
+                .concat(),
+            seen_at: greatest(engine, stored_seen_at, &repeated_at),
+            since_stored: format!(" + {received_at} - {stored_at}"),
+            polls: format!(
+                "\n            + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE {polls} END"
+            ),
+            is_after_failure: format!(
+                " AND failure.received_at + {AFTER_FAILURE_MICROS} > {repeated_at}"
+            ),
+            received_at,
+        }
+    }
+}
+
 /// Creates or replaces all views. Readers never find one missing: MySQL replaces a view atomically,
 /// and on SQLite the caller holds a transaction. A change here needs an entry in `MIGRATIONS`.
 ///
@@ -37,7 +87,7 @@ fn is_contested() -> String {
 ///
 /// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
 /// newest instance round, because the row of a removed instance is never updated.
-pub(crate) fn views(engine: Engine) -> String {
+pub(crate) fn views(engine: Engine, layout: Layout) -> String {
     // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
     // is dropped.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");
@@ -64,13 +114,22 @@ pub(crate) fn views(engine: Engine) -> String {
     };
     let [repeated_at, repeat_observed_at, repeats, advance] =
         ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
-    let received_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
+    let stored_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
+    let stored_seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
+    let Steady {
+        tables,
+        received_at,
+        seen_at,
+        since_stored,
+        polls,
+        is_after_failure,
+    } = Steady::of(engine, layout, &stored_at, stored_seen_at);
+    let states = layout.name("ha_state");
     let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
     let measured = match engine {
         Engine::Sqlite => format!("json_extract(shared.volumes, {place})"),
         Engine::Mysql => format!("(JSON_EXTRACT(shared.volumes, {place}) + 0e0)"),
     };
-    let seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
     let believed_for = "coalesce(round.believed_for, shared.believed_for, state.believed_for)";
     let (is_overdue, is_proven) = (conditions::is_overdue(), conditions::is_proven());
     let is_collector_silent = conditions::is_collector_silent();
@@ -78,8 +137,8 @@ pub(crate) fn views(engine: Engine) -> String {
     let is_storage_lost = "state.meter = 'storage_connectivity' AND state.volume = 0";
     let is_contested = is_contested();
     let quoted_path = joined(&["'\"'", "path.path", "'\"'"]);
-    let hosts = host_view::definition(engine);
-    let is_state_unmonitored = is_listening_too_briefly(seen_at, believed_for);
+    let hosts = host_view::definition(engine, states);
+    let is_state_unmonitored = is_listening_too_briefly(&seen_at, believed_for);
     let of_gateway = joined(&[
         "'storage_gateway'",
         "substr(state.resource_id, instr(state.resource_id, '/'))",
@@ -93,7 +152,7 @@ pub(crate) fn views(engine: Engine) -> String {
     );
     let failed = joined(&["state.observer", "'/'", &pollster]);
     format!(
-        "{drop}{create} ha_clock AS SELECT {now} AS now;
+        "{drop}{tables}{create} ha_clock AS SELECT {now} AS now;
 {create} ha_present AS
 SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
     CASE WHEN reason IS NOT NULL THEN 'unknown'
@@ -113,7 +172,7 @@ FROM (
         coalesce({measured}, state.volume) AS value,
         CASE WHEN {measured} IS NULL THEN state.since ELSE shared.received_at END AS since,
         CASE WHEN shared.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
-            WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END AS rounds,
+            WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END{polls} AS rounds,
         (clock.now - {received_at}) / 1e6 AS age,
         {is_switch} AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
@@ -125,9 +184,9 @@ FROM (
         CASE WHEN {is_shared} THEN 'identity_conflict'
             WHEN {is_overdue} AND heartbeat.observer IS NOT NULL THEN {silent_reason}
             WHEN {is_collector_silent} AND NOT coalesce({is_proven}, FALSE) THEN 'collector_silent'
-            WHEN failure.received_at >= clock.now - failure.believed_for THEN 'probe_failed'
+            WHEN failure.received_at >= clock.now - failure.believed_for{is_after_failure} THEN 'probe_failed'
             WHEN coalesce(round.epoch, shared.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
-            WHEN {seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
+            WHEN {stored_seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
             WHEN {seen_at} < clock.now - {believed_for}
                 THEN CASE WHEN {is_overdue} THEN {stale_reason}
                     WHEN {is_state_unmonitored} THEN 'collector_deaf'
@@ -138,32 +197,31 @@ FROM (
         CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
             ELSE coalesce(shared.first_seq + state.round_place, state.seq + {advance}, state.seq) END AS seq,
         state.quality AS quality,
-        coalesce(shared.observed_at, {repeat_observed_at}, state.observed_at) AS observed_at,
+        coalesce(shared.observed_at, {repeat_observed_at}, state.observed_at){since_stored} AS observed_at,
         (clock.now - coalesce({repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
         coalesce(shared.paths, state.paths) AS paths,
         state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
     FROM ha_clock AS clock
-    CROSS JOIN ha_state AS state
-    LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
-        AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)
+    CROSS JOIN {states} AS state
+    {SHARED_ROUND}
     LEFT JOIN ha_observer AS agent ON agent.observer = state.observer
     {JOINS}
     {COLLECTOR_JOINS}
     LEFT JOIN ha_seen AS replaced ON replaced.observer = state.observer
         AND replaced.epoch = CASE WHEN {is_storage_lost} THEN (SELECT max(earlier.epoch) FROM ha_seen AS earlier
             WHERE earlier.observer = state.observer AND earlier.epoch < agent.epoch) END
-    LEFT JOIN ha_state AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
+    LEFT JOIN {states} AS shutdown_state ON shutdown_state.observer = replaced.observer AND shutdown_state.meter = 'compute.shutdown'
         AND shutdown_state.resource_id = replaced.observer AND shutdown_state.epoch = replaced.epoch
     LEFT JOIN ha_observer AS contradiction ON contradiction.observer =
         CASE WHEN {is_storage_lost} THEN (SELECT max(path.observer) FROM ha_path AS path
             WHERE path.observer = state.observer AND path.received_at >= state.since
                 AND path.received_at >= clock.now - {TIMEOUT} AND instr(state.metadata, {quoted_path}) > 0) END
-    LEFT JOIN ha_state AS round ON state.meter = 'instance.state' AND round.observer = state.observer
+    LEFT JOIN {states} AS round ON state.meter = 'instance.state' AND round.observer = state.observer
         AND round.meter = 'instance.round' AND round.resource_id = state.observer
     LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = round.observer
         AND instance_round.epoch = round.epoch AND instance_round.seq = round.seq + coalesce(round.round_place, 0)
-    LEFT JOIN ha_state AS failure ON failure.observer = state.observer
+    LEFT JOIN {states} AS failure ON failure.observer = state.observer
         AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = {failed}
         AND (failure.epoch, failure.seq)

@@ -408,7 +408,7 @@ impl DbSession {
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let engine = self.engine();
-        let text = |key: &[SqlColumn], count| change(engine, table.name, clauses, key, count);
+        let text = |key: &[SqlColumn], count| change(engine, table, clauses, key, count);
         for (text, values) in statements(keys, ROWS_PER_STATEMENT, REPEAT_ROW, text) {
             self.run(table.operation, AssertSqlSafe(text), values)
                 .await?;

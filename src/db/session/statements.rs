@@ -44,6 +44,8 @@ pub(crate) enum OnConflict {
 pub(crate) struct SqlTable {
     /// The table name.
     pub(crate) name: &'static str,
+    /// The name by which the clauses of an update refer to the table.
+    alias: &'static str,
     /// The error message for a failed write.
     pub(crate) operation: &'static str,
     existing: OnConflict,
@@ -57,6 +59,7 @@ pub(crate) const fn table(
 ) -> SqlTable {
     SqlTable {
         name,
+        alias: name,
         operation,
         existing,
     }
@@ -71,6 +74,11 @@ pub(super) const REPEAT_ROW: Padding = |row| Some(row.to_vec());
 const NO_PADDING: Padding = |_| None;
 
 impl SqlTable {
+    /// The same table after it was renamed. Clauses keep using its former name.
+    pub(crate) fn stored_in(&self, name: &'static str) -> Self {
+        SqlTable { name, ..*self }
+    }
+
     /// How statements that write to this table may be padded.
     pub(super) fn padding(&self) -> Padding {
         match self.existing {
@@ -213,12 +221,16 @@ pub(super) fn lookup(
 /// Builds an `UPDATE` from a `SET` clause and a join condition, which refer to the keys as the table `wanted`.
 pub(super) fn change(
     engine: Engine,
-    table: &str,
+    table: &SqlTable,
     (set, on): (&str, &str),
     key: &[SqlColumn],
     count: usize,
 ) -> String {
     let wanted = wanted(engine, key, count);
+    let table = match table.name == table.alias {
+        true => table.name.to_owned(),
+        false => format!("{} AS {}", table.name, table.alias),
+    };
     match engine {
         Engine::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),
         Engine::Mysql => format!("UPDATE {wanted} STRAIGHT_JOIN {table} ON {on} SET {set}"),
@@ -339,7 +351,13 @@ mod tests {
         let counts = [1, 2, 8, 32, ROWS_PER_STATEMENT];
         for (count, (what, expected)) in counts.iter().flat_map(|count| all.map(|it| (*count, it)))
         {
-            let text = change(Engine::Sqlite, "ha_state", what, &key, count);
+            let text = change(
+                Engine::Sqlite,
+                &table("ha_state", "testing", OnConflict::Fail),
+                what,
+                &key,
+                count,
+            );
             let plan = sqlx::query(AssertSqlSafe(format!("EXPLAIN QUERY PLAN {text}")));
             let plan = plan.fetch_all(&mut conn).await.unwrap();
             let plan: Vec<String> = plan.iter().map(|row| row.get("detail")).collect();

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, Hash, RandomState};
 use std::sync::Arc;
+use std::time::Instant;
 
 use foldhash::{HashMap, HashSet};
 
@@ -14,6 +15,7 @@ use crate::db::plan::identity::ObserverEpoch;
 use crate::db::plan::instance_lists::InstanceList;
 use crate::db::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::db::plan::rows::ResourceOf;
+use crate::db::schema::layout::Layout;
 use crate::model::{Received, ReceivedMeter};
 use crate::transport::wire::RepeatedFrame;
 
@@ -48,6 +50,8 @@ pub(crate) struct WriterCache {
     pub(crate) is_quarantine_counted: bool,
     /// Whether the schema was seen to have all migrations.
     pub(crate) is_migrated: bool,
+    /// The layout of the tables, and when it was read.
+    pub(crate) layout: Option<(Layout, Instant)>,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
     /// By frame layout, how long its readings are valid. Only frames of other collectors' hosts need this.

@@ -4,13 +4,15 @@
 //! arrivals. A delayed message that is dated an hour ahead, for example, would void every proof of silence for that
 //! hour. Such times are moved to the present, which is the latest at which the event can have happened.
 //!
-//! Arrival times are left alone, because moving them would make old readings valid again.
+//! Arrival times are left alone, because moving them would make old readings valid again. Registrations of unchanged
+//! readings are deleted instead, since their times would outrank every later arrival.
 
 use sqlx::AssertSqlSafe;
 
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
 use crate::db::schema::conditions::FUTURE_MICROS_MAX;
+use crate::db::schema::layout::Layout;
 use crate::db::session::values;
 
 /// The tables and columns of the event times.
@@ -32,9 +34,15 @@ impl Transaction {
         if previous_heartbeat.is_some_and(|at| at <= horizon) {
             return Ok(());
         }
+        let operation = "failed to correct times in the future";
+        if self.layout == Layout::Quiet {
+            let text = "DELETE FROM ha_steady WHERE coalesce(received_at, \
+                 (SELECT newest FROM ha_watermark WHERE id = ha_steady.watermark)) > ?";
+            self.session.run(operation, text, values![horizon]).await?;
+        }
         let mut changed = 0;
         for (table, column) in EVENT_TIMES {
-            let operation = "failed to correct times in the future";
+            let table = self.layout.name(table);
             let text = AssertSqlSafe(format!(
                 "UPDATE {table} SET {column} = ? WHERE {column} > ?"
             ));

@@ -11,6 +11,7 @@ use crate::db::error::StoreError;
 use crate::db::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
 use crate::db::schema;
 use crate::db::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+use crate::db::schema::switch::WRITES_QUIETLY;
 use crate::db::session::{
     DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values,
 };
@@ -378,7 +379,7 @@ impl Transaction {
             period: own,
             received_at: own.until,
             timeout: HEARTBEAT_GAP_MICROS,
-            hosts: 0,
+            hosts: WRITES_QUIETLY,
             is_remote: false,
         };
         let paths = listeners.iter();
@@ -397,10 +398,11 @@ impl Transaction {
         sent_at: i64,
     ) -> Result<(), StoreError> {
         let is_working = |it: &Listener| it.is_remote && sent_at - it.period.until <= it.timeout;
+        let agents = self.layout.name("ha_observer");
         for (stopped, path) in orphans {
             if listeners.get(path).is_some_and(is_working) {
                 let text = AssertSqlSafe(format!(
-                    "UPDATE ha_observer SET collector = ? WHERE collector = ? \
+                    "UPDATE {agents} AS ha_observer SET collector = ? WHERE collector = ? \
                      AND EXISTS (SELECT 1 FROM ha_path WHERE {USED_UNTIL_LAST_READING} AND path = ?)"
                 ));
                 let operation = "failed to take over hosts from an unresponsive collector";
@@ -421,9 +423,12 @@ impl Transaction {
         for (off, seen_at) in hosts {
             // Record the skew only if new readings were stored for the host, which a replay cannot cause. A newer epoch
             // is exempt, because the readings of a refused epoch are never stored.
-            let text = "UPDATE ha_observer SET clock_off_at = ? WHERE observer = ? \
+            let text = AssertSqlSafe(format!(
+                "UPDATE {} AS ha_observer SET clock_off_at = ? WHERE observer = ? \
                  AND (epoch < ? OR EXISTS (SELECT 1 FROM ha_seen WHERE ha_seen.observer = ha_observer.observer \
-                 AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))";
+                 AND ha_seen.epoch = ? AND ha_seen.seen_at >= ?))",
+                self.layout.name("ha_observer")
+            ));
             let epoch = i64::try_from(off.epoch).unwrap_or(i64::MAX);
             let recently = seen_at - HEARTBEAT_GAP_MICROS;
             let values = values![seen_at, &off.observer, epoch, epoch, recently];

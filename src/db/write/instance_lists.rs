@@ -4,8 +4,9 @@ use super::state::STATES;
 use super::state_rows::of_observer;
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
-use crate::db::plan::batch::{HistoryPart, StateChange, StateKey};
+use crate::db::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
 use crate::db::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
+use crate::db::plan::rounds;
 use crate::db::plan::rows::{AgentReading, Row};
 use crate::db::schema;
 use crate::db::session::{OnConflict, SqlColumn, SqlTable, table};
@@ -57,7 +58,12 @@ impl Transaction {
         all: Vec<(&'a str, Option<InstancePoll<'r, 'a>>)>,
         history: &mut HistoryPart,
     ) -> Result<InstancePolls<'r, 'a>, StoreError> {
-        let (mut polls, mut rows) = (InstancePolls::default(), Vec::new());
+        if self.is_quiet {
+            let complete = all.iter().filter(|(_, poll)| poll.is_some());
+            self.read_instance_lists(complete.map(|(host, _)| *host).collect())
+                .await?;
+        }
+        let (mut polls, mut rows, mut sampled) = (InstancePolls::default(), Vec::new(), Vec::new());
         for (host, poll) in all {
             let repeat = match &poll {
                 Some(poll) => self.repeat(host, poll, history).await?,
@@ -65,6 +71,11 @@ impl Transaction {
             };
             if let Some((repeat, poll)) = repeat.zip(poll.as_ref()) {
                 rows.push(repeat_row(host, repeat));
+                sampled.extend(
+                    repeat
+                        .sampled_at
+                        .map(|at| vec![("key_observer", host.into()), ("at", at.into())]),
+                );
                 polls.repeated.push(host);
                 polls.readings += poll.readings();
             } else {
@@ -74,11 +85,31 @@ impl Transaction {
         let set = "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
              observed_at = wanted.observed, received_at = wanted.received";
         self.session
-            .change(&REPEATS, (set, ROUND_ROW), rows)
+            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), rows)
+            .await?;
+        let set = "history_at = wanted.at, history_volume = ha_state.volume";
+        self.session
+            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), sampled)
             .await?;
         let others = Vec::from_iter(polls.others.iter().map(|(host, _)| *host));
         self.apply_repeats(&others).await?;
         Ok(polls)
+    }
+
+    /// Removes the duplicates among the readings about instances, and records only their arrival. Adding their paths
+    /// would rewrite the row of every instance.
+    pub(super) async fn drop_instance_copies(
+        &mut self,
+        sorted: &mut Deduplicated<'_>,
+    ) -> Result<(), StoreError> {
+        let is_copy = |row: &mut Row<'_>| {
+            row.live().is_some() && !rounds::may_share(&row.received.meter.name)
+        };
+        let copies = Vec::from_iter(sorted.duplicates.extract_if(.., is_copy));
+        let arrivals = copies
+            .iter()
+            .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
+        self.record_arrivals(arrivals.collect()).await
     }
 
     /// Caches the complete polls that are being written row by row, so that later polls can be recognised as repeats.
@@ -108,7 +139,7 @@ impl Transaction {
             .cache
             .observer(host)
             .and_then(|it| it.instances.as_ref());
-        if !list.is_some_and(|list| list.is_repeated_by(poll)) {
+        if !list.is_some_and(|list| list.is_repeated_by(poll, self.is_quiet)) {
             return Ok(None);
         }
         // Views from before the migration do not account for repeats.
@@ -118,7 +149,7 @@ impl Transaction {
         let is_migrated = self.cache.is_migrated;
         let list = self.cache.observer_mut(host).instances.as_mut();
         let list = list.filter(|_| is_migrated);
-        Ok(list.and_then(|list| list.repeat(poll, self.downsampling, history)))
+        Ok(list.and_then(|list| list.repeat(poll, (self.downsampling, self.is_quiet), history)))
     }
 
     /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
@@ -131,9 +162,10 @@ impl Transaction {
         };
         let columns = "epoch, seq, volume, round_place, round_before, observed_at, received_at";
         let condition = "round_place IS NOT NULL AND round_before IS NOT NULL";
+        let states = self.layout.table(&STATES);
         let find = self
             .session
-            .find_where(&STATES, columns, condition, hosts, key);
+            .find_where(&states, columns, condition, hosts, key);
         let found: Vec<(&&str, RepeatedRound)> = find.await?;
         let (mut instances, mut rounds) = (Vec::new(), Vec::new());
         for (host, (epoch, seq, count, advance, repeats, observed_at, received_at)) in found {
@@ -142,6 +174,7 @@ impl Transaction {
                 repeats,
                 observed_at,
                 received_at,
+                sampled_at: None,
             };
             let first = seq - i64::from(as_count(count).unwrap_or(0));
             let mut row = repeat_row(host, repeat);
@@ -158,11 +191,15 @@ impl Transaction {
         let set = "seq = ha_state.seq + wanted.advance, rounds = ha_state.rounds + wanted.repeats, \
              observed_at = wanted.observed, received_at = wanted.received, confirmed_at = wanted.received";
         self.session
-            .change(&REPEATS, (set, INSTANCE_ROWS), instances)
+            .change(
+                &self.layout.table(&REPEATS),
+                (set, INSTANCE_ROWS),
+                instances,
+            )
             .await?;
         let set = "seq = wanted.last, round_place = NULL, round_before = NULL";
         self.session
-            .change(&REPEATS, (set, ROUND_ROW), rounds)
+            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), rounds)
             .await
     }
 }
@@ -173,6 +210,7 @@ fn repeat_row(host: &str, repeat: Repeat) -> Vec<SqlColumn> {
         repeats,
         observed_at,
         received_at,
+        sampled_at: _,
     } = repeat;
     vec![
         ("key_observer", host.into()),

@@ -30,5 +30,11 @@ mod silence;
 pub(super) mod state;
 mod state_lookup;
 mod state_rows;
+pub(super) mod steady;
+mod steady_rows;
+#[cfg(test)]
+#[cfg(feature = "publisher")]
+mod steady_tests;
+mod superseded;
 pub(super) mod transaction;
 pub(super) mod writer;

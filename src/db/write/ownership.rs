@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 
-use super::state::{OBSERVERS, PATHS};
-use super::state_rows::path_row;
+use super::state::OBSERVERS;
 use super::transaction::{Transaction, received_at};
 use crate::db::error::StoreError;
 use crate::db::plan::batch::distinct;
@@ -32,7 +31,7 @@ pub(super) struct Remaining {
 }
 
 impl Transaction {
-    /// Makes this collector the owner of the rows' hosts. Under overload, a host is left to its owner if that can do
+    /// Makes this collector the owner of the rows' hosts. Under overload, and while unchanged frames are not stored, a host is left to its owner if that can do
     /// without all its rows. Those rows are removed, and their number is returned.
     pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
@@ -40,8 +39,10 @@ impl Transaction {
         let mut copies = Vec::new();
         let datagrams = rows.iter().filter(|row| is_datagram(row));
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
-        if self.is_contended {
-            let needed = rows.iter().filter(|row| !is_dispensable(row, &foreign));
+        if self.is_contended || self.is_quiet {
+            let needed = rows
+                .iter()
+                .filter(|row| !is_dispensable(row, &foreign, self.is_contended));
             let claimed = HashSet::from_iter(needed.filter_map(|row| Some(row.reading?.observer)));
             let is_left =
                 |row: &mut Row<'_>| row.reading.is_some_and(|it| !claimed.contains(it.observer));
@@ -53,7 +54,13 @@ impl Transaction {
             self.record_arrivals(arrivals.collect()).await?;
         }
 
-        let hosts = distinct(foreign.keys().map(String::as_str));
+        self.take_over(distinct(foreign.keys().map(String::as_str)))
+            .await?;
+        Ok(copies.len())
+    }
+
+    /// Makes this collector the owner of other collectors' hosts.
+    pub(super) async fn take_over(&mut self, hosts: Vec<&str>) -> Result<(), StoreError> {
         let claim = |host: &&str| {
             vec![
                 ("key_observer", (*host).into()),
@@ -65,11 +72,13 @@ impl Transaction {
             "collector = wanted.owner",
             "ha_observer.observer = wanted.key_observer",
         );
-        self.session.change(&OBSERVERS, clauses, claims).await?;
+        self.session
+            .change(&self.layout.table(&OBSERVERS), clauses, claims)
+            .await?;
         for host in hosts {
             self.cache.confirm_ownership(host);
         }
-        Ok(copies.len())
+        Ok(())
     }
 
     /// Records the arrival of frames that other collectors have stored or may still store, and returns what remains.
@@ -143,7 +152,7 @@ impl Transaction {
     }
 
     /// Records that readings arrived on these paths, without storing them.
-    async fn record_arrivals(
+    pub(super) async fn record_arrivals(
         &mut self,
         arrivals: Vec<(&str, AgentReading<'_>)>,
     ) -> Result<(), StoreError> {
@@ -155,14 +164,12 @@ impl Transaction {
                 *newest = reading;
             }
         }
-        let rows = paths
-            .iter()
-            .map(|((_, path), newest)| path_row(path, newest));
-        self.session.put(&PATHS, Vec::from_iter(rows)).await
+        self.put_path_rows(paths.iter().map(|((_, path), newest)| (*path, newest)))
+            .await
     }
 
     /// Returns those of the hosts that another collector owns, and removes them from the cache.
-    async fn foreign_hosts(
+    pub(super) async fn foreign_hosts(
         &mut self,
         hosts: impl Iterator<Item = &str>,
     ) -> Result<HashMap<String, ForeignHost>, StoreError> {
@@ -214,12 +221,17 @@ impl Transaction {
     }
 }
 
-/// Whether the host's owner has stored this row, or is likely to have its own copy. RabbitMQ delivers each message to
+/// Whether the host's owner has stored this row, or under overload is likely to have its own copy. RabbitMQ delivers each message to
 /// only one collector. A shutdown never counts, because it also ends this collector's expectation of further readings.
-fn is_dispensable(row: &Row<'_>, foreign: &HashMap<String, ForeignHost>) -> bool {
+fn is_dispensable(
+    row: &Row<'_>,
+    foreign: &HashMap<String, ForeignHost>,
+    is_contended: bool,
+) -> bool {
     let has_copy = |it: AgentReading<'_>| {
         foreign.get(it.observer).is_some_and(|host| {
-            host.has_stored(it.order) || (is_datagram(row) && host.keeps_up_with(&it))
+            host.has_stored(it.order)
+                || (is_contended && is_datagram(row) && host.keeps_up_with(&it))
         })
     };
     row.live().is_some_and(has_copy) && row.received.meter.name != *meters::SHUTDOWN.name

@@ -7,6 +7,7 @@
 use std::mem::take;
 use std::sync::Arc;
 
+use foldhash::HashSet;
 use tokio::sync::mpsc;
 
 use super::repeat_planner::{Chunk, RepeatPlanner};
@@ -14,10 +15,12 @@ use super::report::{StoreReport, StoredRepeats};
 use super::state::{KEY_USES, OBSERVERS, PATHS, SHARED_ROUNDS, STATES};
 use super::transaction::{SEEN, Transaction};
 use crate::db::error::StoreError;
+use crate::db::plan::batch::distinct;
 use crate::db::plan::bisect::BatchParts;
 use crate::db::plan::downsampling::Downsampling;
 use crate::db::plan::ownership::Repeats;
 use crate::db::plan::rows;
+use crate::db::schema::layout::Layout;
 use crate::db::session::intact;
 use crate::model::Received;
 use crate::transport::wire::RepeatedFrame;
@@ -31,9 +34,13 @@ impl Transaction {
         &mut self,
         repeats: &Repeats,
     ) -> Result<StoredRepeats, StoreError> {
-        let remaining = self.leave_to_owners(repeats).await?;
+        let mut remaining = self.leave_to_owners(repeats).await?;
+        let registered = self
+            .take_registered(repeats, &mut remaining.to_store)
+            .await?;
         let frames = Arc::clone(&repeats.frames);
-        let (mut report, decoded) = self.refresh(frames, remaining.to_store).await?;
+        let (mut report, mut decoded) = self.refresh(frames, remaining.to_store).await?;
+        decoded.extend(registered);
         let batch = Vec::from_iter(&decoded);
         if let Some(whole) = BatchParts::of(batch.len()).take() {
             self.store(&batch, &whole, &mut report).await?;
@@ -45,6 +52,31 @@ impl Transaction {
             decoded,
             waiting: remaining.waiting,
         })
+    }
+
+    /// Removes the frames of hosts with open registrations, which only [`Self::store`] closes, and decodes them.
+    async fn take_registered(
+        &mut self,
+        repeats: &Repeats,
+        indexes: &mut Vec<usize>,
+    ) -> Result<Vec<Received>, StoreError> {
+        if self.layout != Layout::Quiet {
+            return Ok(Vec::new());
+        }
+        let frame = |index: usize| repeats.frames.get(index);
+        let hosts = distinct(
+            indexes
+                .iter()
+                .filter_map(|it| Some(frame(*it)?.observer.as_str())),
+        );
+        let hosts = HashSet::from_iter(self.registered_hosts(&hosts).await?);
+        let taken = indexes.extract_if(.., |it| {
+            frame(*it).is_some_and(|it| hosts.contains(&it.observer))
+        });
+        Ok(taken
+            .filter_map(frame)
+            .flat_map(RepeatedFrame::readings)
+            .collect())
     }
 
     /// Of the frames at these indexes, stores those that only refresh their states. Returns the decoded readings of the
@@ -85,9 +117,15 @@ impl Transaction {
 
     async fn put_chunk(&mut self, chunk: Chunk) -> Result<(), StoreError> {
         self.session.put(&SHARED_ROUNDS, chunk.rounds).await?;
-        self.session.put(&STATES, chunk.states).await?;
-        self.session.put(&OBSERVERS, chunk.observers).await?;
-        self.session.put(&PATHS, chunk.paths).await?;
+        self.session
+            .put(&self.layout.table(&STATES), chunk.states)
+            .await?;
+        self.session
+            .put(&self.layout.table(&OBSERVERS), chunk.observers)
+            .await?;
+        self.session
+            .put(&self.layout.table(&PATHS), chunk.paths)
+            .await?;
         self.session.put(&SEEN, chunk.seen).await?;
         self.session.put(&KEY_USES, chunk.key_uses).await
     }

@@ -7,6 +7,8 @@ use crate::db::error::StoreError;
 use crate::db::plan::listening::Period;
 use crate::db::plan::silence::{OverdueHost, Silence};
 use crate::db::schema::conditions::{JOINS, TIMEOUT};
+use crate::db::schema::layout::Layout;
+use crate::db::schema::steady_views::{self, LATEST};
 use crate::db::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 
 /// The table of host liveness, as determined by the collectors. Each kind of update sets only its own columns.
@@ -29,7 +31,13 @@ impl FromRow for Overdue {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let (name, path, delivered_at) = (row.read()?, row.read()?, row.read()?);
         let timeout = row.read()?;
-        let seen: [Option<i64>; 4] = [row.read()?, row.read()?, row.read()?, row.read()?];
+        let seen: [Option<i64>; 5] = [
+            row.read()?,
+            row.read()?,
+            row.read()?,
+            row.read()?,
+            row.read()?,
+        ];
         let (since, until): (Option<i64>, Option<i64>) = (row.read()?, row.read()?);
         let host = OverdueHost {
             last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
@@ -50,9 +58,14 @@ pub(super) async fn overdue_hosts(
     session: &mut DbSession,
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
+    // A watermark's oldest arrival decides whether a host is overdue, but its newest one since when it can be silent.
+    let latest = match Layout::read(session).await? {
+        Layout::Quiet => steady_views::of_host(session.engine(), LATEST, "agent"),
+        Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
+    };
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
     let text = AssertSqlSafe(format!(
-        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, agent.clock_off_at, \
+        "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, {latest}, agent.clock_off_at, \
          liveness.unusable_at, CASE WHEN (path.epoch, path.seq) > (agent.epoch, agent.seq) THEN path.received_at END, \
          liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
          LEFT JOIN ha_path AS path ON path.observer = agent.observer \

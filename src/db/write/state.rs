@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use sqlx::AssertSqlSafe;
+
 use super::lost_storage;
 use super::report::StoreReport;
 use super::state_rows::{
@@ -20,6 +22,7 @@ use crate::db::plan::instance_lists;
 use crate::db::plan::instance_rounds::{self, InstanceRound};
 use crate::db::plan::probed_host;
 use crate::db::plan::rounds::{self, InRound, Moved};
+use crate::db::plan::rows::AgentReading;
 use crate::db::session::{OnConflict, SqlTable, table, values};
 use crate::model::{UtcTime, meters};
 
@@ -209,7 +212,11 @@ impl Transaction {
             };
             report.late += readings.late(stored);
             let change = readings.change(stored, self.downsampling, &mut changes.history);
-            if let Some(change) = change {
+            let is_news = |change: &StateChange<'_, '_>| {
+                !self.downsampling.is_history_only(key.meter)
+                    || !stored.is_some_and(|it| it.is_like(&change.state))
+            };
+            if let Some(change) = change.filter(is_news) {
                 report.moved += u64::from(change.is_moved);
                 changes.by_state.push((key, change));
             }
@@ -243,7 +250,7 @@ impl Transaction {
                     states.push(state_row(row.received, reading, &state));
                     if states.len() == STATES_AT_ONCE {
                         self.session
-                            .put(&STATES, std::mem::take(&mut states))
+                            .put(&self.layout.table(&STATES), std::mem::take(&mut states))
                             .await?;
                     }
                 }
@@ -265,8 +272,10 @@ impl Transaction {
             self.cache.set_state(key, state);
         }
         self.session.put(&CHANGES, changed).await?;
-        self.session.change(&SAMPLED, SAMPLE, sampled).await?;
-        self.session.put(&STATES, states).await
+        self.session
+            .change(&self.layout.table(&SAMPLED), SAMPLE, sampled)
+            .await?;
+        self.session.put(&self.layout.table(&STATES), states).await
     }
 
     /// Writes the shared rounds, and returns how each state is stored, in the order of `changes`.
@@ -337,10 +346,13 @@ impl Transaction {
             // If the two differ, the state's own row is newer than the round, and the round is ignored.
             (round.order(at.place) == run.order).then_some(round)
         });
-        let text = "UPDATE ha_state SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
+        let text = AssertSqlSafe(format!(
+            "UPDATE {} SET epoch = ?, seq = ?, volume = ?, since = ?, since_epoch = ?, since_seq = ?, \
              rounds = ?, received_at = ?, paths = ?, history_at = ?, history_volume = ?, round = NULL, \
              observed_at = coalesce(?, observed_at), believed_for = coalesce(?, believed_for) \
-             WHERE observer = ? AND meter = ? AND resource_id = ?";
+             WHERE observer = ? AND meter = ? AND resource_id = ?",
+            self.layout.name("ha_state")
+        ));
         let values = values![
             run.order.epoch,
             run.order.seq,
@@ -398,11 +410,16 @@ impl Transaction {
             self.cache.observer_mut(observer).current_epoch = Some(current_epoch);
             rivals.extend(rival.map(|rival| (observer, current_epoch, rival)));
         }
-        self.session.put(&OBSERVERS, rows).await?;
+        self.session
+            .put(&self.layout.table(&OBSERVERS), rows)
+            .await?;
         for (observer, current_epoch, (rival_epoch, at)) in rivals {
             // Update the row only if the second agent was seen more recently than recorded.
-            let text = "UPDATE ha_observer SET rival_epoch = ?, rival_at = ? \
-                 WHERE observer = ? AND coalesce(rival_at, 0) < ?";
+            let text = AssertSqlSafe(format!(
+                "UPDATE {} SET rival_epoch = ?, rival_at = ? \
+                 WHERE observer = ? AND coalesce(rival_at, 0) < ?",
+                self.layout.name("ha_observer")
+            ));
             let values = values![rival_epoch, at, observer, at];
             self.session
                 .run("failed to record a duplicate host name", text, values)
@@ -450,10 +467,8 @@ impl Transaction {
     async fn put_paths(&mut self, sorted: &Deduplicated<'_>) -> Result<(), StoreError> {
         let mut newest = batch::newest_by_path(sorted);
         newest.retain(|((observer, _), _)| self.current_epoch(observer).is_some());
-        let rows = newest
-            .iter()
-            .map(|((_, path), reading)| path_row(path, reading));
-        self.session.put(&PATHS, rows).await?;
+        self.put_path_rows(newest.iter().map(|((_, path), reading)| (*path, reading)))
+            .await?;
         let mut new = Vec::new();
         for ((observer, path), _) in newest {
             let known = &mut self.cache.observer_mut(observer).paths;
@@ -471,6 +486,18 @@ impl Transaction {
         Ok(())
     }
 
+    /// Records the newest reading of each path, unless a watermark shows more frequent ones there.
+    pub(super) fn put_path_rows<'r>(
+        &mut self,
+        newest: impl Iterator<Item = (&'r str, &'r AgentReading<'r>)>,
+    ) -> impl Future<Output = Result<(), StoreError>> + Send {
+        let steady = self.steady.lock();
+        let newest = newest.filter(|(path, reading)| !steady.covers_path(path, reading));
+        let rows = Vec::from_iter(newest.map(|(path, reading)| path_row(path, reading)));
+        drop(steady);
+        async move { self.session.put(&self.layout.table(&PATHS), rows).await }
+    }
+
     async fn trim_paths(&mut self, observer: &str) -> Result<(), StoreError> {
         let operation = "failed to delete a host's oldest publisher URLs";
         let text = "SELECT path FROM ha_path WHERE observer = ? \
@@ -481,7 +508,10 @@ impl Transaction {
             .fetch_all(operation, text, values![observer, limit]);
         let excess: Vec<String> = fetch.await?;
         for path in excess {
-            let text = "DELETE FROM ha_path WHERE observer = ? AND path = ?";
+            let text = AssertSqlSafe(format!(
+                "DELETE FROM {} WHERE observer = ? AND path = ?",
+                self.layout.name("ha_path")
+            ));
             let values = values![observer, path.as_str()];
             self.session.run(operation, text, values).await?;
             self.cache.observer_mut(observer).paths.remove(&path);
@@ -490,7 +520,7 @@ impl Transaction {
     }
 
     /// Records the keys that authenticated live readings, unless they were recorded recently.
-    async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
+    pub(super) async fn put_key_uses(&mut self, uses: Vec<(&str, u32)>) -> Result<(), StoreError> {
         let (mut uses, now) = (distinct(uses.into_iter()), self.now);
         uses.retain(|(host, number)| self.cache.record_key_use(host, *number, now));
         let row = |(host, number): (&str, u32)| key_use_row(host, number, now);
@@ -536,7 +566,9 @@ impl Transaction {
                 rows.extend(settled.kept.iter().map(|round| round_row(observer, round)));
             }
         }
-        self.session.change(&CONFIRMED, CONFIRM, completed).await?;
+        self.session
+            .change(&self.layout.table(&CONFIRMED), CONFIRM, completed)
+            .await?;
         let text = "DELETE FROM ha_instance_round WHERE observer IN (*)";
         let drop = self
             .session

@@ -7,8 +7,9 @@ use super::state_rows::of_observer;
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
 use crate::db::json;
-use crate::db::plan::batch::{KnownState, RoundPlace, StateKey};
+use crate::db::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
 use crate::db::plan::downsampling::NewestSample;
+use crate::db::plan::instance_lists::{InstanceList, ListedState, concerns_list};
 use crate::db::plan::instance_rounds::InstanceRound;
 use crate::db::plan::rounds::{self, SharedRound};
 use crate::db::plan::rows::ReadingOrder;
@@ -31,12 +32,40 @@ impl Transaction {
         };
         let found = self
             .session
-            .find(&STATES, KNOWN_COLUMNS, &keys, key)
+            .find(&self.layout.table(&STATES), KNOWN_COLUMNS, &keys, key)
             .await?;
         Ok(found
             .into_iter()
             .map(|(key, state)| (*key, state))
             .collect())
+    }
+
+    /// Rebuilds the instance lists that are not cached. Reading the rows is far cheaper than writing them again.
+    pub(super) async fn read_instance_lists(
+        &mut self,
+        mut hosts: Vec<&str>,
+    ) -> Result<(), StoreError> {
+        hosts.retain(|host| {
+            self.cache
+                .observer(host)
+                .is_none_or(|it| it.instances.is_none())
+        });
+        let columns =
+            format!("meter, resource_id, observed_at, round_place, round_before, {KNOWN_COLUMNS}");
+        let condition = "meter IN ('instance.state', 'instance.round', 'pollster.failed')";
+        let states = self.layout.table(&STATES);
+        let find = self
+            .session
+            .find_where(&states, &columns, condition, &hosts, of_observer);
+        let found: Vec<(&&str, ListedState)> = find.await?;
+        let listed = found
+            .into_iter()
+            .filter(|(_, it)| concerns_list(&it.meter, &it.resource_id));
+        for (host, rows) in grouped(listed, |(host, _)| **host) {
+            let rows = rows.into_iter().map(|(_, row)| row).collect();
+            self.cache.observer_mut(host).instances = InstanceList::from_rows(rows);
+        }
+        Ok(())
     }
 
     /// Loads these observers' shared rounds into the cache, along with the states that may share a round. Observers
@@ -57,11 +86,10 @@ impl Transaction {
             known.rounds.insert(number, round);
         }
         let columns = format!("meter, resource_id, {KNOWN_COLUMNS}");
-        let unshared = rounds::UNSHARED_METERS.each_ref().map(|meter| &*meter.name);
-        let may_share = format!("meter NOT IN ('{}')", unshared.join("', '"));
+        let (states, may_share) = (self.layout.table(&STATES), rounds::may_share_condition());
         let find = self
             .session
-            .find_where(&STATES, &columns, &may_share, &unread, of_observer);
+            .find_where(&states, &columns, &may_share, &unread, of_observer);
         let found: Vec<(&&str, OwnRow)> = find.await?;
         for (observer, own) in found {
             let OwnRow(meter, resource_id, own) = own;
@@ -88,6 +116,18 @@ struct OwnRow(String, String, KnownState);
 impl FromRow for OwnRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         Ok(OwnRow(row.read()?, row.read()?, KnownState::from_row(row)?))
+    }
+}
+
+impl FromRow for ListedState {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(ListedState {
+            meter: row.read()?,
+            resource_id: row.read()?,
+            observed_at: row.read()?,
+            repeats: row.read::<Option<i64>>()?.zip(row.read()?),
+            state: KnownState::from_row(row)?,
+        })
     }
 }
 

@@ -15,6 +15,8 @@ use crate::db::plan::first_samples::FirstSamples;
 use crate::db::plan::listening::Receptions;
 use crate::db::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::db::plan::seq_set::SeqSet;
+use crate::db::plan::steady::SteadyFrames;
+use crate::db::schema::layout::Layout;
 use crate::db::session::{
     DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values,
 };
@@ -52,6 +54,10 @@ pub(crate) struct Transaction {
     pub(crate) session: DbSession,
     /// The session's SQL dialect.
     pub(crate) engine: Engine,
+    /// The names of the tables.
+    pub(crate) layout: Layout,
+    /// Whether unchanged readings are left unwritten, which needs the quiet layout and downsampling.
+    pub(super) is_quiet: bool,
     /// The database's clock, read after the lock was acquired.
     pub(crate) now: i64,
     /// How far the database's clock is ahead of this machine's, in microseconds.
@@ -70,6 +76,8 @@ pub(crate) struct Transaction {
     pub(super) is_backlogged: bool,
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
+    /// The unchanged frames that the collector keeps in memory.
+    pub(super) steady: Arc<Mutex<SteadyFrames>>,
     /// The downsampling period for history.
     pub(crate) downsampling: Downsampling,
     /// The allowance for the first history samples of states.
@@ -103,15 +111,19 @@ impl Transaction {
         self.refuse_plain_for_authenticated(&mut rows, &mut refused)
             .await?;
         self.set_arrival_times(&mut rows);
+        let registered = self.read_registered(&mut rows).await?;
 
         report.duplicates += self.claim(&mut rows).await?;
         let mut windows = self.windows(&rows).await?;
         let mut fresh = self.fresh_messages(&rows).await?;
-        let sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
+        let mut sorted = batch::deduplicate(rows, &mut windows, &mut fresh);
         refused.extend_from_slice(&sorted.refused);
         report.closed_gaps += batch::close_gaps(&mut windows);
         report.stored += sorted.new.len();
         report.duplicates += sorted.duplicates.len();
+        if self.is_quiet {
+            self.drop_instance_copies(&mut sorted).await?;
+        }
         for row in sorted.new.iter().filter(|row| row.reading.is_some()) {
             let reasons = HeldBack::ALL.iter().zip(&mut report.held_back);
             let reason = reasons.filter(|(reason, _)| row.held_back == Some(**reason));
@@ -119,6 +131,7 @@ impl Transaction {
         }
 
         report.thins = self.downsampling != Downsampling::default();
+        self.supersede(&sorted, &registered).await?;
         let changes = self.state_changes(&sorted, true, report).await?;
         let history = sorted
             .new
@@ -161,6 +174,7 @@ impl Transaction {
             rows::retain_finite(&mut rows, &mut Vec::new());
         }
         self.set_arrival_times(&mut rows);
+        let registered = self.read_registered(&mut rows).await?;
         self.claim(&mut rows).await?;
         let mut windows = self.windows(&rows).await?;
         let mut sorted = batch::deduplicate(rows, &mut windows, &mut HashSet::new());
@@ -168,6 +182,7 @@ impl Transaction {
         let mut report = StoreReport::default();
         // No history is written here, so these readings must not count as their period's sample.
         self.downsampling = Downsampling::default();
+        self.supersede(&sorted, &registered).await?;
         // The rest of an instance poll may already be stored, or may arrive later from a backlog.
         let changes = self.state_changes(&sorted, false, &mut report).await?;
         self.put_current_state(&sorted, changes, &windows, &mut report)
@@ -222,6 +237,14 @@ impl Transaction {
     async fn windows<'a>(&mut self, rows: &[Row<'a>]) -> Result<Windows<'a>, StoreError> {
         let reading = rows.iter().filter_map(|row| row.reading);
         let keys = distinct(reading.map(|reading| (reading.observer, reading.order.epoch)));
+        self.windows_of(keys).await
+    }
+
+    /// Loads the deduplication records of these epochs.
+    pub(super) async fn windows_of<'a>(
+        &mut self,
+        keys: Vec<EpochKey<'a>>,
+    ) -> Result<Windows<'a>, StoreError> {
         let is_unknown = |key: &&EpochKey<'_>| self.cache.window(**key).is_none();
         let unknown: Vec<EpochKey<'_>> = keys.iter().filter(is_unknown).copied().collect();
         let key = |(observer, epoch): &EpochKey<'_>| {
@@ -278,6 +301,13 @@ impl Transaction {
         let changed: Vec<(EpochKey<'_>, EpochWindow)> = changed
             .filter_map(|key| Some((key, windows.remove(&key)??)))
             .collect();
+        self.put_changed_windows(changed).await
+    }
+
+    pub(super) async fn put_changed_windows(
+        &mut self,
+        changed: Vec<(EpochKey<'_>, EpochWindow)>,
+    ) -> Result<(), StoreError> {
         let rows = changed.iter();
         let rows =
             rows.map(|((host, epoch), window)| seen_row(host, *epoch, &window.seen, self.now));

@@ -9,16 +9,20 @@ use parking_lot::Mutex;
 
 use super::cache::WriterCache;
 use super::report::{StoreReport, StoredRepeats};
+use super::steady::Vouched;
 use super::transaction::Transaction;
 use crate::config::HistorySettings;
 use crate::db::connection::ManagedConnection;
 use crate::db::error::{StoreError, is_data_error, is_foreign_key_error};
 use crate::db::plan::bisect::BatchParts;
+use crate::db::plan::downsampling::Downsampling;
 use crate::db::plan::first_samples::FirstSamples;
 use crate::db::plan::listening::Receptions;
 use crate::db::plan::ownership::Repeats;
 use crate::db::plan::rows::RowRefusal;
+use crate::db::plan::steady::SteadyFrames;
 use crate::db::schema;
+use crate::db::schema::layout::Layout;
 use crate::db::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 use crate::model::{Received, Shared};
 use crate::support::clock;
@@ -30,6 +34,9 @@ use crate::transport::wire::RepeatedFrame;
 const LOCK_WAIT_MAX: Duration = Duration::from_millis(500);
 const CONTENTION_PERIOD: Duration = Duration::from_secs(3);
 
+/// How often the layout is read again until it is the quiet one.
+const LAYOUT_EVERY: Duration = Duration::from_secs(1);
+
 /// The writer connection and its cache.
 pub(crate) struct Writer {
     connection: ManagedConnection,
@@ -38,8 +45,10 @@ pub(crate) struct Writer {
     pub(crate) collector: String,
     /// The downsampling and retention settings.
     pub(crate) history: Shared<HistorySettings>,
+    pub(crate) is_history_sparse: Shared<bool>,
     is_taken_over: Option<bool>,
     receptions: Arc<Mutex<Receptions>>,
+    steady: Arc<Mutex<SteadyFrames>>,
     first_samples: FirstSamples,
     /// When the last transaction began and ended.
     began_at: Instant,
@@ -51,8 +60,9 @@ impl Writer {
     /// Creates a writer that connects on first use.
     pub(crate) fn new(
         target: DbTarget,
-        history: Shared<HistorySettings>,
+        (history, is_history_sparse): (Shared<HistorySettings>, Shared<bool>),
         receptions: Arc<Mutex<Receptions>>,
+        steady: Arc<Mutex<SteadyFrames>>,
     ) -> Self {
         let now = clock::now();
         Writer {
@@ -60,8 +70,10 @@ impl Writer {
             cache: WriterCache::default(),
             collector: String::new(),
             history,
+            is_history_sparse,
             is_taken_over: None,
             receptions,
+            steady,
             first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
@@ -122,6 +134,31 @@ impl Writer {
         }
     }
 
+    /// Accounts for the unchanged frames that are kept in memory, and returns those that must be stored after all.
+    pub(crate) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
+        // As with repeated frames, the next collector heartbeat commits synchronously.
+        let transaction = self.begin_with(Durability::Deferred).await?;
+        self.vouch_in(transaction).await
+    }
+
+    pub(super) async fn vouch_in(
+        &mut self,
+        mut transaction: Transaction,
+    ) -> Result<Vouched, StoreError> {
+        let result = match transaction.is_quiet {
+            true => transaction.vouch().await,
+            false => Ok(Vouched::default()),
+        };
+        let result = self.end(transaction, result).await;
+        let mut steady = self.steady.lock();
+        let vouched = result.inspect_err(|_| steady.abandon())?;
+        steady.confirm();
+        Ok(Vouched {
+            returned: steady.take_returned(),
+            ..vouched
+        })
+    }
+
     /// Begins a transaction and moves the cache into it.
     pub(crate) async fn begin(&mut self) -> Result<Transaction, StoreError> {
         self.begin_with(Durability::Synchronous).await
@@ -153,6 +190,24 @@ impl Writer {
         }
         cache.clear_if_full();
         let locked_at = clock::now();
+        let is_known = |(layout, at): &(Layout, Instant)| {
+            *layout == Layout::Quiet || locked_at < *at + LAYOUT_EVERY
+        };
+        let layout = match cache.layout.filter(is_known) {
+            Some((layout, _)) => layout,
+            None => match Layout::read(&mut session).await {
+                Ok(layout) => cache.layout.insert((layout, locked_at)).0,
+                Err(error) => return self.connection.put_back(session, Err(error)).await,
+            },
+        };
+        let downsampling = Downsampling::from(self.history.get().interval(is_taken_over));
+        let downsampling = downsampling.sparse(*self.is_history_sparse.get());
+        let is_quiet = layout == Layout::Quiet
+            && downsampling != Downsampling::default()
+            && !self.collector.is_empty();
+        self.steady
+            .lock()
+            .configure(is_quiet.then_some(downsampling));
         match others {
             OtherWriters::Collectors if locked_at > self.began_at + LOCK_WAIT_MAX => {
                 self.contended_until = locked_at + CONTENTION_PERIOD;
@@ -164,6 +219,8 @@ impl Writer {
         Ok(Transaction {
             engine: session.engine(),
             session,
+            layout,
+            is_quiet,
             now,
             // Read the local clock after the database's, so that a pause in between makes readings older, never
             // fresher.
@@ -175,7 +232,8 @@ impl Writer {
             is_contended: locked_at < self.contended_until,
             is_backlogged: false,
             receptions: Arc::clone(&self.receptions),
-            downsampling: self.history.get().interval(is_taken_over).into(),
+            steady: Arc::clone(&self.steady),
+            downsampling,
             first_samples: self.first_samples.after(busy, idle),
         })
     }

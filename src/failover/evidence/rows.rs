@@ -246,6 +246,7 @@ mod tests {
     use sqlx::{Connection, Row, raw_sql};
 
     use super::*;
+    use crate::db::schema::layout::Layout;
     use crate::db::schema::view::views;
     use crate::db::session::Engine;
 
@@ -255,7 +256,10 @@ mod tests {
         let mut connection = connection.await.unwrap();
         let liveness = include_str!("../../db/sql/002_liveness.sql").replace(" TABLE_OPTIONS", "");
         let tables = include_str!("../../db/sql/ha_sqlite.sql");
-        let schema = AssertSqlSafe(format!("{tables}{liveness}{}", views(Engine::Sqlite)));
+        let schema = AssertSqlSafe(format!(
+            "{tables}{liveness}{}",
+            views(Engine::Sqlite, Layout::Plain)
+        ));
         raw_sql(schema).execute(&mut connection).await.unwrap();
         let select = |rest| format!("SELECT {COLUMNS}, {rest}");
         for (text, first) in [

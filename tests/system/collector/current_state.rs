@@ -91,7 +91,7 @@ fn duplicate_host_name_makes_the_state_unknown_until_it_is_resolved() {
     });
     execute(
         &site,
-        "UPDATE ha_observer SET rival_at = rival_at - 60000000",
+        "UPDATE ha_observer_stored SET rival_at = rival_at - 60000000",
     );
     let host = site.wait_for_host(HOST, "the end of the conflict", |host| {
         host["storage"]["verdict"] == "reachable"
@@ -270,7 +270,7 @@ fn declared_interval_is_capped_at_one_minute() {
         let micros = seconds * 1_000_000;
         execute(
             &site,
-            &format!("UPDATE ha_state SET received_at = received_at - {micros}"),
+            &format!("UPDATE ha_state_stored SET received_at = received_at - {micros}"),
         );
         assert_eq!(read(&site, "node-1")["verdict"], verdict);
     }
@@ -341,7 +341,7 @@ fn instance_on_two_hosts_is_a_conflict_unless_it_is_migrating() {
     report("node-1", 1, 1, "booted");
     report("node-2", 1, 1, "migrated");
     assert_eq!(two_hosts(), [false, false], "it has just arrived");
-    let a_minute_later = "UPDATE ha_state SET since = since - 60000000";
+    let a_minute_later = "UPDATE ha_state_stored SET since = since - 60000000";
     execute(&site, a_minute_later);
     report("node-1", 3, 1, "booted");
     assert_eq!(two_hosts(), [true, true]);
@@ -383,9 +383,9 @@ fn forget_removes_a_silent_host_until_it_reports_again() {
 
     execute(
         &site,
-        "UPDATE ha_state SET received_at = received_at - 61000000;
-         UPDATE ha_path SET received_at = received_at - 61000000;
-         UPDATE ha_observer SET received_at = received_at - 61000000",
+        "UPDATE ha_state_stored SET received_at = received_at - 61000000;
+         UPDATE ha_path_stored SET received_at = received_at - 61000000;
+         UPDATE ha_observer_stored SET received_at = received_at - 61000000",
     );
     let (code, out, _) = outcome(&compute_ha(&site, &["forget", "node-7", "--dry-run"]));
     assert_eq!(code, 0);

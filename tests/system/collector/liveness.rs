@@ -304,8 +304,7 @@ fn only_announced_reboot_or_power_off_without_instances_suppresses_host_dead() {
             "{found:#}"
         );
     }
-    let sixteen_minutes =
-        "UPDATE ha_observer SET received_at = received_at - 960000000 WHERE observer = 'reboot'";
+    let sixteen_minutes = "UPDATE ha_observer_stored SET received_at = received_at - 960000000 WHERE observer = 'reboot'";
     run(sqlite3(&fleet.site.database()).arg(sixteen_minutes));
     let overdue = fleet.wait_for_problem("host_dead reboot");
     assert!(

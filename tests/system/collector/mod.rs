@@ -11,3 +11,4 @@ mod liveness;
 mod overload;
 mod ownership;
 mod secret_rotation;
+mod watermarks;

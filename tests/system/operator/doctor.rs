@@ -175,11 +175,11 @@ fn doctor_passes_a_healthy_controller_and_reports_each_fault() {
     assert!(running.terminate().success());
     change(
         &site.database(),
-        "INSERT INTO ha_path (observer, path, epoch, seq, received_at) SELECT observer, 'udp://dead', epoch, seq, received_at - 3600000000 FROM ha_path WHERE observer = 'quiet';
-         UPDATE ha_path SET received_at = received_at - 3600000000 WHERE observer = 'silent';
-         UPDATE ha_state SET received_at = received_at - 3600000000 WHERE observer = 'silent';
+        "INSERT INTO ha_path_stored (observer, path, epoch, seq, received_at) SELECT observer, 'udp://dead', epoch, seq, received_at - 3600000000 FROM ha_path WHERE observer = 'quiet';
+         UPDATE ha_path_stored SET received_at = received_at - 3600000000 WHERE observer = 'silent';
+         UPDATE ha_state_stored SET received_at = received_at - 3600000000 WHERE observer = 'silent';
          DELETE FROM ha_collector;
-         UPDATE ha_observer SET rival_epoch = epoch - 1, rival_at = received_at WHERE observer = 'twin';",
+         UPDATE ha_observer_stored SET rival_epoch = epoch - 1, rival_at = received_at WHERE observer = 'twin';",
     );
     key(&["rotate"]);
     let report = doctor(&config, &[]);

@@ -471,7 +471,7 @@ fn simulate_fleet_verify_compares_the_database_with_the_manifest() {
                  WHERE name = 'compute.heartbeat' AND resource.resource_id = 'simulated-00009'";
     assert_eq!(site.number(beats), 13, "13 of 16 on a lossy host");
 
-    let other = "UPDATE ha_state SET volume = 1 WHERE observer = 'simulated-00002'";
+    let other = "UPDATE ha_state_stored SET volume = 1 WHERE observer = 'simulated-00002'";
     run(sqlite3(&site.database()).arg(other));
     let verified = simulate(&["--verify", file]);
     assert_eq!(verified.status.code(), Some(1));

@@ -114,9 +114,9 @@ fn only_the_decider_account_writes_the_journal_on_mariadb() {
         "ha_incident",
         "ha_journal",
         "ha_lease",
-        "ha_state",
+        "ha_state_stored",
     ] {
-        let column = if table == "ha_state" {
+        let column = if table == "ha_state_stored" {
             "observer"
         } else {
             "id"
@@ -127,7 +127,11 @@ fn only_the_decider_account_writes_the_journal_on_mariadb() {
             format!("DELETE FROM {table} WHERE FALSE"),
         ] {
             let allowed = ["reader", "collector", "decider"].map(|user| it.may(user, &statement));
-            assert_eq!(allowed, [false, table == "ha_state", true], "{statement}");
+            assert_eq!(
+                allowed,
+                [false, table == "ha_state_stored", true],
+                "{statement}"
+            );
         }
     }
     assert!(!it.may("collector", "DROP TABLE ha_command"));

@@ -316,6 +316,9 @@ mod mariadb {
         let site = Site::new();
         let server = Server::start();
         let lines = prepared(&site, &server);
+        let mut downgrade = Command::new(program("ceilometer-collector-ha"));
+        downgrade.args(["dbsync", "--for-downgrade", "--config-file"]);
+        run(downgrade.arg(site.collector_config(&lines)));
         server.sql(
             "UPDATE ha_schema SET version = 0; DROP TABLE ha_state, ha_path, ha_observer, ha_instance_round, \
              ha_seen, ha_seen_message, ha_host_key, ha_quarantine, ha_writer",

@@ -19,7 +19,7 @@ const MORE_ROWS: &str = "INSERT INTO ha_host_key VALUES ('node-9', 3, 10, 20);
     UPDATE ha_observer SET rival_epoch = 60, rival_at = 70";
 
 /// Columns, indexes, views and recorded versions.
-async fn schema(scratch: &Scratch) -> Vec<String> {
+pub(super) async fn schema(scratch: &Scratch) -> Vec<String> {
     let catalog = if scratch.is_sqlite() {
         "SELECT t.name, t.wr, c.* FROM pragma_table_list AS t JOIN pragma_table_info(t.name) AS c ORDER BY 1, 3;
          SELECT name, sql FROM sqlite_master WHERE name <> 'ha_schema' ORDER BY name"
@@ -44,7 +44,7 @@ async fn fresh_schema(scratch: &Scratch) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_same_lines(found: &[String], expected: &[String], context: &str) {
+pub(super) fn assert_same_lines(found: &[String], expected: &[String], context: &str) {
     for (found, expected) in found.iter().zip(expected) {
         assert_eq!(found, expected, "{context}");
     }
@@ -52,13 +52,13 @@ fn assert_same_lines(found: &[String], expected: &[String], context: &str) {
 }
 
 /// A snapshot of every cell in a database, and the query that must return the same cells after the migration.
-struct Content {
+pub(super) struct Content {
     query: String,
     rows: Vec<String>,
 }
 
 impl Content {
-    async fn read(scratch: &Scratch) -> Self {
+    pub(super) async fn read(scratch: &Scratch) -> Self {
         let tables = if scratch.is_sqlite() {
             "SELECT m.name, group_concat('`' || c.name || '`') FROM sqlite_master AS m
              JOIN pragma_table_info(m.name) AS c WHERE m.type = 'table' GROUP BY 1"
@@ -87,7 +87,15 @@ impl Content {
         Content { query, rows }
     }
 
-    async fn assert_kept(&self, scratch: &Scratch, context: &str) {
+    /// Expects the rows of a table under another name.
+    pub(super) fn reading(mut self, table: &str, renamed: &str) -> Self {
+        self.query = format!("{};", self.query)
+            .replace(&format!("FROM {table};"), &format!("FROM {renamed};"));
+        self.query.pop();
+        self
+    }
+
+    pub(super) async fn assert_kept(&self, scratch: &Scratch, context: &str) {
         let mut rows = scratch.query_lines(&self.query).await;
         rows.sort();
         assert_same_lines(&rows, &self.rows, context);
@@ -129,7 +137,7 @@ async fn answer(scratch: &Scratch, release: &str, name: &str) -> Vec<String> {
     rows
 }
 
-async fn answers(scratch: &Scratch, release: &str) -> Vec<String> {
+pub(super) async fn answers(scratch: &Scratch, release: &str) -> Vec<String> {
     let mut rows = Vec::new();
     let queries = fixture(release, "queries.sql");
     for name in queries

@@ -6,6 +6,7 @@
 mod collector;
 mod databases;
 mod decider;
+mod layout;
 mod long;
 
 use ceilometer_ha::model::Reading;

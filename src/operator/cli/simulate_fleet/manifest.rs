@@ -78,7 +78,7 @@ pub(super) fn stored(states: &[StateRow]) -> Option<HostState> {
         since: storage.since.unix_micros(),
         instances: present.count().try_into().ok(),
         is_double: (storage.age_seconds < DOUBLE_SECONDS).then_some(is_double),
-        sent: None,
+        sent: Some(SentTimes::with(None, storage.observed_at.unix_micros())),
     })
 }
 
@@ -99,7 +99,12 @@ pub(super) fn difference(reported: HostState, stored: Option<&HostState>) -> Opt
             stored.epoch, reported.epoch
         ));
     }
-    if stored.seq != reported.seq {
+    // Unchanged readings advance only the timestamp, which may lag by a poll and a quarter.
+    let is_repeated = stored
+        .sent
+        .zip(reported.sent)
+        .is_some_and(|(stored, sent)| stored.last_at >= sent.last_at - sent.gap_max * 3 / 2);
+    if stored.seq > reported.seq || (stored.seq < reported.seq && !is_repeated) {
         return Some(format!(
             "last sequence number is {}, expected {}",
             stored.seq, reported.seq

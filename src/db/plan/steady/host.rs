@@ -1,0 +1,311 @@
+//! Holds the series of one host, and what follows from them: its paths, and the history that it is due.
+//!
+//! Pure: no I/O and no clock.
+
+use super::series::{Accounted, Series};
+use super::stored::{Fresh, Repeated, StoredReadings};
+use super::watermark::{Registration, RowKey, Watermarks};
+use super::{Clock, Publication};
+use crate::db::plan::downsampling::Downsampling;
+use crate::db::plan::rows::{AgentReading, ReadingOrder};
+use crate::db::plan::seq_set::{MAX_GAPS, SeqSet};
+use crate::model::UtcTime;
+use crate::transport::wire::RepeatedFrame;
+
+/// The maximum number of series per host. An observer of 10,000 hosts sends 850 frames on each path. Further frames are
+/// stored as usual.
+const SERIES_MAX: usize = 4096;
+
+/// A frame that was received and is not stored.
+#[derive(Debug)]
+pub(crate) struct Arrival {
+    pub(crate) frame: RepeatedFrame,
+    /// Whether this collector has also received it on another path.
+    pub(crate) is_copy: bool,
+    order: ReadingOrder,
+    observed_at: i64,
+    received_at: i64,
+    timing: (Option<i64>, i64),
+}
+
+impl Arrival {
+    /// The frame's newest reading, without its value.
+    pub(crate) fn reading(&self) -> AgentReading<'_> {
+        AgentReading {
+            observer: &self.frame.observer,
+            order: self.order,
+            volume: 0.0,
+            observed_at: UtcTime::from_unix_micros(self.observed_at),
+            received_at: self.received_at,
+            interval: self.timing.0,
+            believed_for: self.timing.1,
+        }
+    }
+}
+
+/// What a host's kept frames add to the history and to the deduplication record.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct DueSamples {
+    pub(crate) epoch: i64,
+    /// The frames that began a history period.
+    pub(crate) frames: Vec<RepeatedFrame>,
+    /// When the first of them arrived.
+    pub(crate) since: i64,
+    /// The sequence numbers of all kept frames since the last such record.
+    pub(crate) seqs: SeqSet,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Host {
+    series: Vec<Series>,
+    /// One registration for each watermark that the host's series use.
+    paths: Vec<Registration>,
+    /// The registrations whose rows are still to be closed.
+    ended: Vec<Registration>,
+    due: DueSamples,
+    /// Whether `due` is stored once the open transaction commits.
+    is_due_taken: bool,
+}
+
+impl Host {
+    pub(super) fn keep(
+        &mut self,
+        frame: RepeatedFrame,
+        downsampling: Downsampling,
+        others: &mut Vec<RepeatedFrame>,
+    ) {
+        let known = self
+            .series
+            .iter()
+            .position(|it| it.layout == frame.layout && it.path == frame.path);
+        if known.is_none() && self.series.len() < SERIES_MAX {
+            self.series.reserve_exact(1);
+            self.series.push(Series::new(&frame, downsampling));
+        } else if known.is_none() {
+            return others.push(frame);
+        }
+        let index = known.unwrap_or(self.series.len() - 1);
+        if let Some(series) = self.series.get_mut(index) {
+            self.ended.extend(series.keep(frame, downsampling, others));
+        }
+    }
+
+    pub(super) fn has_work(&self) -> bool {
+        !self.series.is_empty() || !self.paths.is_empty()
+    }
+
+    pub(super) fn pending_readings(&self) -> usize {
+        self.series.iter().map(Series::pending_readings).sum()
+    }
+
+    pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+        self.series.iter_mut().for_each(|it| it.return_pending(to));
+    }
+
+    pub(super) fn into_pending(mut self) -> Vec<RepeatedFrame> {
+        let mut frames = Vec::new();
+        self.return_pending(&mut frames);
+        frames
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.series.iter_mut().for_each(Series::abandon);
+        (self.paths, self.ended, self.is_due_taken) = (Vec::new(), Vec::new(), false);
+        // The record must not contain a frame that is pending again, since that would make it a duplicate.
+        self.due.seqs = SeqSet::default();
+    }
+
+    /// Returns whether the host must still be remembered.
+    pub(super) fn confirm(&mut self) -> bool {
+        self.series.iter_mut().for_each(Series::confirm);
+        if std::mem::take(&mut self.is_due_taken) {
+            self.due = DueSamples::default();
+        }
+        self.has_work() || !self.ended.is_empty()
+    }
+
+    pub(super) fn keys<'h>(&'h self, name: &'h str) -> impl Iterator<Item = RowKey> + 'h {
+        let of_series = self.series.iter().filter_map(|it| it.registration.as_ref());
+        of_series
+            .chain(&self.paths)
+            .chain(&self.ended)
+            .map(move |it| it.key(name))
+    }
+
+    pub(super) fn registrations(&mut self) -> impl Iterator<Item = &mut Registration> {
+        let of_series = self
+            .series
+            .iter_mut()
+            .filter_map(|it| it.registration.as_mut());
+        of_series.chain(&mut self.paths)
+    }
+
+    pub(super) fn revoke(&mut self, key: &RowKey, watermarks: &mut Watermarks) {
+        let of_series = self.series.iter_mut();
+        let mut revoked = Vec::from_iter(
+            of_series.filter_map(|it| it.registration.take_if(|it| it.has_key(key))),
+        );
+        revoked.extend(self.paths.extract_if(.., |it| it.has_key(key)));
+        revoked.extend(self.ended.extract_if(.., |it| it.has_key(key)));
+        revoked.iter().for_each(|it| watermarks.remove(it));
+    }
+
+    pub(super) fn advance(
+        &mut self,
+        name: &str,
+        clock: Clock,
+        watermarks: &mut Watermarks,
+        out: &mut Publication,
+    ) {
+        for series in &mut self.series {
+            account(series, clock, &mut self.due, out);
+            // Frames are left over if a checkpoint is due.
+            let is_due = series.pending_readings() > 0;
+            self.ended.extend(
+                series
+                    .registration
+                    .take_if(|it| is_due || watermarks.is_overdue(it)),
+            );
+        }
+        for registration in self.ended.drain(..) {
+            // The path has delivered at least as late as its ended series.
+            let paths = self.paths.iter_mut();
+            for path in paths.filter(|it| {
+                (it.watermark, it.epoch) == (registration.watermark, registration.epoch)
+            }) {
+                path.received_at = path.received_at.max(registration.received_at);
+            }
+            watermarks.close(name, registration, out);
+        }
+        self.series.retain(|it| !it.is_over(clock));
+    }
+
+    pub(super) fn wants_base(&self, clock: Clock) -> bool {
+        self.series.iter().any(|it| it.wants_base(clock))
+    }
+
+    /// Returns what the new registrations vouch for. `epoch` is the host's current one.
+    pub(super) fn register(
+        &mut self,
+        (epoch, readings): (Option<i64>, &StoredReadings),
+        clock: Clock,
+        watermark: &mut impl FnMut(&str, i64) -> Option<i64>,
+        (name, out): (&str, &mut Publication),
+    ) -> Vec<Fresh> {
+        let mut fresh = Vec::new();
+        for series in self.series.iter_mut().filter(|it| it.wants_base(clock)) {
+            // A second agent with this name is detected from its stored readings.
+            let stored = Some(readings).filter(|_| epoch == Some(series.epoch));
+            if series.register(stored, clock, &mut *watermark).is_some() {
+                account(series, clock, &mut self.due, out);
+                fresh.extend(series.registration.iter().map(|it| Fresh {
+                    key: it.key(name),
+                    path: series.path.clone(),
+                    received_at: it.received_at,
+                }));
+            }
+        }
+        fresh
+    }
+
+    /// Gives each watermark of the host's series a registration with their latest arrival.
+    pub(super) fn update_paths(
+        &mut self,
+        name: &str,
+        watermarks: &mut Watermarks,
+        out: &mut Publication,
+    ) {
+        for series in &self.series {
+            let Some(Registration {
+                watermark, epoch, ..
+            }) = series.registration
+            else {
+                continue;
+            };
+            let is_same = |it: &Registration| (it.watermark, it.epoch) == (watermark, epoch);
+            if !self.paths.iter().any(is_same) {
+                self.paths.push(Registration::new(watermark, epoch, None));
+            }
+            for path in self.paths.iter_mut().filter(|it| is_same(it)) {
+                path.received_at = path.received_at.max(series.completed_at);
+            }
+        }
+        for path in Vec::from_iter(self.paths.extract_if(.., |it| watermarks.is_overdue(it))) {
+            watermarks.close(name, path, out);
+        }
+    }
+
+    /// The watermarks that stand for the host's paths.
+    pub(super) fn punctual_paths(&self, epoch: i64) -> impl Iterator<Item = i64> {
+        let paths = self
+            .paths
+            .iter()
+            .filter(move |it| it.epoch == epoch && it.is_following());
+        paths.map(|it| it.watermark)
+    }
+
+    pub(super) fn has_due_samples(&self) -> bool {
+        !self.due.frames.is_empty()
+    }
+
+    pub(super) fn take_samples(
+        &mut self,
+        is_deferred: impl Fn(&DueSamples) -> bool,
+    ) -> Option<DueSamples> {
+        self.is_due_taken = !is_deferred(&self.due);
+        self.is_due_taken.then(|| self.due.clone())
+    }
+
+    pub(super) fn repeat_before(
+        &self,
+        stored: ReadingOrder,
+        next: ReadingOrder,
+        clock: Clock,
+    ) -> Option<Repeated> {
+        let repeats = self
+            .series
+            .iter()
+            .filter_map(|it| it.repeat_before(stored, next, clock));
+        repeats.reduce(Repeated::max)
+    }
+}
+
+/// Moves the frames that a series' registration accounts for into the publication.
+fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Publication) {
+    for Accounted {
+        frame,
+        poll,
+        begins_period,
+    } in series.account(clock)
+    {
+        if due.epoch != series.epoch {
+            *due = DueSamples {
+                epoch: series.epoch,
+                ..DueSamples::default()
+            };
+        }
+        let mut is_copy = true;
+        for (measurement, _) in &frame.measurements {
+            is_copy &= !due.seqs.insert(measurement.seq);
+        }
+        due.seqs.close_gaps(MAX_GAPS);
+        let received_at = clock.convert(poll.completed_at);
+        if begins_period && !is_copy {
+            if due.frames.is_empty() {
+                due.since = received_at;
+            }
+            due.frames.push(frame.clone());
+        }
+        out.arrivals.push(Arrival {
+            frame,
+            is_copy,
+            order: ReadingOrder {
+                epoch: series.epoch,
+                seq: poll.last_seq,
+            },
+            observed_at: poll.observed_at,
+            received_at,
+            timing: series.timing(),
+        });
+    }
+}

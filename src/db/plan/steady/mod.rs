@@ -1,0 +1,255 @@
+//! Keeps unchanged frames in memory, and decides which few rows vouch for them.
+//!
+//! A *series* is one kind of frame of one host, on one path. Once it has repeated itself for a few seconds, the
+//! collector looks for a frame of the series that is the stored current state, its *base*. It registers the base's
+//! sequence numbers in `ha_steady`, and stops storing the series. One row of `ha_watermark` then records when all
+//! series of a path last arrived.
+//!
+//! ```text
+//!                  base found                  late
+//!  stored as usual ─────────► on the watermark ────► with its own time
+//!        ▲                        │      ▲                │    │
+//!        │  changed, overdue,     │      └──── on time ───┘    │
+//!        └─ superseded, or due ◄──┴────────────────────────────┘
+//!           for a checkpoint
+//! ```
+//!
+//! A registration names readings, not states. It says nothing about a state once a newer reading of it is stored, so a
+//! collector that missed a change cannot vouch for it. Every collector vouches for what it receives itself, and readers
+//! take the maximum, so losing a collector needs no takeover.
+//!
+//! Times are Unix microseconds by the database's clock, unless stated otherwise.
+//!
+//! Pure: no I/O and no clock.
+
+mod host;
+mod series;
+mod stored;
+mod watermark;
+
+use foldhash::HashMap;
+
+use self::host::Host;
+pub(crate) use self::host::{Arrival, DueSamples};
+pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
+use self::watermark::Watermarks;
+pub(crate) use self::watermark::{Bounds, RowKey, SteadyRow, Watermark};
+use super::downsampling::Downsampling;
+use super::rows::{AgentReading, ReadingOrder};
+use crate::transport::wire::RepeatedFrame;
+
+/// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's
+/// registrations are found by equality.
+pub(crate) const BLOCK_READINGS: i64 = 64;
+
+/// The block of the row that covers everything that a host sends on one path.
+pub(crate) const PATH_BLOCK: i64 = -1;
+
+/// The maximum number of hosts whose bases are looked up in one transaction. The others are stored as usual meanwhile.
+const LOOKUPS_MAX: usize = 512;
+
+/// How far the database's clock may go back without voiding the watermarks. The servers of a cluster differ by less.
+const CLOCK_SLACK_MICROS: i64 = 500_000;
+
+/// The database's clock, and how far it is ahead of this machine's.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Clock {
+    pub(crate) now: i64,
+    pub(crate) ahead: i64,
+}
+
+impl Clock {
+    /// Converts a time by this machine's clock.
+    fn convert(self, local: i64) -> i64 {
+        local.saturating_add(self.ahead).min(self.now)
+    }
+}
+
+/// What one transaction must write and record.
+#[derive(Debug, Default)]
+pub(crate) struct Publication {
+    pub(crate) rows: Vec<SteadyRow>,
+    /// The watermarks that are new, and those that have advanced.
+    pub(crate) created: Vec<Watermark>,
+    pub(crate) advanced: Vec<(i64, Bounds)>,
+    /// The frames that the rows account for.
+    pub(crate) arrivals: Vec<Arrival>,
+}
+
+/// The frames that one collector does not store.
+#[derive(Debug, Default)]
+pub(crate) struct SteadyFrames {
+    /// None while every frame must be stored.
+    downsampling: Option<Downsampling>,
+    hosts: HashMap<String, Host>,
+    watermarks: Watermarks,
+    /// The frames that must be stored after all.
+    returned: Vec<RepeatedFrame>,
+    /// The time of the latest publication.
+    published_at: i64,
+}
+
+impl SteadyFrames {
+    /// Starts or stops keeping frames. A change of the settings begins afresh.
+    pub(crate) fn configure(&mut self, downsampling: Option<Downsampling>) {
+        if self.downsampling != downsampling {
+            self.downsampling = downsampling;
+            self.abandon();
+            for (_, host) in self.hosts.drain() {
+                self.returned.extend(host.into_pending());
+            }
+        }
+    }
+
+    /// Keeps the frames that may need no storing, and returns the others.
+    pub(crate) fn keep(&mut self, frames: Vec<RepeatedFrame>) -> Vec<RepeatedFrame> {
+        let Some(downsampling) = self.downsampling else {
+            return frames;
+        };
+        let mut others = Vec::new();
+        for frame in frames {
+            match self.hosts.get_mut(&frame.observer) {
+                Some(host) => host.keep(frame, downsampling, &mut others),
+                None => {
+                    let host = self.hosts.entry(frame.observer.clone()).or_default();
+                    host.keep(frame, downsampling, &mut others);
+                }
+            }
+        }
+        others
+    }
+
+    /// Whether a publication could write or return anything.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.returned.is_empty() || self.hosts.values().any(Host::has_work)
+    }
+
+    /// The number of kept readings that no row accounts for yet.
+    pub(crate) fn pending_readings(&self) -> usize {
+        let returned = self.returned.iter().map(|it| it.measurements.len());
+        returned
+            .chain(self.hosts.values().map(Host::pending_readings))
+            .sum()
+    }
+
+    /// Takes the frames that must be stored after all.
+    pub(crate) fn take_returned(&mut self) -> Vec<RepeatedFrame> {
+        std::mem::take(&mut self.returned)
+    }
+
+    /// Gives up the watermarks, because it is uncertain what the database holds. They stop advancing, so their rows
+    /// stay true. Each series then registers again.
+    pub(crate) fn abandon(&mut self) {
+        self.watermarks = Watermarks::default();
+        self.hosts.values_mut().for_each(Host::abandon);
+    }
+
+    /// Records that the latest publication is committed.
+    pub(crate) fn confirm(&mut self) {
+        self.hosts.retain(|_, host| host.confirm());
+    }
+
+    /// The ID, newest arrival and number of open rows of each watermark that the database should hold. None if its clock
+    /// was set back.
+    pub(crate) fn expected(&self, clock: Clock) -> Option<Vec<(i64, i64, i64)>> {
+        let is_continuous = clock.now >= self.published_at - CLOCK_SLACK_MICROS;
+        is_continuous.then(|| self.watermarks.expected())
+    }
+
+    /// Ends a registration whose rows another transaction has closed or deleted.
+    pub(crate) fn revoke(&mut self, key: &RowKey) {
+        if let Some(host) = self.hosts.get_mut(&key.observer) {
+            host.revoke(key, &mut self.watermarks);
+        }
+    }
+
+    /// The registrations on one watermark.
+    pub(crate) fn registrations(&self, watermark: i64) -> Vec<RowKey> {
+        let keys = self.hosts.iter().flat_map(|(name, host)| host.keys(name));
+        keys.filter(|key| key.watermark == watermark).collect()
+    }
+
+    /// Accounts for the kept frames of registered series, and ends the registrations that are over. Returns the hosts
+    /// that need a base.
+    pub(crate) fn advance(&mut self, clock: Clock, out: &mut Publication) -> Vec<String> {
+        self.published_at = clock.now;
+        let mut wanted = Vec::new();
+        for (name, host) in &mut self.hosts {
+            host.advance(name, clock, &mut self.watermarks, out);
+            if wanted.len() < LOOKUPS_MAX && host.wants_base(clock) {
+                wanted.push(name.clone());
+            }
+        }
+        wanted
+    }
+
+    /// Registers those series of a host whose base is its stored state. Returns the stored rows that have become
+    /// useless.
+    pub(crate) fn register(
+        &mut self,
+        (name, stored, readings): (&str, &StoredHost, &StoredReadings),
+        clock: Clock,
+        new_id: &mut impl FnMut() -> i64,
+        out: &mut Publication,
+    ) -> Vec<RowKey> {
+        let Some(host) = self.hosts.get_mut(name) else {
+            return Vec::new();
+        };
+        let mut watermark = |path: &str, timeout| self.watermarks.id(path, timeout, &mut *new_id);
+        let fresh = host.register((stored.epoch, readings), clock, &mut watermark, (name, out));
+        stored.useless(readings, &fresh, clock.now)
+    }
+
+    /// Moves the watermarks, and the series that have become late or punctual. Returns the remaining frames to the
+    /// caller of [`Self::take_returned`].
+    pub(crate) fn publish(&mut self, clock: Clock, out: &mut Publication) {
+        for (name, host) in &mut self.hosts {
+            host.return_pending(&mut self.returned);
+            host.update_paths(name, &mut self.watermarks, out);
+        }
+        let registrations = self
+            .hosts
+            .iter_mut()
+            .flat_map(|(name, host)| host.registrations().map(move |it| (name.as_str(), it)));
+        self.watermarks
+            .publish(registrations.collect(), clock.now, out);
+    }
+
+    /// The hosts whose kept frames include a history sample.
+    pub(crate) fn sampled_hosts(&self) -> Vec<String> {
+        let hosts = self.hosts.iter().filter(|(_, host)| host.has_due_samples());
+        hosts.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// The history that a host is due. It counts as stored unless `is_deferred` says otherwise.
+    pub(crate) fn take_samples(
+        &mut self,
+        host: &str,
+        is_deferred: impl Fn(&DueSamples) -> bool,
+    ) -> Option<DueSamples> {
+        self.hosts.get_mut(host)?.take_samples(is_deferred)
+    }
+
+    /// The latest repeat of a stored reading that this collector received before the reading `next`.
+    pub(crate) fn repeat_before(
+        &self,
+        stored: ReadingOrder,
+        next: &AgentReading<'_>,
+        clock: Clock,
+    ) -> Option<Repeated> {
+        self.hosts
+            .get(next.observer)?
+            .repeat_before(stored, next.order, clock)
+    }
+
+    /// Whether a watermark already shows that the host uses this path, through readings that are more frequent than
+    /// this one.
+    pub(crate) fn covers_path(&self, path: &str, reading: &AgentReading<'_>) -> bool {
+        let is_faster = |id| {
+            let watermark = self.watermarks.get(id);
+            watermark.is_some_and(|it| it.path == path && it.believed_for < reading.believed_for)
+        };
+        let host = self.hosts.get(reading.observer);
+        host.is_some_and(|host| host.punctual_paths(reading.order.epoch).any(is_faster))
+    }
+}

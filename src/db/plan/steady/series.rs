@@ -1,0 +1,384 @@
+//! Follows one kind of frame of one host on one path.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::VecDeque;
+use std::hash::{BuildHasher as _, Hasher as _};
+use std::ops::RangeInclusive;
+
+use super::Clock;
+use super::stored::{Repeated, StoredReadings};
+use super::watermark::Registration;
+use crate::db::plan::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
+use crate::db::plan::rounds;
+use crate::db::plan::rows::{self, ReadingOrder};
+use crate::model::meters;
+use crate::transport::wire::RepeatedFrame;
+
+/// A series is stored as usual until it has been unchanged for this long and this many polls. The polls that confirm a
+/// failure are therefore stored exactly, and at once.
+const SETTLED_MICROS: i64 = 3_000_000;
+const SETTLED_POLLS: i64 = 3;
+
+/// How many of the latest frames are remembered as possible bases.
+const RECENT_POLLS: usize = 8;
+
+/// A series looks for a base at most this often in each period. Something else may keep storing its readings, as when
+/// they also arrive through RabbitMQ. All collectors use the same periods, so that they stop storing together.
+const ATTEMPTS_MAX: u8 = 4;
+const PERIOD_MICROS: i64 = 30_000_000;
+
+/// How far the stored arrival of a base may be from this collector's. Beyond that, one of the two is a replay, or a
+/// clock was set.
+const SAME_ARRIVAL_MICROS: i64 = 500_000;
+
+/// How long a series without frames is remembered: longer than any timeout.
+const FORGOTTEN_MICROS: i64 = 200_000_000;
+
+/// What all frames of a series have in common.
+#[derive(Debug)]
+struct Shape {
+    interval: Option<i64>,
+    believed_for: i64,
+    /// For each reading, whether its value differs in every poll without meaning a change.
+    is_volatile: Box<[bool]>,
+}
+
+impl Shape {
+    /// None if frames of this kind must always be stored.
+    fn of(frame: &RepeatedFrame, downsampling: Downsampling) -> Option<Self> {
+        let readings = frame.readings();
+        let rows = rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
+        let first = rows.first()?.live()?;
+        let is_plain = rows.iter().all(|row| {
+            let meter = &row.received.meter.name;
+            row.live().is_some_and(|it| it.interval == first.interval)
+                && rounds::may_share(meter)
+                && *meter != meters::SHUTDOWN.name
+        });
+        let is_volatile =
+            |name: &str| name == meters::HEARTBEAT.name || name == meters::GATEWAY_RTT.name;
+        let fits = is_plain
+            && rows.len() == frame.measurements.len()
+            && downsampling.thins(first.interval);
+        fits.then(|| Shape {
+            interval: first.interval,
+            believed_for: first.believed_for,
+            is_volatile: readings
+                .iter()
+                .map(|it| is_volatile(&it.meter.name))
+                .collect(),
+        })
+    }
+
+    /// A hash of the values that must stay the same.
+    fn values(&self, frame: &RepeatedFrame) -> u64 {
+        let mut hasher = foldhash::quality::FixedState::default().build_hasher();
+        for ((measurement, _), is_volatile) in frame.measurements.iter().zip(&self.is_volatile) {
+            hasher.write_u64(match is_volatile {
+                true => measurement.volume.is_finite().into(),
+                false => measurement.volume.to_bits(),
+            });
+        }
+        hasher.finish()
+    }
+}
+
+/// A summary of one frame.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Poll {
+    first_seq: i64,
+    pub(super) last_seq: i64,
+    /// Whether no other reading has a sequence number between those two.
+    is_consecutive: bool,
+    /// The latest timestamp, by the host's clock.
+    pub(super) observed_at: i64,
+    /// The earliest and the latest arrival of its readings, by this machine's clock.
+    arrived_at: i64,
+    pub(super) completed_at: i64,
+    /// Its position among the unchanged frames.
+    number: i64,
+    /// The numbers of the periods, of [`PERIOD_MICROS`] and between checkpoints, in which it was taken.
+    period: i64,
+    checkpoint: i64,
+}
+
+impl Poll {
+    fn of(frame: &RepeatedFrame) -> Option<Self> {
+        let measurements = || frame.measurements.iter().map(|(it, _)| it);
+        let arrivals = || frame.measurements.iter().map(|(_, at)| at.unix_micros());
+        let first_seq = i64::try_from(measurements().map(|it| it.seq).min()?).ok()?;
+        let last_seq = i64::try_from(measurements().map(|it| it.seq).max()?).ok()?;
+        let observed_at = measurements()
+            .map(|it| it.observed_at.unix_micros())
+            .max()?;
+        let number = |period| downsampling::period_number(&frame.observer, observed_at, period);
+        (first_seq > 0).then_some(Poll {
+            first_seq,
+            last_seq,
+            is_consecutive: usize::try_from(last_seq - first_seq)
+                == Ok(frame.measurements.len() - 1),
+            observed_at,
+            arrived_at: arrivals().min()?,
+            completed_at: arrivals().max()?,
+            number: 0,
+            period: number(PERIOD_MICROS),
+            checkpoint: number(CHECKPOINT_MICROS),
+        })
+    }
+
+    fn seqs(&self) -> RangeInclusive<i64> {
+        self.first_seq..=self.last_seq
+    }
+}
+
+/// A kept frame that a registration now accounts for.
+pub(super) struct Accounted {
+    pub(super) frame: RepeatedFrame,
+    pub(super) poll: Poll,
+    /// Whether a history sample may be due, or the sequence numbers should be recorded.
+    pub(super) begins_period: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct Series {
+    pub(super) layout: u64,
+    pub(super) path: String,
+    pub(super) epoch: i64,
+    shape: Option<Shape>,
+    values: u64,
+    /// The latest frames, all with these values and without an expiry between them.
+    recent: VecDeque<Poll>,
+    /// When the first such frame arrived, and the last frame of any kind, by this machine's clock.
+    began_at: i64,
+    seen_at: i64,
+    base: Option<Poll>,
+    /// The latest frame that was passed on to be stored. It stays a possible base however far the writer lags.
+    passed_on: Option<Poll>,
+    pub(super) registration: Option<Registration>,
+    /// The latest arrival of any registered reading.
+    pub(super) completed_at: i64,
+    /// The kept frames that no row accounts for yet, each with whether it begins a period.
+    pending: Vec<(Poll, RepeatedFrame, bool)>,
+    /// The latest frame of a publication that is not known to be committed.
+    unconfirmed: Option<(Poll, RepeatedFrame, bool)>,
+    /// A period's number, and how often the series has looked for a base in it.
+    attempts: (i64, u8),
+}
+
+impl Series {
+    pub(super) fn new(frame: &RepeatedFrame, downsampling: Downsampling) -> Self {
+        let epoch = i64::try_from(frame.epoch).ok();
+        Series {
+            layout: frame.layout,
+            path: frame.path.clone(),
+            epoch: epoch.unwrap_or_default(),
+            shape: epoch.and_then(|_| Shape::of(frame, downsampling)),
+            values: 0,
+            recent: VecDeque::new(),
+            began_at: 0,
+            seen_at: 0,
+            base: None,
+            passed_on: None,
+            registration: None,
+            completed_at: 0,
+            pending: Vec::new(),
+            unconfirmed: None,
+            attempts: (0, 0),
+        }
+    }
+
+    /// The polling interval and the timeout of its readings.
+    pub(super) fn timing(&self) -> (Option<i64>, i64) {
+        self.shape
+            .as_ref()
+            .map_or((None, 0), |it| (it.interval, it.believed_for))
+    }
+
+    /// Keeps a frame, or adds it to `others`. Returns the registration that the frame has ended, if any.
+    pub(super) fn keep(
+        &mut self,
+        frame: RepeatedFrame,
+        downsampling: Downsampling,
+        others: &mut Vec<RepeatedFrame>,
+    ) -> Option<Registration> {
+        let (poll, latest) = (Poll::of(&frame), self.recent.back().copied());
+        self.seen_at = poll.map_or(self.seen_at, |it| it.arrived_at);
+        let newer = poll.filter(|poll| latest.is_none_or(|it| poll.first_seq > it.last_seq));
+        let Some((shape, mut poll)) = self.shape.as_ref().zip(newer) else {
+            others.push(frame);
+            return None;
+        };
+        let values = shape.values(&frame);
+        let gap = -SAME_ARRIVAL_MICROS..=shape.believed_for;
+        let continued = latest.filter(|it| {
+            values == self.values && gap.contains(&(poll.completed_at - it.arrived_at))
+        });
+        let Some(previous) = continued else {
+            (self.values, self.began_at, self.base) = (values, poll.arrived_at, None);
+            self.recent = VecDeque::from([poll]);
+            self.return_pending(others);
+            others.push(frame);
+            self.passed_on = Some(poll);
+            return self.registration.take();
+        };
+        poll.number = previous.number + 1;
+        if self.recent.len() == RECENT_POLLS {
+            self.recent.pop_front();
+        }
+        self.recent.push_back(poll);
+        if self.registration.is_some() || self.may_look_for_base() {
+            let begins_period = poll.period != previous.period
+                || downsampling.differ_in_period(
+                    &frame.observer,
+                    previous.observed_at,
+                    poll.observed_at,
+                );
+            self.pending.push((poll, frame, begins_period));
+        } else {
+            self.return_pending(others);
+            others.push(frame);
+            self.passed_on = Some(poll);
+        }
+        None
+    }
+
+    fn may_look_for_base(&self) -> bool {
+        self.recent.back().is_some_and(|latest| {
+            let is_settled = latest.number >= SETTLED_POLLS
+                && latest.arrived_at - self.began_at >= SETTLED_MICROS;
+            is_settled && (self.attempts.0 != latest.period || self.attempts.1 < ATTEMPTS_MAX)
+        })
+    }
+
+    /// Whether it has no registration, and should have one.
+    pub(super) fn wants_base(&self, clock: Clock) -> bool {
+        let is_current = self.seen_at + clock.ahead >= clock.now - self.timing().1;
+        self.registration.is_none()
+            && (is_current || !self.pending.is_empty())
+            && self.may_look_for_base()
+    }
+
+    /// Registers the series if one of its frames is the stored current state.
+    pub(super) fn register(
+        &mut self,
+        stored: Option<&StoredReadings>,
+        clock: Clock,
+        watermark: impl FnOnce(&str, i64) -> Option<i64>,
+    ) -> Option<()> {
+        let latest = *self.recent.back()?;
+        let made = if self.attempts.0 == latest.period {
+            self.attempts.1
+        } else {
+            0
+        };
+        self.attempts = (latest.period, made + 1);
+        let stored = stored?;
+        let is_base = |poll: &&Poll| {
+            let is_stored = |seq| {
+                let arrival = stored.get(&ReadingOrder {
+                    epoch: self.epoch,
+                    seq,
+                });
+                let possible =
+                    poll.arrived_at - SAME_ARRIVAL_MICROS..=poll.completed_at + SAME_ARRIVAL_MICROS;
+                arrival.is_some_and(|at| possible.contains(&(at - clock.ahead)))
+            };
+            poll.is_consecutive
+                && poll.checkpoint == latest.checkpoint
+                && poll.seqs().all(is_stored)
+        };
+        let pending = self.pending.iter().map(|(poll, ..)| poll);
+        let known = self.recent.iter().chain(&self.base).chain(&self.passed_on);
+        let base = *known.chain(pending).find(is_base)?;
+        let id = watermark(&self.path, self.timing().1)?;
+        (self.base, self.registration) = (
+            Some(base),
+            Some(Registration::new(id, self.epoch, Some(base.seqs()))),
+        );
+        self.advance_to(latest, clock);
+        Some(())
+    }
+
+    fn advance_to(&mut self, poll: Poll, clock: Clock) {
+        if let Some((registration, base)) = self.registration.as_mut().zip(self.base) {
+            registration.received_at = clock.convert(poll.arrived_at);
+            registration.polls = poll.number - base.number;
+            self.completed_at = clock.convert(poll.completed_at);
+        }
+    }
+
+    /// Takes the kept frames that the registration accounts for: those before its base is due for a checkpoint.
+    pub(super) fn account(&mut self, clock: Clock) -> Vec<Accounted> {
+        let Some(base) = self.base.filter(|_| self.registration.is_some()) else {
+            return Vec::new();
+        };
+        let count = self
+            .pending
+            .iter()
+            .rposition(|(poll, ..)| poll.checkpoint == base.checkpoint);
+        let frames = Vec::from_iter(self.pending.drain(..count.map_or(0, |last| last + 1)));
+        if let Some(last) = frames.last() {
+            self.advance_to(last.0, clock);
+            self.unconfirmed = Some(last.clone());
+        }
+        let accounted = |(poll, frame, begins_period)| Accounted {
+            frame,
+            poll,
+            begins_period,
+        };
+        frames.into_iter().map(accounted).collect()
+    }
+
+    pub(super) fn pending_readings(&self) -> usize {
+        self.pending
+            .iter()
+            .map(|(_, frame, _)| frame.measurements.len())
+            .sum()
+    }
+
+    pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
+        self.passed_on = self.pending.last().map(|it| it.0).or(self.passed_on);
+        to.extend(self.pending.drain(..).map(|(_, frame, _)| frame));
+    }
+
+    /// Drops the registration without a write. A frame whose publication may have failed is pending again.
+    pub(super) fn abandon(&mut self) {
+        (self.registration, self.attempts) = (None, (0, 0));
+        self.pending.splice(..0, self.unconfirmed.take());
+    }
+
+    pub(super) fn confirm(&mut self) {
+        self.unconfirmed = None;
+    }
+
+    /// Whether the series has ended, and nothing depends on it.
+    pub(super) fn is_over(&self, clock: Clock) -> bool {
+        let idle = clock.now - clock.ahead - self.seen_at;
+        self.registration.is_none() && self.pending.is_empty() && idle.abs() > FORGOTTEN_MICROS
+    }
+
+    /// The latest repeat of a stored reading before the reading `next`, if the stored one belongs to the base.
+    pub(super) fn repeat_before(
+        &self,
+        stored: ReadingOrder,
+        next: ReadingOrder,
+        clock: Clock,
+    ) -> Option<Repeated> {
+        let base = self
+            .base
+            .filter(|it| stored.epoch == self.epoch && it.seqs().contains(&stored.seq))?;
+        let is_earlier = |poll: &&Poll| {
+            ReadingOrder {
+                epoch: self.epoch,
+                seq: poll.last_seq,
+            } < next
+        };
+        let latest = self.recent.iter().rev().find(is_earlier)?;
+        let received_at = latest.arrived_at + clock.ahead;
+        (latest.number > base.number && received_at <= clock.now).then_some(Repeated {
+            received_at,
+            polls: latest.number - base.number,
+        })
+    }
+}

@@ -1,0 +1,62 @@
+//! Tells which names the tables of the current state have.
+//!
+//! In the quiet layout, collectors do not rewrite the rows of unchanged hosts. Three released tables then have the
+//! suffix `_stored`, and views with their released names add the arrivals that the watermarks record.
+
+use crate::db::error::StoreError;
+use crate::db::session::{DbSession, SqlTable};
+
+/// The released names of the tables that the quiet layout replaces with views, and their names in that layout.
+pub(super) const RENAMED: [(&str, &str); 3] = [
+    ("ha_state", "ha_state_stored"),
+    ("ha_observer", "ha_observer_stored"),
+    ("ha_path", "ha_path_stored"),
+];
+
+/// The object that an unfinished switch leaves on MySQL. It is dropped last.
+pub(super) const UNFINISHED: &str = "ha_state_spare";
+
+/// How the tables of the current state are arranged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Layout {
+    /// The released tables, which collectors of every release since 0.2 can write.
+    Plain,
+    /// The tables are renamed, but `ha_present` may not read the watermarks yet.
+    Renamed,
+    /// Unchanged frames advance watermarks.
+    Quiet,
+}
+
+impl Layout {
+    pub(crate) async fn read(session: &mut DbSession) -> Result<Self, StoreError> {
+        let text = session.engine().choose(
+            "SELECT name, type = 'view' FROM sqlite_master WHERE name IN ('ha_state', 'ha_state_spare')",
+            "SELECT CAST(table_name AS CHAR), table_type = 'VIEW' FROM information_schema.tables \
+             WHERE table_schema = DATABASE() AND table_name IN ('ha_state', 'ha_state_spare')",
+        );
+        let operation = "failed to list the database's tables";
+        let found: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
+        let is_renamed = found
+            .iter()
+            .any(|(name, is_view)| name == "ha_state" && *is_view != 0);
+        Ok(
+            match (is_renamed, found.iter().any(|(name, _)| name == UNFINISHED)) {
+                (false, _) => Layout::Plain,
+                (true, true) => Layout::Renamed,
+                (true, false) => Layout::Quiet,
+            },
+        )
+    }
+
+    /// The table that holds the rows of a released table.
+    pub(crate) fn name(self, released: &'static str) -> &'static str {
+        let renamed = RENAMED.iter().find(|(name, _)| *name == released);
+        let renamed = renamed.filter(|_| self != Layout::Plain);
+        renamed.map_or(released, |(_, stored)| stored)
+    }
+
+    /// Like [`Self::name`], for generated statements.
+    pub(crate) fn table(self, table: &SqlTable) -> SqlTable {
+        table.stored_in(self.name(table.name))
+    }
+}

@@ -1,0 +1,187 @@
+//! Switches a database between the plain and the quiet [`Layout`].
+//!
+//! On SQLite the switch is one transaction. On MySQL one atomic `RENAME TABLE` exchanges the tables for prepared views,
+//! so readers never find a name missing, and the next run completes an interrupted switch.
+
+use super::layout::{Layout, RENAMED};
+use super::versions::run_ddl;
+use super::{check, is_migrated, steady_views, view};
+use crate::db::error::StoreError;
+use crate::db::session::{Access, DbSession, DbTarget, Engine, values};
+
+/// What a collector that can write the quiet layout stores in the column `hosts` of its own row in `ha_listener`.
+/// Earlier releases store 0, so a downgrade removes the mark.
+pub(crate) const WRITES_QUIETLY: i64 = 1;
+
+/// How long a stopped collector of an earlier release is expected to return: a day.
+const EXPECTED_MICROS: i64 = 24 * 3600 * 1_000_000;
+
+const OPERATION: &str = "failed to switch the layout of the current state";
+
+/// What stands between a database and the quiet layout.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum SwitchState {
+    /// It has that layout.
+    Done,
+    /// It can be switched now.
+    Due,
+    /// A migration must run first.
+    Outdated,
+    /// These collectors of earlier releases could not write it.
+    Waiting(Vec<String>),
+}
+
+impl SwitchState {
+    /// What [`to_quiet`] has done or could not do, if it found this state.
+    pub(crate) fn outcome(&self) -> Option<String> {
+        match self {
+            SwitchState::Done | SwitchState::Outdated => None,
+            SwitchState::Due => Some(
+                "switched to the quiet layout, in which unchanged readings are not written"
+                    .to_owned(),
+            ),
+            SwitchState::Waiting(collectors) => Some(format!(
+                "warning: unchanged readings are still written, because these collectors last ran an earlier release: {}",
+                collectors.join(", ")
+            )),
+        }
+    }
+}
+
+pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreError> {
+    match Layout::read(session).await? {
+        Layout::Quiet => return Ok(SwitchState::Done),
+        Layout::Renamed => return Ok(SwitchState::Due),
+        Layout::Plain if !is_migrated(session).await? => return Ok(SwitchState::Outdated),
+        Layout::Plain => {}
+    }
+    let text = "SELECT collector.collector FROM ha_collector AS collector \
+         LEFT JOIN ha_listener AS own ON own.collector = collector.collector AND own.path = '' \
+         AND own.listened_until >= collector.sent_at AND own.hosts >= ? \
+         WHERE collector.sent_at > ? AND own.collector IS NULL ORDER BY collector.collector";
+    let values = values![WRITES_QUIETLY, session.now().await? - EXPECTED_MICROS];
+    let old: Vec<String> = session
+        .fetch_all("failed to list collectors", text, values)
+        .await?;
+    Ok(match old.is_empty() {
+        true => SwitchState::Due,
+        false => SwitchState::Waiting(old),
+    })
+}
+
+/// Reads the [`state`] on a connection of its own.
+pub(crate) async fn inspect(target: &DbTarget) -> Result<SwitchState, StoreError> {
+    let mut session = target.connect(Access::Read).await?;
+    check(&mut session, target).await?;
+    let found = state(&mut session).await?;
+    session.close().await;
+    Ok(found)
+}
+
+/// Creates empty tables under the future names, so that privileges on them can be granted before the switch.
+#[cfg(feature = "decider")]
+pub(crate) async fn reserve_names(target: &DbTarget) -> Result<(), StoreError> {
+    let mut session = lock(target).await?;
+    if Layout::read(&mut session).await? == Layout::Plain {
+        run_ddl(&mut session, OPERATION, &placeholders()).await?;
+    }
+    unlock(session).await
+}
+
+/// Switches to the quiet layout if that is due. Returns the state that was found.
+pub(crate) async fn to_quiet(target: &DbTarget) -> Result<SwitchState, StoreError> {
+    // An unprivileged account must be able to learn that nothing is due.
+    let found = inspect(target).await?;
+    if found != SwitchState::Due {
+        return Ok(found);
+    }
+    let mut session = lock(target).await?;
+    let found = state(&mut session).await?;
+    if found == SwitchState::Due {
+        let layout = Layout::read(&mut session).await?;
+        for text in statements_to_quiet(session.engine(), layout) {
+            run_ddl(&mut session, OPERATION, &text).await?;
+        }
+    }
+    unlock(session).await.map(|()| found)
+}
+
+/// Restores the plain layout for the collectors of earlier releases. Returns whether anything had to be done.
+pub(crate) async fn to_plain(target: &DbTarget) -> Result<bool, StoreError> {
+    let mut session = lock(target).await?;
+    check(&mut session, target).await?;
+    let (engine, layout) = (session.engine(), Layout::read(&mut session).await?);
+    if layout != Layout::Plain {
+        // The views of the plain layout also work in the quiet one.
+        let mut text = view::views(engine, Layout::Plain);
+        text += &match engine {
+            Engine::Sqlite => each(
+                "DROP VIEW {};\nPRAGMA legacy_alter_table = ON;\nALTER TABLE {}_stored RENAME TO {};\n",
+            ),
+            Engine::Mysql => {
+                let swaps = each("{} TO {}_next, {}_stored TO {}, ");
+                each("DROP VIEW IF EXISTS {}_next;\n")
+                    + &format!("RENAME TABLE {};\n", swaps.trim_end_matches(", "))
+                    + &each("DROP VIEW {}_next;\n")
+            }
+        };
+        text += "DELETE FROM ha_steady;\nDELETE FROM ha_watermark;\n";
+        run_ddl(&mut session, OPERATION, &text).await?;
+    }
+    unlock(session).await.map(|()| layout != Layout::Plain)
+}
+
+async fn lock(target: &DbTarget) -> Result<DbSession, StoreError> {
+    let mut session = target.connect(Access::Migrate).await?;
+    session.begin_write("failed to lock the schema").await?;
+    Ok(session)
+}
+
+async fn unlock(mut session: DbSession) -> Result<(), StoreError> {
+    session.commit("failed to commit the migration").await?;
+    session.close().await;
+    Ok(())
+}
+
+/// Repeats a template for each renamed table, whose released name replaces `{}`.
+fn each(template: &str) -> String {
+    RENAMED
+        .map(|(name, _)| template.replace("{}", name))
+        .concat()
+}
+
+fn placeholders() -> String {
+    each("CREATE TABLE IF NOT EXISTS {}_stored LIKE {};\n")
+}
+
+/// The statements that lead from a layout to the quiet one. Each prefix of them leaves a usable database.
+fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
+    let mut steps = Vec::new();
+    match (engine, from) {
+        // The pragma keeps an operator's own views on the released names.
+        (Engine::Sqlite, _) => {
+            steps.push(each(
+                "PRAGMA legacy_alter_table = ON;\nALTER TABLE {} RENAME TO {}_stored;\n",
+            ));
+        }
+        (Engine::Mysql, Layout::Plain) => {
+            // A view is bound to the names of its tables, and they must exist when it is created.
+            steps.push(each("DROP TABLE IF EXISTS {}_spare;\n") + &placeholders());
+            let views = steady_views::queries(engine);
+            steps.extend(views.map(|(name, query)| {
+                steady_views::create(engine, &format!("{name}_next"), &query)
+            }));
+            let swaps = each("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
+            steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
+        }
+        (Engine::Mysql, Layout::Renamed | Layout::Quiet) => {}
+    }
+    steps.push(view::views(engine, Layout::Quiet));
+    steps.extend(
+        RENAMED
+            .iter()
+            .rev()
+            .map(|(name, _)| format!("DROP TABLE IF EXISTS {name}_spare")),
+    );
+    steps
+}

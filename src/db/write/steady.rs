@@ -1,0 +1,217 @@
+//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::db::plan::steady`].
+
+use std::hash::{BuildHasher as _, RandomState};
+
+use foldhash::HashSet;
+
+use super::report::StoreReport;
+use super::state_rows::key_number;
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::batch::StateKey;
+use crate::db::plan::rows::{self, Row};
+use crate::db::plan::seq_set::MAX_GAPS;
+use crate::db::plan::steady::{
+    Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings,
+};
+use crate::transport::wire::RepeatedFrame;
+
+/// How long a history sample is left to the collector that owns its host.
+const OWNER_WAIT_MICROS: i64 = 2_000_000;
+
+/// The result of vouching.
+#[derive(Debug, Default)]
+pub(crate) struct Vouched {
+    pub(crate) report: StoreReport,
+    /// The frames that are now accounted for.
+    pub(crate) arrivals: Vec<Arrival>,
+    /// The frames that must be stored after all.
+    pub(crate) returned: Vec<RepeatedFrame>,
+}
+
+impl Transaction {
+    pub(super) fn clock(&self) -> Clock {
+        Clock {
+            now: self.now,
+            ahead: self.ahead,
+        }
+    }
+
+    /// Accounts for all kept frames. If the transaction fails, the caller must abandon the watermarks.
+    pub(super) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
+        let (clock, mut publication) = (self.clock(), Publication::default());
+        self.reconcile().await?;
+        let wanted = self.steady.lock().advance(clock, &mut publication);
+        self.register(&wanted, &mut publication).await?;
+        self.steady.lock().publish(clock, &mut publication);
+        self.put_publication(&publication).await?;
+
+        let mut report = StoreReport {
+            thins: true,
+            ..StoreReport::default()
+        };
+        for arrival in &publication.arrivals {
+            self.receptions
+                .lock()
+                .record(&arrival.frame.path, &arrival.reading(), self.now);
+            *match arrival.is_copy {
+                true => &mut report.duplicates,
+                false => &mut report.stored,
+            } += arrival.frame.measurements.len();
+        }
+        let samples = self.put_due_samples(&mut report).await?;
+        (report.thinned, report.moved) =
+            (report.stored.saturating_sub(samples), report.stored as u64);
+        Ok(Vouched {
+            report,
+            arrivals: publication.arrivals,
+            returned: Vec::new(),
+        })
+    }
+
+    /// Learns which of this collector's registrations other transactions have ended. Only this collector opens them, so
+    /// counting the open rows is enough to detect that.
+    async fn reconcile(&mut self) -> Result<(), StoreError> {
+        let Some(expected) = self.expected_watermarks() else {
+            self.steady.lock().abandon();
+            return Ok(());
+        };
+        for (id, newest, rows) in expected {
+            let stored = self.watermark_state(id).await?;
+            let Some((_, open)) = stored.filter(|(stored, _)| *stored == newest) else {
+                // The database was restored, or has failed over to a replica that lags.
+                self.steady.lock().abandon();
+                return Ok(());
+            };
+            if open == rows {
+                continue;
+            }
+            let closed = self.registrations(id, false).await?;
+            closed.iter().for_each(|key| self.steady.lock().revoke(key));
+            let expected = self.expected_watermarks().unwrap_or_default();
+            if !expected.contains(&(id, newest, open)) {
+                let open = HashSet::from_iter(self.registrations(id, true).await?);
+                let mut steady = self.steady.lock();
+                let deleted = steady
+                    .registrations(id)
+                    .into_iter()
+                    .filter(|it| !open.contains(it));
+                deleted.for_each(|key| steady.revoke(&key));
+            }
+        }
+        Ok(())
+    }
+
+    fn expected_watermarks(&self) -> Option<Vec<(i64, i64, i64)>> {
+        self.steady.lock().expected(self.clock())
+    }
+
+    /// Registers the series of these hosts, and deletes the rows that this makes useless.
+    async fn register(
+        &mut self,
+        hosts: &[String],
+        publication: &mut Publication,
+    ) -> Result<(), StoreError> {
+        let names = Vec::from_iter(hosts.iter().map(String::as_str));
+        let (stored, readings) = (
+            self.stored_hosts(&names).await?,
+            self.stored_readings(&names).await?,
+        );
+        let (nothing, no_readings) = (StoredHost::default(), StoredReadings::default());
+        // An ID must be unique, but need not be unpredictable. A short one keeps the statements short.
+        let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
+        let mut useless = Vec::new();
+        for name in names {
+            let host = (
+                name,
+                stored.get(name).unwrap_or(&nothing),
+                readings.get(name).unwrap_or(&no_readings),
+            );
+            useless.extend(self.steady.lock().register(
+                host,
+                self.clock(),
+                &mut new_id,
+                publication,
+            ));
+        }
+        self.delete_registrations(&useless).await
+    }
+
+    /// Stores the history of the kept frames, and records their sequence numbers and keys. Returns the number of
+    /// samples. A host's owner does this, and another collector only if the owner has not.
+    async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
+        let hosts = self.steady.lock().sampled_hosts();
+        let foreign = self.foreign_hosts(hosts.iter().map(String::as_str)).await?;
+        let mut due: Vec<(&str, DueSamples)> = Vec::new();
+        for host in &hosts {
+            let is_done = |it: &DueSamples| {
+                let last = it
+                    .frames
+                    .iter()
+                    .flat_map(|it| &it.measurements)
+                    .map(|(it, _)| it.seq)
+                    .max();
+                foreign.get(host).is_some_and(|owner| {
+                    owner.newest.epoch != it.epoch || Some(owner.seen.last()) >= last
+                })
+            };
+            let is_deferred = |it: &DueSamples| {
+                foreign.contains_key(host)
+                    && !is_done(it)
+                    && (0..OWNER_WAIT_MICROS).contains(&(self.now - it.since))
+            };
+            let samples = self.steady.lock().take_samples(host, is_deferred);
+            due.extend(
+                samples
+                    .filter(|it| !is_done(it))
+                    .map(|it| (host.as_str(), it)),
+            );
+        }
+        let names = Vec::from_iter(due.iter().map(|(host, _)| *host));
+        self.take_over(Vec::from_iter(
+            names.iter().copied().filter(|it| foreign.contains_key(*it)),
+        ))
+        .await?;
+        self.read_states(names).await?;
+
+        let frames = || due.iter().flat_map(|(_, it)| &it.frames);
+        let readings = Vec::from_iter(frames().flat_map(RepeatedFrame::readings));
+        let rows = rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
+        let keys = Vec::from_iter(due.iter().map(|(host, it)| (*host, it.epoch)));
+        let mut windows = self.windows_of(keys).await?;
+        let mut is_sample = |row: &&Row<'_>| {
+            let reading = row.reading?;
+            let window = windows
+                .get(&(reading.observer, reading.order.epoch))?
+                .as_ref()?;
+            let key = StateKey {
+                observer: reading.observer,
+                meter: &row.received.meter.name,
+                resource_id: &row.received.resource_id,
+            };
+            let mut state = self.cache.state(key)?.clone();
+            let is_selected = !window.seen.contains(reading.order.seq.unsigned_abs())
+                && self
+                    .downsampling
+                    .selects(key.meter, &reading, &mut state.in_history, &mut 1);
+            // Only the cache records the sample. Another owner finds its sequence number in `ha_seen`.
+            self.cache.set_state(key, state);
+            Some(is_selected)
+        };
+        let samples = Vec::from_iter(rows.iter().filter(|row| is_sample(row) == Some(true)));
+        self.put_history(&samples).await?;
+
+        let mut changed = Vec::new();
+        for (host, samples) in &due {
+            if let Some(Some(mut window)) = windows.remove(&(*host, samples.epoch)) {
+                window.seen.merge(&samples.seqs);
+                report.closed_gaps += window.seen.close_gaps(MAX_GAPS);
+                changed.push(((*host, samples.epoch), window));
+            }
+        }
+        self.put_changed_windows(changed).await?;
+        let uses = frames().filter_map(|it| Some((it.observer.as_str(), key_number(it.proof)?)));
+        self.put_key_uses(uses.collect()).await?;
+        Ok(samples.len())
+    }
+}

@@ -1,0 +1,270 @@
+//! Reads and writes the rows of `ha_steady` and `ha_watermark`.
+
+use foldhash::HashMap;
+use sqlx::AssertSqlSafe;
+
+use super::transaction::Transaction;
+use crate::db::error::StoreError;
+use crate::db::plan::rounds;
+use crate::db::plan::rows::ReadingOrder;
+use crate::db::plan::steady::{
+    BLOCK_READINGS, PATH_BLOCK, Publication, RowKey, SteadyRow, StoredHost, StoredReadings,
+    StoredRow,
+};
+use crate::db::schema::steady_views::{
+    EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, steady_rows,
+};
+use crate::db::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
+
+const STEADY: SqlTable = table(
+    "ha_steady",
+    "failed to register unchanged readings",
+    OnConflict::Update(&[
+        "observer",
+        "epoch",
+        "block",
+        "first_seq",
+        "watermark",
+        "last_seq",
+    ]),
+);
+
+const WATERMARKS: SqlTable = table(
+    "ha_watermark",
+    "failed to advance the watermarks",
+    OnConflict::Fail,
+);
+
+const READING: &str = "failed to read the registrations of unchanged readings";
+
+/// How long a watermark without registrations is kept: an hour.
+const UNUSED_MICROS: i64 = 3600 * 1_000_000;
+
+impl Transaction {
+    /// Reads what all collectors have registered about these hosts.
+    pub(super) async fn stored_hosts(
+        &mut self,
+        hosts: &[&str],
+    ) -> Result<HashMap<String, StoredHost>, StoreError> {
+        let text = "SELECT observer, epoch, received_at - observed_at FROM ha_observer_stored WHERE observer IN (*)";
+        let agents: Vec<(String, i64, i64)> =
+            self.session.fetch_for(READING, text, vec![], hosts).await?;
+        let mut found =
+            HashMap::from_iter(agents.into_iter().map(|(name, epoch, clock_offset)| {
+                (
+                    name,
+                    StoredHost {
+                        epoch: Some(epoch),
+                        clock_offset,
+                        rows: Vec::new(),
+                    },
+                )
+            }));
+        // The first row of a registration stands for all of them.
+        let text = format!(
+            "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
+             mark.path, mark.believed_for, {EARLIEST}, {LATEST}, {REPEATS} FROM {} \
+             WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
+            steady_rows(self.engine)
+        );
+        let rows: Vec<StoredRow> = self
+            .session
+            .fetch_for(READING, &text, vec![], hosts)
+            .await?;
+        for row in rows {
+            found
+                .entry(row.key.observer.clone())
+                .or_default()
+                .rows
+                .push(row);
+        }
+        Ok(found)
+    }
+
+    /// Reads which readings are the stored current state of these hosts.
+    pub(super) async fn stored_readings(
+        &mut self,
+        hosts: &[&str],
+    ) -> Result<HashMap<String, StoredReadings>, StoreError> {
+        let text = format!(
+            "SELECT state.observer, {STORED_EPOCH}, {STORED_SEQ}, coalesce(shared.received_at, state.received_at) \
+             FROM ha_state_stored AS state {SHARED_ROUND} WHERE state.observer IN (*) AND {}",
+            rounds::may_share_condition()
+        );
+        let rows: Vec<(String, i64, i64, i64)> = self
+            .session
+            .fetch_for(READING, &text, vec![], hosts)
+            .await?;
+        let mut found: HashMap<String, StoredReadings> = HashMap::default();
+        for (host, epoch, seq, received_at) in rows {
+            found
+                .entry(host)
+                .or_default()
+                .insert(ReadingOrder { epoch, seq }, received_at);
+        }
+        Ok(found)
+    }
+
+    /// Returns those of the hosts for whose frames any collector has an open registration.
+    pub(super) async fn registered_hosts(
+        &mut self,
+        hosts: &[&str],
+    ) -> Result<Vec<String>, StoreError> {
+        let text = format!(
+            "SELECT DISTINCT observer FROM ha_steady WHERE observer IN (*) AND is_open = 1 AND block <> {PATH_BLOCK}"
+        );
+        self.session.fetch_for(READING, &text, vec![], hosts).await
+    }
+
+    /// Reads a watermark's newest arrival and its number of open rows. None if it does not exist.
+    pub(super) async fn watermark_state(
+        &mut self,
+        id: i64,
+    ) -> Result<Option<(i64, i64)>, StoreError> {
+        let text = "SELECT newest, (SELECT count(*) FROM ha_steady WHERE watermark = ? AND is_open = 1) \
+             FROM ha_watermark WHERE id = ?";
+        let rows = self
+            .session
+            .fetch_all(READING, text, values![id, id])
+            .await?;
+        Ok(rows.into_iter().next())
+    }
+
+    /// Lists the open or the closed registrations of a watermark, once for each of their rows.
+    pub(super) async fn registrations(
+        &mut self,
+        watermark: i64,
+        is_open: bool,
+    ) -> Result<Vec<RowKey>, StoreError> {
+        let text = "SELECT observer, epoch, first_seq, watermark FROM ha_steady WHERE watermark = ? AND is_open = ?";
+        self.session
+            .fetch_all(READING, text, values![watermark, is_open])
+            .await
+    }
+
+    /// Closes registrations of any collector. They keep the time up to which they are known to hold.
+    pub(super) async fn close_registrations(
+        &mut self,
+        rows: &[&StoredRow],
+    ) -> Result<(), StoreError> {
+        let rows = rows.iter().flat_map(|row| {
+            row.blocks().map(|block| SteadyRow {
+                key: row.key.clone(),
+                block,
+                last_seq: row.last_seq,
+                received_at: Some(row.earliest),
+                polls: row.polls,
+                is_open: false,
+            })
+        });
+        self.session
+            .put(&STEADY, Vec::from_iter(rows.map(|it| steady_row(&it))))
+            .await
+    }
+
+    pub(super) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
+        let operation = "failed to delete outdated registrations";
+        let is_same_frame =
+            |a: &RowKey, b: &RowKey| (&a.observer, a.epoch) == (&b.observer, b.epoch);
+        for of_host in keys
+            .chunk_by(is_same_frame)
+            .flat_map(|keys| keys.chunks(64))
+        {
+            let Some(first) = of_host.first() else {
+                continue;
+            };
+            let pairs = vec!["first_seq = ? AND watermark = ?"; of_host.len()].join(" OR ");
+            let text = AssertSqlSafe(format!(
+                "DELETE FROM ha_steady WHERE observer = ? AND epoch = ? AND ({pairs})"
+            ));
+            let mut values = values![&first.observer, first.epoch];
+            values.extend(
+                of_host
+                    .iter()
+                    .flat_map(|key| values![key.first_seq, key.watermark]),
+            );
+            self.session.run(operation, text, values).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn put_publication(
+        &mut self,
+        publication: &Publication,
+    ) -> Result<(), StoreError> {
+        if !publication.created.is_empty() {
+            let text = "DELETE FROM ha_watermark WHERE newest < ? \
+                 AND NOT EXISTS (SELECT 1 FROM ha_steady WHERE watermark = ha_watermark.id)";
+            self.session
+                .run(
+                    WATERMARKS.operation,
+                    text,
+                    values![self.now - UNUSED_MICROS],
+                )
+                .await?;
+        }
+        let created = publication.created.iter().map(|it| {
+            let bounds = it.bounds.unwrap_or_default();
+            vec![
+                ("id", it.id.into()),
+                ("collector", self.collector.as_str().into()),
+                ("path", it.path.as_str().into()),
+                ("believed_for", it.believed_for.into()),
+                ("oldest", bounds.oldest.into()),
+                ("newest", bounds.newest.into()),
+                ("polls", bounds.polls.into()),
+            ]
+        });
+        self.session
+            .put(&WATERMARKS, Vec::from_iter(created))
+            .await?;
+        for (id, bounds) in &publication.advanced {
+            let text = "UPDATE ha_watermark SET oldest = ?, newest = ?, polls = ? WHERE id = ?";
+            let values = values![bounds.oldest, bounds.newest, bounds.polls, *id];
+            self.session.run(WATERMARKS.operation, text, values).await?;
+        }
+        self.session
+            .put(&STEADY, publication.rows.iter().map(steady_row))
+            .await
+    }
+}
+
+fn steady_row(row: &SteadyRow) -> Vec<SqlColumn> {
+    vec![
+        ("observer", (&row.key.observer).into()),
+        ("epoch", row.key.epoch.into()),
+        ("block", row.block.into()),
+        ("first_seq", row.key.first_seq.into()),
+        ("watermark", row.key.watermark.into()),
+        ("last_seq", row.last_seq.into()),
+        ("received_at", row.received_at.into()),
+        ("polls", row.polls.into()),
+        ("is_open", row.is_open.into()),
+    ]
+}
+
+impl FromRow for RowKey {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(RowKey {
+            observer: row.read()?,
+            epoch: row.read()?,
+            first_seq: row.read()?,
+            watermark: row.read()?,
+        })
+    }
+}
+
+impl FromRow for StoredRow {
+    fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
+        Ok(StoredRow {
+            key: RowKey::from_row(row)?,
+            last_seq: row.read()?,
+            is_open: row.read::<i64>()? != 0,
+            path: row.read()?,
+            believed_for: row.read()?,
+            earliest: row.read()?,
+            latest: row.read()?,
+            polls: row.read()?,
+        })
+    }
+}

@@ -1,0 +1,455 @@
+//! Compares collectors that vouch for unchanged frames with collectors that store every reading. Both get the same
+//! datagrams and faults, on real databases with a virtual clock.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::RandomState;
+use std::time::{Duration, Instant};
+
+use proptest::prelude::*;
+use proptest::test_runner::{RngAlgorithm, TestRng};
+use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
+
+use super::repeated_frames_tests::repeated_frame;
+use super::report::StoreReport;
+use crate::config::HistorySettings;
+use crate::config::pipeline::Emitter;
+use crate::db::plan::bisect::BatchParts;
+use crate::db::plan::downsampling::{CHECKPOINT_MICROS, period_number};
+use crate::db::plan::ownership::WaitingFrames;
+use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
+use crate::model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
+use crate::support::clock;
+use crate::transport::wire::RepeatedFrame;
+
+/// Hosts report every four steps, and collectors write every three.
+const STEP_MICROS: i64 = 250_000;
+const SECOND: i64 = 4;
+const FLUSH: i64 = 3;
+const STEPS: i64 = 45 * SECOND;
+const START_SECONDS: i64 = 1_800_000_000;
+const JUMP_MICROS: i64 = 3_600_000_000;
+const HISTORY_SECONDS: u64 = 10;
+/// One host dies, one changes, one is behind a bad link, and nothing happens to the last.
+const HOSTS: [&str; 4] = ["dying", "changing", "lossy", "calm"];
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Fault {
+    None,
+    /// The first collector is killed for good.
+    Kill,
+    /// All collectors restart after a host has died, and then get its last frames again.
+    Replay,
+    Restore,
+    ClockJump(i64),
+}
+
+struct Collector {
+    database: Database,
+    listener: ListeningCollector,
+    waiting: WaitingFrames,
+    queue: Vec<RepeatedFrame>,
+    /// The storage value and timestamp of the last frame of each layout, as the receiver remembers them.
+    known: HashMap<u64, (u64, u64, i64)>,
+}
+
+/// A database with three collectors.
+struct Cloud {
+    url: Secret,
+    sql: SqliteConnection,
+    is_quiet: bool,
+    collectors: Vec<Collector>,
+    /// The number of frames that were received, and that were accounted for without being stored.
+    frames: (usize, usize),
+    /// The latest arrival that the database has ever shown of each state, host and path.
+    arrivals: BTreeMap<String, i64>,
+}
+
+impl Cloud {
+    async fn new(file: &str, is_quiet: bool) -> Self {
+        let url = Secret::new(format!("sqlite:///{file}"));
+        Database::dbsync(&url).await.unwrap();
+        if is_quiet {
+            Database::switch_layout(&url).await.unwrap();
+        }
+        let mut cloud = Cloud {
+            url,
+            sql: SqliteConnection::connect(file).await.unwrap(),
+            is_quiet,
+            collectors: Vec::new(),
+            frames: (0, 0),
+            arrivals: BTreeMap::new(),
+        };
+        cloud
+            .run(
+                "PRAGMA synchronous = OFF; CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \
+                 DROP VIEW ha_clock; CREATE VIEW ha_clock AS SELECT now FROM test_clock",
+            )
+            .await;
+        cloud.restart().await;
+        cloud
+    }
+
+    async fn restart(&mut self) {
+        self.collectors.clear();
+        for name in ["ctl-0", "ctl-1", "ctl-2"] {
+            let database = Database::open(&self.url).await.unwrap().of_collector(name);
+            database.set_history(HistorySettings {
+                interval: Some(Duration::from_secs(HISTORY_SECONDS)),
+                ..HistorySettings::EVERYTHING
+            });
+            self.collectors.push(Collector {
+                database,
+                listener: ListeningCollector::new(name, name),
+                waiting: WaitingFrames::default(),
+                queue: Vec::new(),
+                known: HashMap::new(),
+            });
+        }
+    }
+
+    async fn run(&mut self, text: &str) {
+        let statements = sqlx::raw_sql(AssertSqlSafe(text.to_owned()));
+        statements.execute(&mut self.sql).await.unwrap();
+    }
+
+    /// Runs a query that yields a name and a number.
+    async fn rows(&mut self, text: &str) -> Vec<(String, i64)> {
+        let query = sqlx::query_as(AssertSqlSafe(text.to_owned()));
+        query.fetch_all(&mut self.sql).await.unwrap()
+    }
+
+    /// Runs a statement for each table, whose name replaces `{}`.
+    async fn for_each_table(&mut self, template: &str) {
+        let tables = "SELECT name, 0 FROM sqlite_master WHERE type = 'table' AND name LIKE 'ha\\_%' ESCAPE '\\'";
+        for (table, _) in self.rows(tables).await {
+            self.run(&template.replace("{}", &table)).await;
+        }
+    }
+
+    /// Does what a collector's receiver and writer do until a heartbeat. `ahead` is the database's clock minus theirs.
+    async fn flush(&mut self, index: usize, ahead: i64, now: Instant) {
+        let Collector {
+            database,
+            listener,
+            waiting,
+            queue,
+            known,
+        } = &mut self.collectors[index];
+        self.frames.0 += queue.len();
+        let (repeats, others): (Vec<_>, Vec<_>) = queue.drain(..).partition(|frame| {
+            let (first, _) = frame.measurements[0];
+            let seen = (
+                first.volume.to_bits(),
+                first.seq,
+                first.observed_at.unix_micros(),
+            );
+            let before = known.get(&frame.layout).copied();
+            if before.is_none_or(|it| it.1 < seen.1) {
+                known.insert(frame.layout, seen);
+            }
+            self.is_quiet
+                && before
+                    .is_some_and(|it| it.0 == seen.0 && it.1 < seen.1 && seen.2 - it.2 <= 3_000_000)
+        });
+        let mut frames = database.keep_unchanged(repeats);
+        let mut writer = database.writer().unwrap().await;
+        let readings = Vec::from_iter(others.iter().flat_map(RepeatedFrame::readings));
+        if let Some(whole) = BatchParts::of(readings.len()).take() {
+            let mut transaction = writer.begin().await.unwrap();
+            transaction.ahead = ahead;
+            let batch = Vec::from_iter(&readings);
+            let stored = transaction
+                .store(&batch, &whole, &mut StoreReport::default())
+                .await;
+            writer.end(transaction, stored).await.unwrap();
+        }
+        if self.is_quiet {
+            let mut transaction = writer.begin().await.unwrap();
+            transaction.ahead = ahead;
+            let vouched = writer.vouch_in(transaction).await.unwrap();
+            self.frames.1 += vouched.arrivals.len();
+            frames.extend(vouched.returned);
+        }
+        let repeats = waiting.before_frames(frames, now);
+        if !repeats.frames.is_empty() {
+            let mut transaction = writer.begin().await.unwrap();
+            transaction.ahead = ahead;
+            let stored = transaction.store_repeats(&repeats).await;
+            waiting.keep(
+                &repeats,
+                &writer.end(transaction, stored).await.unwrap().waiting,
+                now,
+            );
+        }
+        drop(writer);
+        let heartbeat = CollectorHeartbeat {
+            age: Duration::ZERO,
+            lost: None,
+            clocks_off: Vec::new(),
+            refused: BTreeMap::new(),
+        };
+        // It fails once after a restore.
+        let _ = database.prove_listening(listener, heartbeat).await;
+    }
+}
+
+fn poll(emitter: &Emitter, host: &str, storage: i64, at: UtcTime) -> Vec<Reading> {
+    let rtt = Sample::of_host(
+        meters::GATEWAY_RTT,
+        at.unix_micros() / 1_000_000 % 7,
+        host,
+        at,
+    );
+    let polls = [
+        vec![
+            Sample::of_host(meters::STORAGE_CONNECTIVITY, storage, host, at),
+            rtt,
+        ],
+        vec![Sample::of_host(meters::HEARTBEAT, 0, host, at)],
+    ];
+    let mut readings = Vec::new();
+    for samples in polls {
+        emitter.emit(Duration::from_secs(1), samples, |it| readings.extend(it));
+    }
+    readings
+}
+
+/// Times that must not be later than when every reading is stored.
+const ARRIVALS: &str = "SELECT observer || ' ' || meter, now - CAST(round(age * 1e6) AS INTEGER) FROM ha_present, ha_clock \
+     UNION ALL SELECT observer, received_at FROM ha_observer \
+     UNION ALL SELECT observer || ' ' || path, received_at FROM ha_path";
+const SILENT: &str = "SELECT host, since FROM ha_host WHERE state = 'silent'";
+const CALM: &str = "SELECT meter, rounds FROM ha_present WHERE observer = 'calm' AND reason IS NULL ORDER BY meter";
+/// What the query `present` of release 0.1 and the query `paths` find outdated.
+const CALM_BUT_OLD: &str = "SELECT meter, 0 FROM ha_state, ha_clock WHERE observer = 'calm' AND received_at < now - 3000000 \
+     UNION ALL SELECT path, 0 FROM ha_path, ha_clock \
+     WHERE observer = 'calm' AND path <> 'udp://ctl-0' AND received_at < now - 3000000";
+
+async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &str) {
+    // A restore makes the exact database forget arrivals, and a clock jump shifts only the later ones.
+    let unshifted = |at: i64| {
+        if at > START_SECONDS * 1_000_000 + 1_800_000_000 {
+            at - JUMP_MICROS
+        } else {
+            at
+        }
+    };
+    for (what, at) in exact.rows(ARRIVALS).await {
+        let latest = exact.arrivals.entry(what).or_default();
+        *latest = unshifted(at).max(*latest);
+    }
+    for (what, at) in quiet.rows(ARRIVALS).await {
+        let latest = exact.arrivals.get(&what);
+        assert!(
+            latest.is_some_and(|it| unshifted(at) <= *it),
+            "{what} is fresher at {context}"
+        );
+    }
+    let silent = BTreeMap::from_iter(exact.rows(SILENT).await);
+    for (host, since) in quiet.rows(SILENT).await {
+        assert!(
+            silent.get(&host).is_some_and(|it| since >= *it),
+            "{host} is silent earlier at {context}"
+        );
+    }
+    if is_calm {
+        let (found, expected) = (quiet.rows(CALM).await, exact.rows(CALM).await);
+        assert_eq!(found.len(), 3, "a healthy host is unknown at {context}");
+        for ((meter, rounds), (_, all)) in found.iter().zip(expected) {
+            assert!(
+                (all - 6..=all).contains(rounds),
+                "{meter} has {rounds} of {all} rounds at {context}"
+            );
+        }
+        assert_eq!(quiet.rows(CALM_BUT_OLD).await, [], "{context}");
+    }
+}
+
+async fn simulate(seed: u8, fault: Fault) {
+    let mut random = TestRng::from_seed(RngAlgorithm::ChaCha, &[seed; 32]);
+    let directory = tempfile::tempdir().unwrap();
+    let file = |name| format!("{}/{name}", directory.path().display());
+    let mut clouds = [
+        Cloud::new(&file("quiet"), true).await,
+        Cloud::new(&file("exact"), false).await,
+    ];
+    // The calm host is due for a checkpoint during the run.
+    let times = (START_SECONDS..).map(|second: i64| second * 1_000_000);
+    let checkpoint = |at| period_number("calm", at, CHECKPOINT_MICROS);
+    let start = times
+        .into_iter()
+        .find(|at| checkpoint(*at) != checkpoint(at + 12_000_000))
+        .unwrap();
+    let phases: [i64; 3] = std::array::from_fn(|_| random.random_range(0..FLUSH));
+    let dies_at = random.random_range(16 * SECOND..22 * SECOND);
+    let fails_at = match fault {
+        Fault::Replay => dies_at + random.random_range(0..2 * SECOND),
+        _ => random.random_range(15 * SECOND..25 * SECOND),
+    };
+    let agents = HOSTS.map(|host| Emitter::new(host, 1, Metadata::new()));
+    let (hasher, began) = (RandomState::new(), clock::now());
+    let (mut storage, mut ahead) = (1, 0);
+    // The frames of the dying host, and the datagrams in transit with their step of arrival and their collector.
+    let mut recorded: Vec<Vec<Reading>> = Vec::new();
+    let mut transit: Vec<(i64, usize, Vec<Reading>, UtcTime)> = Vec::new();
+    for step in 0..STEPS {
+        let at = UtcTime::from_unix_micros(start + step * STEP_MICROS);
+        let index = usize::try_from(step % SECOND).unwrap();
+        let host = HOSTS[index];
+        if host == "changing" && random.random_bool(0.15) {
+            match random.random_bool(0.2) {
+                true => agents[index].begin(agents[index].epoch() + 1),
+                false => storage ^= 1,
+            }
+        }
+        if host != "dying" || step < dies_at {
+            let readings = poll(
+                &agents[index],
+                host,
+                if host == "changing" { storage } else { 1 },
+                at,
+            );
+            recorded.extend((host == "dying").then(|| readings.clone()));
+            for collector in 0..3 {
+                // A delayed datagram is dated by its timestamp, as the receiver does.
+                let delay = match (host, random.random_range(0..20)) {
+                    ("changing" | "lossy", 0..3) => continue,
+                    ("lossy", 3) => SECOND + 1,
+                    _ => 0,
+                };
+                transit.push((step + delay, collector, readings.clone(), at));
+            }
+        }
+        if fault == Fault::Replay && step >= fails_at + 3 * SECOND && index == 0 {
+            let oldest = recorded.len().saturating_sub(12);
+            let replayed =
+                recorded.get(oldest + usize::try_from((step - fails_at) / SECOND - 3).unwrap());
+            transit.extend(replayed.map(|it| (step, 1, it.clone(), at)));
+        }
+        if let (Fault::ClockJump(micros), true) = (fault, step == fails_at) {
+            ahead = micros;
+        }
+        let arrived = Vec::from_iter(transit.extract_if(.., |it| it.0 == step));
+        for cloud in &mut clouds {
+            cloud
+                .run(&format!(
+                    "UPDATE test_clock SET now = {}",
+                    at.unix_micros() + ahead
+                ))
+                .await;
+            match (fault, step - fails_at) {
+                (Fault::Replay, 0) => cloud.restart().await,
+                (Fault::Restore, -24) => {
+                    cloud
+                        .for_each_table("CREATE TABLE backup_{} AS SELECT * FROM {}")
+                        .await;
+                }
+                (Fault::Restore, 0) => {
+                    cloud
+                        .for_each_table("DELETE FROM {}; INSERT INTO {} SELECT * FROM backup_{}")
+                        .await;
+                }
+                _ => {}
+            }
+            for (_, collector, readings, at) in &arrived {
+                let frame =
+                    repeated_frame(readings, &format!("udp://ctl-{collector}"), *at, &hasher);
+                cloud.collectors[*collector].queue.push(frame);
+            }
+            for (collector, phase) in phases.into_iter().enumerate() {
+                let is_killed = fault == Fault::Kill && collector == 0 && step >= fails_at;
+                if step % FLUSH == phase && !is_killed {
+                    let now = began + Duration::from_micros((step * STEP_MICROS).unsigned_abs());
+                    cloud.flush(collector, ahead, now).await;
+                }
+            }
+        }
+        let is_undisturbed = matches!(fault, Fault::None | Fault::Kill) || step < fails_at;
+        let [quiet, exact] = &mut clouds;
+        let context = format!("step {step} of seed {seed} with {fault:?} at {fails_at}");
+        // Times from before the clock was set back stay in the future, in both databases.
+        if ahead >= 0 {
+            compare(quiet, exact, is_undisturbed && step > 2 * SECOND, &context).await;
+        }
+    }
+    let [quiet, exact] = &mut clouds;
+    compare_outcomes(quiet, exact, fault, &format!("seed {seed} with {fault:?}")).await;
+}
+
+async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, context: &str) {
+    let states =
+        "SELECT host || ' ' || state, 0 FROM ha_host WHERE host IN ('calm', 'dying') ORDER BY host";
+    let found = quiet.rows(states).await;
+    assert_eq!(found[0].0, "calm up", "{context}");
+    match fault {
+        Fault::ClockJump(..0) => assert_ne!(found[1].0, "dying up", "{context}"),
+        _ => assert_eq!(found[1].0, "dying silent", "{context}"),
+    }
+    let changes = "SELECT observer || ' ' || epoch || ' ' || volume, seq FROM ha_change WHERE volume <> before_volume \
+         AND meter = 'storage_connectivity'";
+    let found = quiet.rows(changes).await;
+    for (change, seq) in exact.rows(changes).await {
+        let is_found = found
+            .iter()
+            .any(|it| it.0 == change && (it.1 - seq).abs() <= 3);
+        assert!(
+            is_found,
+            "the change {change} at {seq} is missing with {context}"
+        );
+    }
+    if matches!(fault, Fault::None | Fault::Kill) {
+        let history = "SELECT name || ' ' || timestamp, 0 FROM sample JOIN meter ON meter.id = meter_id \
+             JOIN resource ON internal_id = sample.resource_id WHERE resource.resource_id = 'calm' ORDER BY 1";
+        assert_eq!(
+            quiet.rows(history).await,
+            exact.rows(history).await,
+            "{context}"
+        );
+        let changes =
+            "SELECT meter, count(*) FROM ha_change WHERE observer = 'calm' GROUP BY meter";
+        assert_eq!(
+            quiet.rows(changes).await,
+            exact.rows(changes).await,
+            "{context}"
+        );
+    }
+    let (received, kept) = quiet.frames;
+    assert!(
+        3 * kept > received,
+        "only {kept} of {received} frames were kept with {context}"
+    );
+}
+
+/// Runs one seed, or as many as `STEADY_SEEDS` says.
+async fn simulate_seeds(fault: Fault) {
+    let seeds = std::env::var("STEADY_SEEDS").map_or(1, |it| it.parse().unwrap());
+    for seed in 0..seeds {
+        simulate(seed, fault).await;
+    }
+}
+
+#[tokio::test]
+async fn vouching_matches_storing_under_loss_and_reordering() {
+    simulate_seeds(Fault::None).await;
+}
+
+#[tokio::test]
+async fn vouching_matches_storing_when_a_collector_is_killed() {
+    simulate_seeds(Fault::Kill).await;
+}
+
+#[tokio::test]
+async fn replayed_frames_do_not_revive_a_host_after_the_collectors_restart() {
+    simulate_seeds(Fault::Replay).await;
+}
+
+#[tokio::test]
+async fn vouching_resumes_after_a_restore() {
+    simulate_seeds(Fault::Restore).await;
+}
+
+#[tokio::test]
+async fn vouching_resumes_after_the_clock_jumps() {
+    simulate_seeds(Fault::ClockJump(JUMP_MICROS)).await;
+    simulate_seeds(Fault::ClockJump(-JUMP_MICROS)).await;
+}
