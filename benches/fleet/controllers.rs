@@ -10,7 +10,7 @@ use crate::support::process::{Process, ticks};
 use crate::support::site::{Daemon, Site};
 use crate::support::{program, run};
 
-const COLLECTOR: &str = "ceilometer-collector-ha";
+pub(super) const COLLECTOR: &str = "ceilometer-collector-ha";
 /// Size of the disk that the disk-full fault fills.
 const DISK_BYTES: u64 = 1 << 30;
 /// The kernel counts processor time in hundredths of a second.
@@ -148,7 +148,7 @@ pub(super) fn with_cores<T, const N: usize>(
     )
 }
 
-fn command(name: &str, arguments: &str, config: &Path) -> Command {
+pub(super) fn command(name: &str, arguments: &str, config: &Path) -> Command {
     let mut command = Command::new("nice");
     let nice = unit_settings("Nice").find(|_| name == COLLECTOR);
     command.args(["-n", nice.unwrap_or("0")]).arg(program(name));

@@ -10,6 +10,7 @@
 //! | `two`, `three` | Every host sends to that many collectors. |
 //! | `faults` | A database server is killed, and its replacement suspended. Standalone MariaDB is also made read-only for a while, and its disk is filled. |
 //! | `ratio` | Compares the cost of one, two and three collectors instead, and kills one of them. |
+//! | `deployed` | Measures the writes of an idle fleet as the playbook deploys it instead; needs root. With `loss`, 1 % of the datagrams are lost and five hosts are off. With `outage`, the database and then a collector fail. |
 //! | `recovery` | Times the recovery from a fast start and from a database outage instead. |
 //!
 //! Collectors run with the packaged priority (if run as root) and the packaged allocator, which `make bench` installs.
@@ -26,6 +27,7 @@
 
 mod backend;
 mod controllers;
+mod deployed;
 mod load;
 mod ratio;
 mod reader;
@@ -77,7 +79,9 @@ fn main() {
         "{}, {hosts} hosts with {instances} instances, every {interval} s",
         run.backend
     );
-    if has("ratio") {
+    if has("deployed") {
+        deployed::measure(run, has("loss"), has("outage"));
+    } else if has("ratio") {
         ratio::measure(run);
     } else if has("recovery") {
         recovery::measure(run);
