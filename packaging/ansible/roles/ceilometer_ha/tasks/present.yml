@@ -50,6 +50,11 @@
   delay: 2
   when: ceilometer_ha_has_collector
 
+# The switch to the quiet layout waits until the last collector of an earlier release has been replaced.
+- name: Complete the upgrade of the database
+  ansible.builtin.include_tasks: accounts.yml
+  when: ceilometer_ha_makes_database and ceilometer_ha_has_collector
+
 - name: Run the node checks
   ansible.builtin.command: ceilometer-polling-ha --check --format=json
   register: ceilometer_ha_checked
