@@ -1,6 +1,7 @@
 //! Checks the manual against the code: its reference is complete, its examples load, and its links resolve. `BLESS=1`
 //! rewrites the generated parts. This file has the helpers that read and write Markdown.
 
+mod commands;
 mod diagnostics;
 mod examples;
 mod limits;
@@ -107,4 +108,24 @@ fn code(text: impl std::fmt::Display) -> String {
 
 fn code_list(items: impl IntoIterator<Item = impl std::fmt::Display>) -> String {
     Vec::from_iter(items.into_iter().map(code)).join(", ")
+}
+
+/// Converts plain help text to Markdown. Text in backticks stays code.
+fn markdown(help: &str) -> String {
+    let mut text = String::new();
+    let mut is_code = false;
+    for letter in help.chars() {
+        is_code ^= letter == '`';
+        if !is_code && matches!(letter, '\\' | '*' | '<' | '|' | '$' | '~') {
+            text.push('\\');
+        }
+        text.push(letter);
+    }
+    text
+}
+
+/// Converts help to Markdown, and ends it with a full stop.
+fn sentence(help: &str) -> String {
+    let is_closed = help.ends_with(['.', ':', ']']);
+    markdown(help) + if is_closed { "" } else { "." }
 }

@@ -10,7 +10,7 @@ use ceilometer_ha::support::metrics::{Declaration, Metrics};
 use ceilometer_ha::transport::wire::Refusal;
 use ceilometer_ha::{agent, collector};
 
-use super::{assert_generated, code, read, table};
+use super::{assert_generated, code, read, sentence};
 
 /// A daemon's metric declarations, by name.
 fn declared(lists: &[Metrics]) -> BTreeMap<&'static str, Declaration> {
@@ -31,31 +31,32 @@ fn all_declared() -> BTreeMap<&'static str, Declaration> {
     all
 }
 
-/// Lists the selected metrics with their labels. `/metrics` itself has the help texts.
-fn metrics_table(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -> bool) -> String {
-    let rows = metrics.values().filter(|metric| selects(metric.name));
-    let rows = rows.map(|metric| {
+/// Lists the selected metrics with their types, meanings and labels.
+fn metrics_list(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) -> bool) -> String {
+    let selected = metrics.values().filter(|metric| selects(metric.name));
+    let items = selected.map(|metric| {
         let is_counter = metric.kind == "counter";
         assert_eq!(
             is_counter,
             metric.name.ends_with("_total"),
-            "{}",
+            "{}: only a counter's name ends in _total",
             metric.name
         );
-        let mut labels: Vec<String> = metric.labels.iter().map(|&name| name.to_owned()).collect();
+        let mut labels: Vec<String> = metric.labels.iter().map(code).collect();
         let enumerated = metric.last_label_is.map(|values| {
             let values = label_values(metric.name, &values());
-            format!("{}: {values}", labels.pop().unwrap())
+            format!("{} ({values})", labels.pop().unwrap())
         });
         labels.sort();
         labels.extend(enumerated);
-        let mark = match metric.kind {
-            "histogram" => " (histogram)",
-            _ => "",
+        let labels = match labels.is_empty() {
+            true => String::new(),
+            false => format!(" Labels: {}.", labels.join(", ")),
         };
-        [code(metric.name) + mark, labels.join(", ")]
+        let (name, kind, meaning) = (metric.name, metric.kind, sentence(metric.help.trim()));
+        format!("- `{name}` ({kind}): {meaning}{labels}\n")
     });
-    table(["Metric", "Labels"], rows)
+    items.collect()
 }
 
 #[test]
@@ -71,10 +72,10 @@ fn documented_metrics_match_the_daemons() {
     assert_generated(
         "docs/reference/metrics.md",
         &[
-            ("both", metrics_table(&agent, is_shared)),
-            ("agent", metrics_table(&agent, own)),
-            ("collector", metrics_table(&collector, own)),
-            ("decider", metrics_table(&declared(daemon::METRICS), own)),
+            ("both", metrics_list(&agent, is_shared)),
+            ("agent", metrics_list(&agent, own)),
+            ("collector", metrics_list(&collector, own)),
+            ("decider", metrics_list(&declared(daemon::METRICS), own)),
         ],
     );
 }

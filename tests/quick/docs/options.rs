@@ -1,70 +1,67 @@
 //! Generates the reference of configuration options, and checks that of the pipeline's keys.
 
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use ceilometer_ha::config::options::OPTIONS;
 use ceilometer_ha::config::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
 use ceilometer_ha::config::spec::{OptionSpec, Reload};
 
-use super::{assert_generated, code_list, read};
-
-/// Builds a Markdown list with one item per configuration section. `describe` turns a section's options into the item's
-/// text; sections with an empty text are omitted.
-fn list_by_section(describe: impl Fn(&[&OptionSpec]) -> String) -> String {
-    let mut groups: Vec<&str> = Vec::new();
-    for spec in OPTIONS {
-        if !groups.contains(&spec.group) {
-            groups.push(spec.group);
-        }
-    }
-    let mut list = String::new();
-    for group in groups {
-        let options = Vec::from_iter(OPTIONS.iter().filter(|spec| spec.group == group));
-        let text = describe(&options);
-        if !text.is_empty() {
-            writeln!(list, "- `[{group}]`: {text}").unwrap();
-        }
-    }
-    list
-}
-
-fn restart_options(options: &[&OptionSpec]) -> String {
-    let needs_restart = |spec: &&&OptionSpec| matches!(spec.reload, Reload::Restart);
-    let names = Vec::from_iter(options.iter().filter(needs_restart).map(|spec| spec.name));
-    match names.len() == options.len() {
-        true => "all options".to_owned(),
-        false => code_list(names),
-    }
-}
-
-/// Lists the deprecated sections and names of all options. The replacements are omitted, because each deprecation
-/// warning names them.
-fn deprecated_names() -> String {
-    let (mut sections, mut names) = (BTreeSet::new(), BTreeSet::new());
-    for spec in OPTIONS {
-        for &(group, name) in spec.deprecated {
-            if group != spec.group {
-                sections.insert(format!("[{group}]"));
-            }
-            if name != spec.name {
-                names.insert(name);
-            }
-        }
-    }
-    let (sections, names) = (code_list(sections), code_list(names));
-    format!("- Sections: {sections}\n- Names: {names}\n")
-}
+use super::{assert_generated, code, code_list, markdown, read};
 
 #[test]
-fn documented_restart_options_and_deprecated_names_match_the_code() {
-    assert_generated(
-        "docs/reference/configuration.md",
-        &[
-            ("restart", list_by_section(restart_options)),
-            ("deprecated", deprecated_names()),
-        ],
-    );
+fn documented_options_match_the_code() {
+    let (mut index, mut entries, mut restarts) = (Vec::new(), String::new(), String::new());
+    for options in sections() {
+        let group = options[0].group;
+        index.push(format!("[`[{group}]`](#{})", group.to_lowercase()));
+        writeln!(entries, "\n## [{group}]").unwrap();
+        entries.extend(options.iter().map(|spec| entry(spec)));
+        restarts.extend(restart_item(&options));
+    }
+    let reference = format!("Sections: {}.\n{entries}", index.join(", "));
+    assert_generated("docs/reference/options.md", &[("options", reference)]);
+    assert_generated("docs/reference/configuration.md", &[("restart", restarts)]);
+}
+
+/// The options of each section. Several structs can contribute to one section.
+fn sections() -> Vec<Vec<&'static OptionSpec>> {
+    let mut sections: Vec<Vec<&OptionSpec>> = Vec::new();
+    for spec in OPTIONS {
+        match sections.iter_mut().find(|it| it[0].group == spec.group) {
+            Some(section) => section.push(spec),
+            None => sections.push(vec![spec]),
+        }
+    }
+    sections
+}
+
+fn entry(spec: &OptionSpec) -> String {
+    let mut facts = vec![format!("Value: {}.", markdown(&spec.allowed_values()))];
+    if !spec.default.is_empty() {
+        facts.push(format!("Default: {}.", code(spec.default)));
+    }
+    if spec.reload == Reload::Restart {
+        facts.push("Needs a restart.".to_owned());
+    }
+    if !spec.deprecated.is_empty() {
+        let names = spec.deprecated.iter();
+        let names = names.map(|(group, name)| format!("[{group}] {name}"));
+        facts.push(format!("Formerly {}.", code_list(names)));
+    }
+    let (name, help, facts) = (spec.name, markdown(spec.help), facts.join(" "));
+    format!("\n### {name}\n\n{help}\n\n{facts}\n")
+}
+
+/// A list item with those of a section's options that need a restart, if any do.
+fn restart_item(options: &[&OptionSpec]) -> Option<String> {
+    let restarting = options.iter().filter(|spec| spec.reload == Reload::Restart);
+    let names = Vec::from_iter(restarting.map(|spec| spec.name));
+    let names = match names.len() {
+        0 => return None,
+        count if count == options.len() => "all options".to_owned(),
+        _ => code_list(names),
+    };
+    Some(format!("- `[{}]`: {names}\n", options[0].group))
 }
 
 #[test]

@@ -218,7 +218,7 @@ fn metrics_pass_promtool_and_match_the_documentation() {
     assert_eq!(promtool_problems(&decider), "", "{decider}");
     shown.extend(names(&decider));
     let text = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
-    let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
+    let rows = text.lines().filter_map(|line| line.strip_prefix("- `"));
     let documented: BTreeSet<String> = rows
         .map(|row| row.split('`').next().unwrap().to_owned())
         .filter(|name| name.starts_with("ceilometer_ha_") || name.starts_with("process_"))
