@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use ceilometer_ha::agent::pollsters;
 use ceilometer_ha::config::options::OPTIONS;
 use ceilometer_ha::config::{self, ConfigText, Purpose, pipeline};
+use serde_json::Value;
 
 use super::{documents, read};
 
@@ -19,11 +20,12 @@ struct Block {
     line: usize,
 }
 
-/// Every fenced block, in order.
+/// Every fenced block, in order, without the indentation of a surrounding list.
 fn blocks(document: &str) -> Vec<Block> {
     let mut blocks: Vec<Block> = Vec::new();
-    let mut is_open = false;
-    for (index, line) in read(document).lines().enumerate() {
+    let (mut is_open, mut indent) = (false, "");
+    let text = read(document);
+    for (index, line) in text.lines().enumerate() {
         match (line.trim_start().strip_prefix("```"), is_open) {
             (Some(info), false) => {
                 let (language, words) = info.split_once(' ').unwrap_or((info, ""));
@@ -33,10 +35,13 @@ fn blocks(document: &str) -> Vec<Block> {
                     text: String::new(),
                     line: index + 1,
                 });
-                is_open = true;
+                (is_open, indent) = (true, line.split('`').next().unwrap());
             }
             (Some(_), true) => is_open = false,
-            (None, true) => writeln!(blocks.last_mut().unwrap().text, "{line}").unwrap(),
+            (None, true) => {
+                let line = line.strip_prefix(indent).unwrap_or(line);
+                writeln!(blocks.last_mut().unwrap().text, "{line}").unwrap();
+            }
             (None, false) => {}
         }
     }
@@ -138,6 +143,46 @@ fn configuration_examples_load_without_warnings() {
         seen.values().all(|count| *count > 0),
         "a kind of configuration has no example: {seen:?}"
     );
+}
+
+#[test]
+fn playbook_examples_set_existing_variables_and_valid_options() {
+    let defaults = read("packaging/ansible/roles/ceilometer_ha/defaults/main.yml");
+    let mut loaded = 0;
+    for document in documents() {
+        let is_playbook = |it: &Block| it.language == "yaml" && it.text.contains("ceilometer_ha_");
+        for block in blocks(&document).into_iter().filter(is_playbook) {
+            let place = format!("{document}:{}", block.line);
+            let variables: BTreeMap<String, Value> = serde_saphyr::from_str(&block.text)
+                .unwrap_or_else(|error| panic!("{place}: {error}"));
+            for name in variables.keys() {
+                let exists = defaults.contains(&format!("{name}: "));
+                assert!(exists, "{place}: the playbook has no variable {name}");
+            }
+            if let Some(options) = variables.get("ceilometer_ha_options") {
+                load_ini(&place, &as_playbook_writes(options));
+                loaded += 1;
+            }
+        }
+    }
+    assert!(loaded > 0, "no example sets ceilometer_ha_options");
+}
+
+/// Converts `ceilometer_ha_options` to INI, without the values that are Ansible templates.
+fn as_playbook_writes(sections: &Value) -> String {
+    let mut ini = String::new();
+    for (section, options) in sections.as_object().unwrap() {
+        writeln!(ini, "[{section}]").unwrap();
+        for (name, value) in options.as_object().unwrap() {
+            let value = value
+                .as_str()
+                .map_or_else(|| value.to_string(), str::to_owned);
+            if !value.contains("{{") {
+                writeln!(ini, "{name} = {value}").unwrap();
+            }
+        }
+    }
+    ini
 }
 
 #[test]
