@@ -1,7 +1,7 @@
 //! Builds the TLS configuration from CA and client certificate files.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -13,8 +13,9 @@ use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{Cause, Error};
 use super::trust::Trust;
+use crate::support::files::read_whole;
 
-/// Maximum number of bytes read from a PEM file. A complete system CA bundle is about a quarter of this size.
+/// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 const SYSTEM_CAS: &str = "the system's CA certificates";
@@ -68,9 +69,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Error> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+    let bytes = File::open(path)
+        .and_then(|file| read_whole(file, FILE_BYTES_MAX))
         .map_err(|error| unusable(path, error))?;
     // Strip a byte order mark, which would make the parser skip the first PEM block.
     let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);

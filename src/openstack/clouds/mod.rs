@@ -8,16 +8,17 @@ mod yaml;
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use self::cloud::Cloud;
 use super::client::Settings;
+use crate::support::files::read_whole;
 use crate::support::text::paste_hint;
 
 /// Maximum file size. One cloud takes a few hundred bytes.
-const FILE_BYTES_MAX: usize = 1 << 20;
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Maximum number of cloud names listed in an error, and of unknown keys that are reported.
 const LISTED_MAX: usize = 12;
@@ -86,17 +87,12 @@ fn read_beside(main: &Path, stem: &str) -> Result<Clouds, CloudsError> {
 
 /// Reads the clouds that one file defines. An `openrc` file defines a single cloud, which is given the name `name`.
 fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
-    let mut bytes = Vec::new();
-    let mut reading = || -> io::Result<u32> {
+    let reading = || -> io::Result<(u32, Vec<u8>)> {
         let file = File::open(path)?;
         let mode = file.metadata()?.permissions().mode();
-        let mut file = file.take(FILE_BYTES_MAX as u64 + 1);
-        file.read_to_end(&mut bytes).map(|_| mode)
+        Ok((mode, read_whole(file, FILE_BYTES_MAX)?))
     };
-    let mode = reading().map_err(|error| format!("cannot read the file: {error}"))?;
-    if bytes.len() > FILE_BYTES_MAX {
-        return Err("the file exceeds 1 MiB".to_owned());
-    }
+    let (mode, bytes) = reading().map_err(|error| format!("cannot read the file: {error}"))?;
     let text = str::from_utf8(&bytes).ok().filter(|it| !it.contains('\0'));
     let text = text
         .ok_or("the file is not UTF-8 text")?

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::iter;
 use std::path::Path;
 
@@ -13,9 +13,9 @@ use rustls_connector::{RustlsConnector, RustlsConnectorConfig};
 
 use super::BrokerError;
 use crate::config::BrokerTls;
+use crate::support::files::read_whole;
 
-/// Maximum number of bytes read from a certificate or key file. A complete system CA bundle has about 250 KB, so a
-/// larger file is probably the wrong one.
+/// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Builds a TLS connector from the settings. The files are read on each call, so renewed certificates apply from the
@@ -131,9 +131,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, BrokerError
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, BrokerError> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
+    let bytes = File::open(path)
+        .and_then(|file| read_whole(file, FILE_BYTES_MAX))
         .map_err(|source| BrokerError::File {
             path: path.display().to_string(),
             source,

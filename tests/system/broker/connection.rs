@@ -166,6 +166,12 @@ fn tls_accepts_only_certificates_of_the_configured_ca() {
     };
     let own = (tls.client_certificate.as_path(), tls.client_key.as_path());
     let good = section(&tls.ca, Some(own));
+    let large = tls.ca.with_file_name("large.pem");
+    fs::write(
+        &large,
+        fs::read_to_string(&tls.ca).unwrap() + &"\n".repeat(1 << 20),
+    )
+    .unwrap();
     runtime().block_on(async {
         broker(&url, &good).connect().await.unwrap().close().await;
         let by_name = url.replace("127.0.0.1", "localhost");
@@ -219,6 +225,7 @@ fn tls_accepts_only_certificates_of_the_configured_ca() {
                 section(&tls.client_key, Some(own)),
                 "contains no PEM certificate",
             ),
+            (&url, section(&large, Some(own)), "exceeds 1 MiB"),
             (&server.url(), good.clone(), "does not use TLS on this port"),
         ] {
             let (error, actual) = refusal(&broker(url, &section)).await;
