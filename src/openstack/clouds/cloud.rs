@@ -37,9 +37,29 @@ pub(super) struct Cloud {
     /// The regions, each with its region-specific values.
     pub(super) regions: Vec<(String, Cloud)>,
     unknown_keys: BTreeSet<String>,
+    /// Whether the keys are an `openrc` file's variables, which messages then name.
+    is_openrc: bool,
 }
 
 impl Cloud {
+    pub(super) fn of_openrc() -> Self {
+        Cloud {
+            is_openrc: true,
+            ..Cloud::default()
+        }
+    }
+
+    /// A key as the cloud's file spells it.
+    fn spelled(&self, key: &str) -> String {
+        match self.is_openrc {
+            true => format!(
+                "OS_{}",
+                key.trim_start_matches("auth.").to_ascii_uppercase()
+            ),
+            false => key.to_owned(),
+        }
+    }
+
     pub(super) fn reads(key: &str) -> bool {
         KEYS.split(' ').any(|known| known == key)
     }
@@ -57,6 +77,7 @@ impl Cloud {
 
     /// Merges the keys of `other`, which take precedence.
     pub(super) fn merge(&mut self, other: Cloud) {
+        self.is_openrc |= other.is_openrc;
         self.values.extend(other.values);
         self.unknown_keys.extend(other.unknown_keys);
         if !other.regions.is_empty() {
@@ -83,7 +104,10 @@ impl Cloud {
         self.unknown_keys.iter().map(|key| {
             let is_word =
                 key.len() <= 64 && key.bytes().all(|it| it.is_ascii_alphabetic() || it == b'_');
-            match nearest(key, KEYS.split(' ').chain(["auth", "regions"])) {
+            let sections = ["auth", "regions"].into_iter().filter(|_| !self.is_openrc);
+            let meant = nearest(key, KEYS.split(' ').chain(sections));
+            let key = self.spelled(key);
+            match meant.map(|it| self.spelled(it)) {
                 Some(meant) => format!("ignoring the unknown key {key:?}; did you mean {meant}?"),
                 None if is_word => format!("ignoring the unknown key {key:?}"),
                 None => "ignoring an unknown key".to_owned(),
@@ -97,14 +121,19 @@ impl Cloud {
     }
 
     fn require(&self, key: &str) -> Result<String, String> {
-        let missing = || format!("auth.{key} is missing");
+        let missing = || format!("{} is missing", self.spelled(&format!("auth.{key}")));
         self.get(&[key]).ok_or_else(missing)
     }
 
     pub(super) fn settings(&self, directory: &Path) -> Result<Settings, String> {
         let region = self.get(&["region_name"]).unwrap_or_default();
         let auth_url = self.require("auth_url")?.replace("{region_name}", &region);
-        parse_url(&auth_url, "auth_url").map_err(|error| error.to_string())?;
+        let url_option = if self.is_openrc {
+            "OS_AUTH_URL"
+        } else {
+            "auth_url"
+        };
+        parse_url(&auth_url, url_option).map_err(|error| error.to_string())?;
         Ok(Settings {
             auth_url,
             credentials: self.credentials()?,
@@ -124,7 +153,8 @@ impl Cloud {
                 project: self.project()?,
             }),
             Some(other) => Err(format!(
-                "auth_type {other:?} is not supported; use password or v3applicationcredential"
+                "{} {other:?} is not supported; use password or v3applicationcredential",
+                self.spelled("auth_type")
             )),
         }
     }
@@ -154,7 +184,8 @@ impl Cloud {
             return Ok(Reference::Id(id));
         }
         let name = self.get(&["project_name", "tenant_name"]);
-        let name = name.ok_or("auth.project_name is missing; Nova needs a project scope")?;
+        let key = self.spelled("auth.project_name");
+        let name = name.ok_or_else(|| format!("{key} is missing; Nova needs a project scope"))?;
         let domain = self.domain("project");
         Ok(Reference::Name { name, domain })
     }
@@ -173,8 +204,11 @@ impl Cloud {
     }
 
     fn endpoint(&self) -> Result<Endpoint, String> {
-        let url_option = "compute_endpoint_override";
-        let url = self.get(&[url_option]);
+        let url = self.get(&["compute_endpoint_override"]);
+        let url_option = match self.is_openrc {
+            true => "OS_COMPUTE_ENDPOINT_OVERRIDE",
+            false => "compute_endpoint_override",
+        };
         if let Some(url) = &url {
             parse_url(url, url_option).map_err(|error| error.to_string())?;
         }
@@ -201,9 +235,10 @@ impl Cloud {
             words.contains(&value.to_ascii_lowercase().as_str())
         };
         if is("verify", ["false", "no", "off"]) || is("insecure", ["true", "yes", "on"]) {
-            return Err(
-                "certificate verification cannot be disabled; set cacert instead".to_owned(),
-            );
+            return Err(format!(
+                "certificate verification cannot be disabled; set {} instead",
+                self.spelled("cacert")
+            ));
         }
         let file = |keys: &[&str]| self.get(keys).map(|name| locate(directory, &name));
         let files = TlsFiles {

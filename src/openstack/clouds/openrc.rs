@@ -15,7 +15,7 @@ pub(super) fn is_script(text: &str) -> bool {
 }
 
 pub(super) fn parse(text: &str) -> Result<Cloud, String> {
-    let mut cloud = Cloud::default();
+    let mut cloud = Cloud::of_openrc();
     for (name, (line, value)) in shell::variables(text)? {
         let Some(key) = name.strip_prefix("OS_").map(str::to_ascii_lowercase) else {
             continue;

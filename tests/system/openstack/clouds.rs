@@ -66,6 +66,10 @@ fn errors_name_the_cause_and_never_the_password() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("clouds.yaml");
     assert!(error(&path, None).contains("clouds.yaml: cannot read the file"));
+    write_private(
+        &directory.path().join("large.pem"),
+        "\n".repeat((1 << 20) + 1),
+    );
     let with = |line| clouds_yaml("http://127.0.0.1:1", "hunter2", line);
     let changed = |from, to| with("").replace(from, to);
     for (text, expected) in [
@@ -86,6 +90,10 @@ fn errors_name_the_cause_and_never_the_password() {
         (with("verify: False"), "set cacert instead"),
         (with("cacert: ca.pem"), "/ca.pem: No such file"),
         (with("cacert: clouds.yaml"), "no PEM certificate"),
+        (
+            with("cacert: large.pem"),
+            "large.pem: the file exceeds 1 MiB",
+        ),
         (with("compute_endpoint_override: nova"), "override is not"),
         (with("") + &" ".repeat(1 << 20), "exceeds 1 MiB"),
     ] {
@@ -156,6 +164,33 @@ fn openrc_values_that_need_execution_are_refused() {
     }
 }
 
+#[test]
+fn errors_in_an_openrc_file_name_its_variables() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("openrc");
+    let login = "export OS_AUTH_URL=http://127.0.0.1:1 OS_USERNAME=ha OS_PASSWORD=p\n";
+    for (line, expected) in [
+        ("", "OS_PROJECT_NAME is missing"),
+        (
+            "OS_PROJCT_NAME=x",
+            "\"OS_PROJCT_NAME\"; did you mean OS_PROJECT_NAME?",
+        ),
+        ("OS_AUTH_URL=keystone", "OS_AUTH_URL is not an HTTP"),
+        (
+            "OS_AUTH_TYPE=token",
+            "OS_AUTH_TYPE \"token\" is not supported",
+        ),
+        (
+            "OS_PROJECT_NAME=x OS_INSECURE=true",
+            "set OS_CACERT instead",
+        ),
+    ] {
+        write_private(&path, format!("{login}{line}\n"));
+        let error = error(&path, None);
+        assert!(error.contains(expected), "{expected}: {error}");
+    }
+}
+
 #[tokio::test]
 async fn settings_of_the_first_region_apply_by_default() {
     let clouds = "clouds:\n  a:\n    auth: {auth_url: 'http://127.0.0.1:1', username: u, password: p, project_name: x}\n    \
@@ -203,7 +238,7 @@ fn copy_paste_artifacts_in_clouds_yaml_are_reported() {
         ),
         (
             "# Old Mac\rexport OS_USERNAME=u\r",
-            "auth.auth_url is missing",
+            "OS_AUTH_URL is missing",
         ),
     ] {
         write_private(&path, text);
