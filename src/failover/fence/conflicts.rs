@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use super::device::{Device, HostEntry};
 use super::problem::Problem;
-use crate::model::HostNames;
+use crate::model::is_same_host;
 
 /// The ports of SSH, Telnet, HTTP, SNMP, HTTPS and IPMI. Entries with the same address and any of these ports count as
 /// one device.
@@ -37,16 +37,23 @@ fn repeated_addresses(hosts: &[HostEntry]) -> Vec<Problem> {
 }
 
 fn repeated_hosts(hosts: &[HostEntry]) -> Vec<Problem> {
-    let names: HostNames<'_> = hosts.iter().map(|host| host.name.as_str()).collect();
-    let mut lines = BTreeMap::new();
+    // The first host with each name, and the first whose name is each name with a domain added.
+    let mut named: BTreeMap<String, &HostEntry> = BTreeMap::new();
+    let mut extending: BTreeMap<String, &HostEntry> = BTreeMap::new();
     let mut problems = Vec::new();
     for host in hosts {
-        let similar = names.similar(&host.name);
-        if let Some((name, line)) = similar.iter().find_map(|name| lines.get_key_value(name)) {
-            let message = format!("already listed as {name} on line {line}");
+        let name = host.name.trim_end_matches('.').to_ascii_lowercase();
+        let shorter = || name.match_indices('.').map(|(end, _)| name.split_at(end).0);
+        let similar = shorter().chain([&*name]).filter_map(|it| named.get(it));
+        let mut similar = similar.chain(extending.get(&name));
+        if let Some(other) = similar.find(|it| is_same_host(&it.name, &host.name)) {
+            let message = format!("already listed as {} on line {}", other.name, other.line);
             problems.push(problem(host, host.line, message));
         }
-        lines.entry(host.name.as_str()).or_insert(host.line);
+        for start in shorter() {
+            extending.entry(start.to_owned()).or_insert(host);
+        }
+        named.entry(name.clone()).or_insert(host);
     }
     problems
 }
@@ -60,7 +67,7 @@ struct Use<'a> {
 }
 
 fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
-    let mut endpoints: BTreeMap<_, Vec<Use<'_>>> = BTreeMap::new();
+    let mut endpoints: BTreeMap<_, Endpoint<'_>> = BTreeMap::new();
     let mut problems = Vec::new();
     for host in hosts {
         for device in host.levels.iter().flat_map(|level| &level.devices) {
@@ -74,7 +81,7 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
                 selectors,
             };
             let earlier = endpoints.entry((ip, port)).or_default();
-            match earlier.iter().find(|other| this.conflicts_with(other)) {
+            match earlier.conflict(&this) {
                 Some(other) => {
                     let (name, line) = (&other.host.name, other.device.line);
                     let device_name = device.describe();
@@ -86,6 +93,62 @@ fn repeated_devices(hosts: &[HostEntry]) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// The uses of one address and port, of which a chassis or an emulator can have thousands.
+#[derive(Default)]
+struct Endpoint<'a> {
+    uses: Vec<Use<'a>>,
+    /// The positions in `uses`, by the names of their selectors.
+    kinds: BTreeMap<Vec<&'a str>, Kind<'a>>,
+}
+
+#[derive(Default)]
+struct Kind<'a> {
+    all: Vec<usize>,
+    by_value: BTreeMap<(&'a str, String), Vec<usize>>,
+}
+
+impl<'a> Endpoint<'a> {
+    fn push(&mut self, this: Use<'a>) {
+        let kind = self
+            .kinds
+            .entry(this.selectors.keys().copied().collect())
+            .or_default();
+        kind.all.push(self.uses.len());
+        for (name, value) in &this.selectors {
+            for part in value.split(',') {
+                kind.by_value
+                    .entry((name, part.to_owned()))
+                    .or_default()
+                    .push(self.uses.len());
+            }
+        }
+        self.uses.push(this);
+    }
+
+    /// The first use that conflicts with `this`. Only those that share its rarest selector value are compared.
+    fn conflict(&self, this: &Use<'a>) -> Option<&Use<'a>> {
+        let first = self.kinds.iter().filter_map(|(names, kind)| {
+            let sharing = |name: &&'a str| {
+                let parts = this.selectors.get(name)?.split(',');
+                let lists = parts.filter_map(|part| kind.by_value.get(&(*name, part.to_owned())));
+                Some(Vec::from_iter(lists))
+            };
+            let size = |lists: &Vec<&Vec<usize>>| lists.iter().map(|it| it.len()).sum::<usize>();
+            let rarest = names.iter().filter_map(sharing).min_by_key(size);
+            let conflicts = |index: &usize| {
+                self.uses
+                    .get(*index)
+                    .is_some_and(|it| this.conflicts_with(it))
+            };
+            let lists = rarest.unwrap_or_else(|| vec![&kind.all]).into_iter();
+            lists
+                .filter_map(|list| list.iter().copied().find(conflicts))
+                .min()
+        });
+        self.uses.get(first.min()?)
+    }
 }
 
 impl Use<'_> {
