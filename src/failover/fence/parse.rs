@@ -23,7 +23,7 @@ use crate::model::{Secret, is_host_name};
 const KDUMP_PORT: u16 = 7410;
 
 /// Maximum number of levels per host, and of devices per level. Each device needs a process during a check.
-const LIST_MAX: usize = 8;
+pub(super) const LIST_MAX: usize = 8;
 
 /// A callback that takes an option name and a file name, and returns the file's contents or an error message.
 pub(super) type ReadSecret<'a> = &'a mut dyn FnMut(&str, &str) -> Result<Secret, String>;

@@ -6,6 +6,8 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
+use crate::support::text::sanitize;
+
 /// Why a devices file was not loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
@@ -76,5 +78,5 @@ fn summary(problems: &[Problem]) -> String {
     if problems.len() > SHOWN_MAX {
         parts.push(format!("and {} more", problems.len() - SHOWN_MAX));
     }
-    parts.join("; ")
+    sanitize(&parts.join("; "))
 }

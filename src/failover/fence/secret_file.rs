@@ -1,19 +1,20 @@
 //! Reads and writes files that hold credentials, and checks that other users have no access to them.
 
 use std::fs::{self, File, Metadata};
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use nix::unistd::{AccessFlags, Group, Uid, User, access};
 
 use crate::app::key_files;
+use crate::support::files::read_whole;
 
 /// The user and group of the packaged decider.
 pub(crate) const DECIDER: &str = "compute-ha-decider";
 
 /// Maximum file size; 10,000 hosts need about 2 MB.
-const BYTES_MAX: u64 = 16 << 20;
+pub(super) const BYTES_MAX: u64 = 16 << 20;
 
 /// A file's contents.
 pub(crate) struct Contents {
@@ -24,6 +25,20 @@ pub(crate) struct Contents {
 
 /// Reads a regular UTF-8 file, without its byte order mark.
 pub(crate) fn read(path: &Path) -> io::Result<Contents> {
+    let (bytes, metadata) = read_bytes(path)?;
+    // Reject NUL bytes, because the YAML parser treats them as the end of the file.
+    let text = String::from_utf8(bytes)
+        .ok()
+        .filter(|text| !text.contains('\0'));
+    let text = text.ok_or_else(|| io::Error::other("not UTF-8 text; save it as UTF-8"))?;
+    Ok(Contents {
+        text: text.trim_start_matches('\u{feff}').to_owned(),
+        exposure: exposure(&metadata),
+    })
+}
+
+/// Reads a regular file in any encoding.
+pub(crate) fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
     // Use `O_NONBLOCK`, because opening a FIFO would otherwise block.
     let file = File::options()
         .read(true)
@@ -36,17 +51,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Contents> {
     if metadata.len() > BYTES_MAX {
         return Err(io::Error::other("larger than 16 MiB"));
     }
-    let mut bytes = Vec::new();
-    file.take(BYTES_MAX).read_to_end(&mut bytes)?;
-    // Reject NUL bytes, because the YAML parser treats them as the end of the file.
-    let text = String::from_utf8(bytes)
-        .ok()
-        .filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| io::Error::other("not UTF-8 text; save it as UTF-8"))?;
-    Ok(Contents {
-        text: text.trim_start_matches('\u{feff}').to_owned(),
-        exposure: exposure(&metadata),
-    })
+    Ok((read_whole(file, BYTES_MAX)?, metadata))
 }
 
 /// Checks that [`write`] could create the file and any missing directory.

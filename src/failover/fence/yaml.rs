@@ -18,7 +18,10 @@ const DEPTH_MAX: usize = 16;
 /// Maximum document size in bytes after alias expansion; 10,000 hosts need about 10 MB.
 const EXPANDED_BYTES_MAX: usize = 64 << 20;
 
-/// The fixed size that each node counts towards `EXPANDED_BYTES_MAX`, in addition to the length of its text.
+/// The same for a file that is imported, which may thus have about 800,000 keys and values. A larger one is refused.
+const FOREIGN_BYTES_MAX: usize = 32 << 20;
+
+/// The fixed size that each node counts towards these limits, in addition to the length of its text.
 const NODE_BYTES: usize = 32;
 
 /// A value and its line number.
@@ -34,6 +37,8 @@ pub(super) enum Value {
     /// An empty value or `~`.
     Empty,
     Text(Rc<str>),
+    /// Text with a tag such as `!vault`, whose meaning only the file's own program knows.
+    Tagged,
     List(Rc<[Node]>),
     /// A mapping in the file's order, including duplicate keys.
     Map(Rc<[Entry]>),
@@ -49,26 +54,42 @@ pub(super) struct Entry {
 
 /// Reads a single document, expanding aliases and merge keys.
 pub(super) fn read(text: &str) -> Result<Node, Problem> {
-    let mut reader = Reader {
-        parser: Parser::new_from_str(text),
-        anchors: BTreeMap::new(),
-        bytes: 0,
-    };
+    let mut documents = documents(text, false)?.into_iter();
     let empty = Node {
         line: 1,
         value: Value::Empty,
     };
-    let root = reader.node(0)?.unwrap_or(empty);
+    match (documents.next(), documents.next()) {
+        (_, Some(next)) => Err(Problem::at(next.line, "only one YAML document is allowed")),
+        (root, None) => Ok(root.unwrap_or(empty)),
+    }
+}
+
+/// Reads the documents of another program's file. It may have tagged values, as Ansible's files do.
+pub(super) fn read_foreign(text: &str) -> Result<Vec<Node>, Problem> {
+    documents(text, true)
+}
+
+/// Reads the documents that are not empty.
+fn documents(text: &str, is_foreign: bool) -> Result<Vec<Node>, Problem> {
+    let mut reader = Reader {
+        parser: Parser::new_from_str(text),
+        is_foreign,
+        anchors: BTreeMap::new(),
+        bytes: 0,
+    };
+    let mut documents = Vec::new();
     while let Some(next) = reader.node(0)? {
         if !matches!(next.value, Value::Empty) {
-            return Err(Problem::at(next.line, "only one YAML document is allowed"));
+            documents.push(next);
         }
     }
-    Ok(root)
+    Ok(documents)
 }
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
+    is_foreign: bool,
     /// Each anchored node with its expanded size.
     anchors: BTreeMap<usize, (Node, usize)>,
     bytes: usize,
@@ -93,15 +114,18 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return Err(Problem::at(line, "nested too deeply"));
         }
-        if event
+        let is_tagged = event
             .tag()
-            .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"))
-        {
+            .is_some_and(|tag| !tag.is_yaml_core_schema_tag("str"));
+        // An unquoted password that starts with `!` is a tag without a value.
+        let has_text = matches!(event, Event::Scalar(text, ..) if !matches!(&**text, "" | "~"));
+        if is_tagged && !(self.is_foreign && has_text) {
             let message = "YAML tags are not supported; quote a value that starts with !";
             return Err(Problem::at(line, message));
         }
         let bytes_before = self.bytes;
         let value = match event {
+            _ if is_tagged => Value::Tagged,
             Event::Scalar(text, ScalarStyle::Plain, ..) if matches!(&**text, "" | "~") => {
                 Value::Empty
             }
@@ -114,8 +138,16 @@ impl Reader<'_> {
             _ => self.alias(event, line)?,
         };
         self.bytes += NODE_BYTES;
-        if self.bytes > EXPANDED_BYTES_MAX {
-            return Err(Problem::at(line, "too large once aliases are expanded"));
+        let bytes_max = if self.is_foreign {
+            FOREIGN_BYTES_MAX
+        } else {
+            EXPANDED_BYTES_MAX
+        };
+        if self.bytes > bytes_max {
+            return Err(Problem::at(
+                line,
+                "too many values, or too large once aliases are expanded",
+            ));
         }
         let node = Node { line, value };
         if let Some(anchor) = event.anchor_id() {

@@ -1,6 +1,6 @@
 //! `compute-ha import-devices`: writes the fence devices file from another tool's list of BMCs.
 
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -9,14 +9,14 @@ use crate::app::output::print_line;
 use crate::app::{ConfigArgs, DaemonError, check_config, signals};
 use crate::config::Scope;
 use crate::db::Database;
-use crate::failover::fence::{Import, LoadError, secret_file};
-use crate::support::text::{counted, printable};
+use crate::failover::fence::{Import, Imported, LoadError, secret_file};
+use crate::support::text::{counted, printable, sanitize};
 
 /// The arguments of `compute-ha import-devices`.
 #[derive(Debug, Args)]
 pub struct ImportArgs {
-    /// InstanceHA's or TripleO's fencing.yaml, a Pacemaker CIB (cibadmin --query), an Ansible inventory in YAML or
-    /// JSON, a CSV file with a header, or one BMC address per line
+    /// A CSV file with a header, one BMC address per line, an Ansible or Bifrost inventory in YAML or JSON, InstanceHA's
+    /// or TripleO's fencing.yaml, or a Pacemaker CIB (cibadmin --query)
     file: PathBuf,
 
     /// The user for BMCs that the file gives none
@@ -30,6 +30,11 @@ pub struct ImportArgs {
     /// A further default for each BMC, such as cipher=17, agent=fence_redfish or ssl_insecure=true; repeatable
     #[arg(long, value_name = "NAME=VALUE", value_parser = option)]
     option: Vec<(String, String)>,
+
+    /// The column of a CSV file that holds host, address, port, username, password, agent or cipher, such as
+    /// 'address=iLO IP'; an empty title means none; repeatable
+    #[arg(long, value_name = "NAME=TITLE", value_parser = option)]
+    column: Vec<(String, String)>,
 
     /// The file to write [default: [decider] fence_devices_file]
     #[arg(long, value_name = "FILE")]
@@ -64,9 +69,20 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
             problems,
         })
     };
-    let parse = || Import::parse(&read(&args.file)?, &defaults(args)?).map_err(invalid);
+    let parse = || {
+        let source = secret_file::read_bytes(&args.file)
+            .map_err(unreadable(&args.file))?
+            .0;
+        let import = Import::parse(source, &defaults(args)?, &args.column).map_err(invalid)?;
+        for line in import.account() {
+            print_line!("{}", printable(line))?;
+        }
+        Ok::<Import, DaemonError>(import)
+    };
     if args.validate {
-        parse()?.finish().map_err(invalid)?;
+        let import = parse()?;
+        let is_empty = import.is_empty();
+        report_skipped(&import.finish().map_err(invalid)?, is_empty)?;
         return print_line!("{} has no invalid entry", args.file.display());
     }
     // With `--output` and a host name for every BMC, no configuration file is needed.
@@ -97,12 +113,7 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     for line in &imported.devices {
         print_line!("{}", printable(line))?;
     }
-    for problem in &imported.skipped {
-        print_line!("skipped {}", printable(&problem.to_string()))?;
-    }
-    if imported.devices.is_empty() {
-        return Err(failed("no BMC could be imported"));
-    }
+    report_skipped(&imported, imported.devices.is_empty())?;
     let outcome = save(args, &output, &imported.text)?;
     let (count, skipped) = (
         counted(imported.devices.len(), "BMC"),
@@ -111,16 +122,26 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
 }
 
+/// Lists the devices that were left out, and fails if no other remains.
+fn report_skipped(imported: &Imported, is_empty: bool) -> Result<(), DaemonError> {
+    for problem in &imported.skipped {
+        print_line!("skipped {}", sanitize(&problem.to_string()))?;
+    }
+    match is_empty {
+        true => Err(failed("no BMC could be imported")),
+        false => Ok(()),
+    }
+}
+
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {
     DaemonError::failed("importing the fence devices", cause)
 }
 
-fn read(path: &Path) -> Result<String, DaemonError> {
-    let unreadable = |source| DaemonError::Read {
+fn unreadable(path: &Path) -> impl FnOnce(io::Error) -> DaemonError {
+    |source| DaemonError::Read {
         path: path.to_owned(),
         source,
-    };
-    Ok(secret_file::read(path).map_err(unreadable)?.text)
+    }
 }
 
 fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
@@ -136,7 +157,8 @@ fn defaults(args: &ImportArgs) -> Result<Vec<(String, String)>, DaemonError> {
             .map(|name| ("username".to_owned(), name)),
     );
     if let Some(path) = &args.password_file {
-        let password = read(path)?.trim_end_matches(['\r', '\n']).to_owned();
+        let text = secret_file::read(path).map_err(unreadable(path))?.text;
+        let password = text.trim_end_matches(['\r', '\n']).to_owned();
         defaults.push(("password".to_owned(), password));
     }
     Ok(defaults)

@@ -58,7 +58,7 @@ impl Site {
     }
 }
 
-fn sample(name: &str) -> String {
+pub(super) fn sample(name: &str) -> String {
     fs::read_to_string(format!("{SAMPLES}/{name}")).unwrap()
 }
 
@@ -74,6 +74,25 @@ fn validation_needs_no_database_and_writes_nothing() {
         "{printed}"
     );
     assert_eq!(site.imported(), None);
+}
+
+#[test]
+fn validation_reports_the_chosen_columns_and_fails_without_any_bmc() {
+    let site = Site::new();
+    let table = "name,ip,mgmt,user,password,agent\na,198.51.100.1,192.0.2.11,fencer,s3cret,";
+    let arguments = ["--validate", "--column", "address=mgmt"];
+    let (is_success, printed) = site.import(table, &arguments);
+    assert!(
+        is_success
+            && printed.contains("took ip from mgmt\n")
+            && printed.contains("ignored the column ip\n"),
+        "{printed}"
+    );
+    let (is_success, printed) = site.import(&format!("{table}fence_apc"), &arguments);
+    assert!(
+        !is_success && printed.contains("skipped line 2"),
+        "{printed}"
+    );
 }
 
 #[test]
@@ -162,7 +181,7 @@ fn invalid_input_is_named_without_its_secret_and_writes_nothing() {
         (variables("'{{ s3cr }}'"), "ipmi_password is a template"),
         (
             variables("{__ansible_vault: s3cr}"),
-            "decrypt any Ansible Vault value",
+            "ipmi_password is encrypted with Ansible Vault",
         ),
         ("<cib password='s3cr".to_owned(), "invalid XML"),
         (

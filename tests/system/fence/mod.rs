@@ -8,6 +8,7 @@ mod ceph_file;
 mod doctor;
 mod file;
 mod import;
+mod import_formats;
 mod kdump;
 mod power;
 

@@ -2,82 +2,243 @@
 //!
 //! Pure: no I/O and no clock.
 
-use roxmltree::{Document, Node};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+use std::rc::Rc;
+
+use roxmltree::{Node, NodeId};
 
 use super::entry::Entry;
+use super::ledger::{Ledger, OPTIONS_MAX};
+use super::topology::Topology;
+use super::{bmc, pacemaker, xml};
 use crate::failover::fence::problem::Problem;
 
-/// Maximum number of attributes in a tag, and of namespaces. The parser's time grows with their square, so a document
-/// with more is refused.
-const ATTRIBUTES_MAX: usize = 512;
+/// The parameters of Linux-HA's plug-in `external/ipmi`, with the options of `fence_ipmilan`.
+const PLUGIN_PARAMETERS: [(&str, &str); 5] = [
+    ("hostname", "host"),
+    ("ipaddr", "ip"),
+    ("userid", "username"),
+    ("passwd", "password"),
+    ("priv", "privlvl"),
+];
 
-pub(super) fn read(text: &str) -> Result<Vec<Entry>, Problem> {
-    let attributes = text.split('<').map(|tag| tag.matches('=').count());
-    if attributes
-        .chain([text.matches("xmlns").count()])
-        .any(|count| count > ATTRIBUTES_MAX)
+const PARAMETERS: &str = "instance_attributes";
+const META: &str = "meta_attributes";
+
+/// The names and values of a resource's parameters or meta attributes.
+#[derive(Default, Clone)]
+struct Values<'a> {
+    pairs: BTreeMap<&'a str, &'a str>,
+    /// Whether a rule decides which values apply.
+    has_rule: bool,
+}
+
+struct Cib<'a, 'input> {
+    /// The elements that others may refer to.
+    by_id: HashMap<&'a str, Node<'a, 'input>>,
+    /// The values of each element that has been read. Many resources can share a template, a group or a set.
+    known: HashMap<(NodeId, &'static str), Rc<Values<'a>>>,
+}
+
+pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+    ledger.format("a Pacemaker CIB");
+    let document = xml::parse(text.trim_start())?;
+    let topology = Topology::read(document.root())?;
+    let shared = ["template", PARAMETERS, META, "nvpair"];
+    let shared = document
+        .descendants()
+        .filter(|it| shared.contains(&it.tag_name().name()));
+    let mut cib = Cib {
+        by_id: shared
+            .filter_map(|it| Some((it.attribute("id")?, it)))
+            .collect(),
+        known: HashMap::new(),
+    };
+    let (mut line, mut counted) = (1, 0);
+    let indent = text.len() - text.trim_start().len();
+    for resource in document
+        .descendants()
+        .filter(|it| it.has_tag_name("primitive"))
     {
-        return Err(Problem::of_file(
-            "the XML has too many attributes or namespaces",
-        ));
-    }
-    // The parser's message is left out, because it can quote a character of a password.
-    let document = Document::parse(text)
-        .map_err(|error| Problem::at(error.pos().row as usize, "invalid XML"))?;
-    let is_stonith =
-        |node: &Node| node.has_tag_name("primitive") && node.attribute("class") == Some("stonith");
-    let (mut entries, mut line, mut counted) = (Vec::new(), 1, 0);
-    for resource in document.descendants().filter(is_stonith) {
-        let start = resource.range().start;
+        let start = indent + resource.range().start;
         line += text
             .get(counted..start)
             .unwrap_or_default()
             .matches('\n')
             .count();
         counted = start;
-        entries.push(entry(resource, line));
+        cib.add(resource, line, &topology, ledger)?;
     }
-    Ok(entries)
+    Ok(())
 }
 
-fn entry(resource: Node<'_, '_>, line: usize) -> Entry {
-    let sets = resource
-        .children()
-        .filter(|it| it.has_tag_name("instance_attributes"));
-    let pairs = sets.flat_map(|set| set.children());
-    let pairs = pairs.filter_map(|it| Some((it.attribute("name")?, it.attribute("value")?)));
-    let mut pairs = Vec::from_iter(pairs);
-    let value = |name: &str| pairs.iter().find(|it| it.0 == name).map(|it| it.1);
-    let mapped = value("pcmk_host_map").and_then(|map| map.split([':', '=']).next());
-    let host = value("pcmk_host_list").or(mapped).or(value("hostname"));
-    let mut agent = resource.attribute("type").unwrap_or("unknown");
-    // This plug-in of Linux-HA has its own option names. With `passwd_method=file`, `passwd` is a path.
-    if agent == "external/ipmi" {
-        let has_password = value("passwd_method") != Some("file");
-        let translated = [
-            ("ip", value("ipaddr")),
-            ("username", value("userid")),
-            ("password", value("passwd").filter(|_| has_password)),
-            ("privlvl", value("priv")),
-            (
-                "lanplus",
-                (value("interface") == Some("lanplus")).then_some("true"),
-            ),
-        ];
-        pairs = Vec::from_iter(
-            translated
-                .into_iter()
-                .filter_map(|(name, value)| Some((name, value?))),
-        );
-        agent = "ipmi";
+impl<'a, 'input> Cib<'a, 'input> {
+    fn add(
+        &mut self,
+        resource: Node<'a, 'input>,
+        line: usize,
+        topology: &Topology<'a>,
+        ledger: &mut Ledger,
+    ) -> Result<(), Problem> {
+        let problem = |message| Problem::at(line, message);
+        let template = self.referent(resource, "template").map_err(problem)?;
+        if template.attribute("class") != Some("stonith") {
+            return Ok(());
+        }
+        let agent = template.attribute("type").unwrap_or("unknown");
+        let values = self
+            .merged([resource, template], PARAMETERS)
+            .map_err(problem)?;
+        let owners = [resource, template]
+            .into_iter()
+            .chain(resource.ancestors().skip(1).take(2));
+        let meta = self.merged(owners, META).map_err(problem)?;
+        let role = meta.pairs.get("target-role");
+        let mut add = |mut entry: Entry<'a>| {
+            pacemaker::name_host(&mut entry)?;
+            if bmc::is_bmc(entry.get("agent").unwrap_or_default()) {
+                if values.has_rule {
+                    entry.skip("rules choose its parameters; add it by hand");
+                } else if role.is_some_and(|it| it.eq_ignore_ascii_case("stopped")) {
+                    entry.skip("the resource is disabled; remove its target-role to import it");
+                }
+                topology.place(resource.attribute("id").unwrap_or_default(), &mut entry);
+            }
+            ledger.add(entry)
+        };
+        let has_address = ["ip", "ipaddr"]
+            .iter()
+            .any(|it| values.pairs.contains_key(it));
+        match values.pairs.get("pcmk_host_map") {
+            // One resource serves several BMCs, and Pacemaker passes the host's port to the agent as the address.
+            Some(map) if bmc::is_bmc(agent) && !has_address => pacemaker::host_map(map)
+                .try_for_each(|(host, port)| {
+                    let mut entry = entry(line, agent, &values);
+                    entry
+                        .settings
+                        .retain(|it| !it.name.starts_with("pcmk_host_"));
+                    entry.set("host", "pcmk_host_map", host);
+                    entry.set("ip", "pcmk_host_map", port.replace('\\', ""));
+                    add(entry)
+                }),
+            _ => {
+                let mut entry = entry(line, agent, &values);
+                let is_port = |name: &str| !has_address && ["port", "plug"].contains(&name);
+                for setting in entry.settings.iter_mut().filter(|it| is_port(it.name)) {
+                    setting.name = "ip";
+                }
+                add(entry)
+            }
+        }
     }
-    let options = pairs.into_iter().chain([("agent", agent)]);
-    Entry {
-        line,
-        host: host.map(|name| name.trim().to_owned()),
-        options: options
-            .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect(),
+
+    /// The element that an attribute of `node` refers to, or `node` if it lacks that attribute.
+    fn referent(
+        &self,
+        node: Node<'a, 'input>,
+        attribute: &str,
+    ) -> Result<Node<'a, 'input>, &'static str> {
+        let missing = "a template or id-ref is not in the file; export the whole configuration";
+        let id = node.attribute(attribute);
+        id.map_or(Ok(node), |id| self.by_id.get(id).copied().ok_or(missing))
+    }
+
+    /// The values of several elements. As in Pacemaker, the first value of a name counts.
+    fn merged(
+        &mut self,
+        nodes: impl IntoIterator<Item = Node<'a, 'input>>,
+        kind: &'static str,
+    ) -> Result<Values<'a>, &'static str> {
+        let mut all = Values::default();
+        for node in nodes {
+            let values = self.values(node, kind)?;
+            all.has_rule |= values.has_rule;
+            for (name, value) in &values.pairs {
+                all.add(name, value)?;
+            }
+        }
+        Ok(all)
+    }
+
+    /// The values of a set, or of an element's sets in the order of their scores.
+    fn values(
+        &mut self,
+        node: Node<'a, 'input>,
+        kind: &'static str,
+    ) -> Result<Rc<Values<'a>>, &'static str> {
+        if let Some(values) = self.known.get(&(node.id(), kind)) {
+            return Ok(values.clone());
+        }
+        let mut values = Values::default();
+        if node.has_tag_name(kind) {
+            for child in node.children() {
+                values.has_rule |= child.has_tag_name("rule");
+                if child.has_tag_name("nvpair") {
+                    let pair = self.referent(child, "id-ref")?;
+                    let name = child.attribute("name").or(pair.attribute("name"));
+                    if let Some((name, value)) = name.zip(pair.attribute("value")) {
+                        values.add(name, value)?;
+                    }
+                }
+            }
+        } else {
+            let sets = node.children().filter(|it| it.has_tag_name(kind));
+            let mut sets: Vec<_> = sets
+                .map(|it| self.referent(it, "id-ref"))
+                .collect::<Result<_, _>>()?;
+            sets.retain(|it| it.has_tag_name(kind));
+            if sets.len() > OPTIONS_MAX {
+                return Err("a resource has too many sets of attributes");
+            }
+            sets.sort_by_key(|it| Reverse(score(*it)));
+            values = self.merged(sets, kind)?;
+        }
+        let values = Rc::new(values);
+        self.known.insert((node.id(), kind), values.clone());
+        Ok(values)
+    }
+}
+
+impl<'a> Values<'a> {
+    fn add(&mut self, name: &'a str, value: &'a str) -> Result<(), &'static str> {
+        self.pairs.entry(name).or_insert(value);
+        match self.pairs.len() > OPTIONS_MAX {
+            true => Err("a resource has too many attributes"),
+            false => Ok(()),
+        }
+    }
+}
+
+fn score(set: Node<'_, '_>) -> i64 {
+    match set.attribute("score").unwrap_or_default() {
+        "INFINITY" | "+INFINITY" => i64::MAX,
+        "-INFINITY" => i64::MIN,
+        score => score.parse().unwrap_or_default(),
+    }
+}
+
+fn entry<'a>(line: usize, agent: &'a str, values: &Values<'a>) -> Entry<'a> {
+    let mut entry = Entry {
         is_lanplus: false,
+        ..Entry::new(line)
+    };
+    let is_plugin = agent == "external/ipmi";
+    entry.set("agent", "type", if is_plugin { "ipmi" } else { agent });
+    // With `passwd_method=file`, `passwd` is a path.
+    let has_password = values.pairs.get("passwd_method") != Some(&"file");
+    for (&key, &value) in &values.pairs {
+        let translated = PLUGIN_PARAMETERS.iter().find(|it| it.0 == key);
+        match (key, translated) {
+            ("hostname", _) => entry.set("host", key, value),
+            _ if !is_plugin || key.starts_with("pcmk_") => entry.set(key, key, value),
+            ("passwd", _) if !has_password => entry
+                .withheld
+                .push(("password", "passwd names a file".to_owned())),
+            (_, Some((_, name))) => entry.set(name, key, value),
+            ("interface", _) if value == "lanplus" => entry.set("lanplus", key, "true"),
+            _ => entry.ignore(key),
+        }
     }
+    entry
 }

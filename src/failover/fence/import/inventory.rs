@@ -1,155 +1,207 @@
-//! Reads the YAML and JSON sources: InstanceHA's and TripleO's `FencingConfig`, and Ansible variables.
+//! Finds the hosts in an Ansible inventory, and the nodes in a file of Bifrost, Ironic or TripleO.
 //!
 //! Pure: no I/O and no clock.
 
-use super::entry::Entry;
-use crate::failover::fence::options::boolean;
+use std::collections::BTreeMap;
+
+use super::driver_info::{self, Variables, collect, is_wrapper};
+use super::groups::{Group, Groups};
+use super::ledger::Ledger;
+use super::tree::{child, children, items, scalar, text};
 use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{self, Node, Value};
+use crate::failover::fence::yaml::Node;
+use crate::model::is_host_name;
+use crate::support::text::counted;
 
-/// The keys of which each source has at least one.
-const MARKERS: [&str; 3] = ["FencingConfig", "ipmi_address", "redfish_address"];
+/// Maximum number of hosts, and of groups, in an inventory. Not all hosts have a BMC. A larger inventory is refused.
+const MEMBERS_MAX: usize = 50_000;
 
-/// The suffixes of Ansible's `ipmi_` and `redfish_` variables, as Kayobe and Ironic name them, with their options.
-const VARIABLES: [(&str, &str); 6] = [
-    ("address", "ip"),
-    ("port", "ipport"),
-    ("username", "username"),
-    ("password", "password"),
-    ("cipher_suite", "cipher"),
-    ("system_id", "systems_uri"),
-];
+/// Maximum number of hosts without a BMC that are named. The rest are counted.
+const NAMED_MAX: usize = 5;
 
-/// The system that InstanceHA controls if an entry has no `uuid`.
-const DEFAULT_SYSTEM: &str = "System.Embedded.1";
-
-/// Whether a marker occurs as a key. In a table, it can be a column name.
-pub(super) fn is_inventory(text: &str) -> bool {
-    let after = MARKERS.iter().flat_map(|marker| text.split(marker).skip(1));
-    after
-        .into_iter()
-        .any(|rest| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':'))
+#[derive(Default)]
+struct Host<'a> {
+    line: usize,
+    variables: Variables<'a>,
+    groups: Vec<&'a str>,
 }
 
-pub(super) fn read(text: &str) -> Result<Vec<Entry>, Problem> {
-    let root = yaml::read(text)?;
-    let parameters = child(&root, "parameter_defaults").unwrap_or(&root);
-    let Some(config) = child(parameters, "FencingConfig") else {
-        let mut entries = Vec::new();
-        ansible(&root, None, &mut Vec::new(), &mut entries)?;
-        return Ok(entries);
+struct Inventory<'a, 'l> {
+    groups: BTreeMap<&'a str, Group<'a>>,
+    hosts: BTreeMap<&'a str, Host<'a>>,
+    /// The line of each named node outside Ansible's groups.
+    nodes: BTreeMap<&'a str, usize>,
+    without_bmc: Vec<&'a str>,
+    ledger: &'l mut Ledger,
+}
+
+pub(super) fn read(root: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
+    let mut inventory = Inventory {
+        groups: BTreeMap::new(),
+        hosts: BTreeMap::new(),
+        nodes: BTreeMap::new(),
+        without_bmc: Vec::new(),
+        ledger,
     };
-    match child(config, "devices").map(|it| &it.value) {
-        Some(Value::List(devices)) => devices.iter().map(tripleo).collect(),
-        _ => children(config).iter().map(instance_ha).collect(),
-    }
+    inventory.search(root, None)?;
+    inventory.finish()
 }
 
-fn children(node: &Node) -> &[yaml::Entry] {
-    match &node.value {
-        Value::Map(entries) => entries,
-        _ => &[],
-    }
+/// The names in a mapping, or in a list as `ansible-inventory` writes it, with their lines and values.
+fn members(node: &Node) -> impl Iterator<Item = (&str, usize, &Node)> {
+    let listed = items(node)
+        .iter()
+        .filter_map(|it| Some((scalar(it)?, it.line, it)));
+    listed.chain(
+        children(node)
+            .iter()
+            .map(|it| (&*it.key, it.line, &it.node)),
+    )
 }
 
-fn child<'a>(node: &'a Node, key: &str) -> Option<&'a Node> {
-    let entry = children(node).iter().find(|it| &*it.key == key);
-    entry.map(|it| &it.node)
-}
-
-/// A value's text, which is empty for a missing value or `null`.
-fn text(node: Option<&Node>) -> Result<String, Problem> {
-    match node.map(|it| (it.line, &it.value)) {
-        None | Some((_, Value::Empty)) => Ok(String::new()),
-        Some((_, Value::Text(text))) if &**text == "null" => Ok(String::new()),
-        Some((_, Value::Text(text))) => Ok(text.to_string()),
-        Some((line, _)) => Err(Problem::at(
-            line,
-            "expected plain text; decrypt any Ansible Vault value",
-        )),
-    }
-}
-
-fn tripleo(device: &Node) -> Result<Entry, Problem> {
-    let mut options = vec![("agent".to_owned(), text(child(device, "agent"))?)];
-    let parameters = child(device, "params");
-    for parameter in parameters.map_or(&[][..], children) {
-        options.push((parameter.key.to_string(), text(Some(&parameter.node))?));
-    }
-    let host = text(parameters.and_then(|it| child(it, "pcmk_host_list")))?;
-    Ok(Entry {
-        line: device.line,
-        host: Some(host).filter(|name| !name.is_empty()),
-        options,
-        is_lanplus: false,
-    })
-}
-
-fn instance_ha(host: &yaml::Entry) -> Result<Entry, Problem> {
-    let value = |key| text(child(&host.node, key));
-    let mut options = Vec::new();
-    for key in ["agent", "ipaddr", "ipport", "login", "passwd"] {
-        options.push((key.to_owned(), value(key)?));
-    }
-    if value("agent")?.ends_with("redfish") {
-        let system = Some(value("uuid")?).filter(|it| !it.is_empty());
-        let path = format!(
-            "/redfish/v1/Systems/{}",
-            system.as_deref().unwrap_or(DEFAULT_SYSTEM)
-        );
-        options.push(("systems_uri".to_owned(), path));
-        if boolean(&value("tls")?) == Some(false) {
-            options.push(("ipaddr".to_owned(), format!("http://{}", value("ipaddr")?)));
+impl<'a> Inventory<'a, '_> {
+    /// Finds groups and nodes at any depth. `key` is the key under which `node` stands.
+    fn search(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<(), Problem> {
+        let has = |key: &str| children(node).iter().any(|it| &*it.key == key);
+        if key == Some("_meta") {
+            return child(node, "hostvars")?.map_or(Ok(()), |hosts| self.add_hosts(hosts, None));
         }
+        let is_node = self.add_node(node, key)?;
+        if !is_node && (has("hosts") || has("children") || has("vars")) {
+            return self.add_group(key.unwrap_or("all"), node);
+        }
+        for entry in children(node)
+            .iter()
+            .filter(|it| !(is_node && is_wrapper(it)))
+        {
+            self.search(&entry.node, Some(&entry.key))?;
+        }
+        items(node)
+            .iter()
+            .try_for_each(|item| self.search(item, None))
     }
-    Ok(Entry {
-        line: host.line,
-        host: Some(host.key.to_string()),
-        options,
-        is_lanplus: true,
-    })
-}
 
-/// Collects each mapping that has a BMC address. `groups` holds the `vars` of the enclosing groups, outermost first.
-fn ansible<'a>(
-    node: &'a Node,
-    host: Option<&str>,
-    groups: &mut Vec<&'a Node>,
-    entries: &mut Vec<Entry>,
-) -> Result<(), Problem> {
-    let has_address =
-        |protocol: &&str| text(child(node, &format!("{protocol}_address"))) != Ok(String::new());
-    if let Some(protocol) = ["ipmi", "redfish"].into_iter().find(has_address) {
-        let mut options = vec![("agent".to_owned(), protocol.to_owned())];
-        for (suffix, option) in VARIABLES {
-            let name = format!("{protocol}_{suffix}");
-            let value = text(
-                [&node]
-                    .into_iter()
-                    .chain(groups.iter().rev())
-                    .find_map(|it| child(it, &name)),
-            )?;
-            if value.contains("{{") {
-                return Err(Problem::at(
-                    node.line,
-                    format!("{name} is a template; replace it with its value"),
-                ));
+    fn add_group(&mut self, name: &'a str, node: &'a Node) -> Result<(), Problem> {
+        let group = self.groups.entry(name).or_default();
+        if let Some(variables) = child(node, "vars")? {
+            collect(variables, &mut group.variables, self.ledger)?;
+            group.priority = text(variables, "ansible_group_priority")?
+                .parse()
+                .ok()
+                .or(group.priority);
+        }
+        self.check_size(node.line)?;
+        for entry in children(node) {
+            match &*entry.key {
+                "vars" => {}
+                "hosts" => self.add_hosts(&entry.node, Some(name))?,
+                "children" => {
+                    for (child, _, node) in members(&entry.node) {
+                        self.groups.entry(name).or_default().children.insert(child);
+                        self.add_group(child, node)?;
+                    }
+                }
+                key => self.search(&entry.node, Some(key))?,
             }
-            options.push((option.to_owned(), value));
         }
-        entries.push(Entry {
-            line: node.line,
-            host: host.map(str::to_owned),
-            options,
-            is_lanplus: true,
+        Ok(())
+    }
+
+    fn add_hosts(&mut self, hosts: &'a Node, group: Option<&'a str>) -> Result<(), Problem> {
+        for (name, line, node) in members(hosts) {
+            let host = self.hosts.entry(name).or_default();
+            if host.variables.is_empty() {
+                host.line = line;
+            }
+            host.groups.extend(group);
+            collect(node, &mut host.variables, self.ledger)?;
+            self.check_size(line)?;
+        }
+        let mut nodes = items(hosts).iter().filter(|it| scalar(it).is_none());
+        nodes.try_for_each(|node| self.search(node, None))
+    }
+
+    fn check_size(&self, line: usize) -> Result<(), Problem> {
+        match self.hosts.len().max(self.groups.len()) > MEMBERS_MAX {
+            true => Err(Problem::at(
+                line,
+                format!("more than {MEMBERS_MAX} hosts or groups; export only the compute hosts"),
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds the mapping if it has the address of a power device, and returns whether it has.
+    fn add_node(&mut self, node: &'a Node, key: Option<&'a str>) -> Result<bool, Problem> {
+        let mut variables = Variables::new();
+        collect(node, &mut variables, self.ledger)?;
+        if variables.is_empty() {
+            return Ok(false);
+        }
+        // As in Bifrost, a node's `name` overrides its key.
+        let names = [("name", text(node, "name")?), ("Name", text(node, "Name")?)];
+        let mut names = names
+            .into_iter()
+            .chain(key.map(|it| ("the nodes' keys", it)));
+        let name = names.find(|it| !it.1.is_empty());
+        let Some(mut entry) =
+            driver_info::entry(&variables, node.line, self.ledger.default_of("agent"))
+        else {
+            self.without_bmc.extend(name.map(|it| it.1));
+            return Ok(false);
+        };
+        if let Some((source, name)) = name {
+            if let Some(first) = self.nodes.insert(name, node.line) {
+                let message = format!(
+                    "the BMC on line {first} has the same key or name; give each its host as name"
+                );
+                return Err(Problem::at(node.line, message));
+            }
+            entry.set("host", source, name);
+        }
+        self.ledger.add(entry).map(|()| true)
+    }
+
+    fn finish(mut self) -> Result<(), Problem> {
+        self.ledger.format(match self.hosts.is_empty() {
+            true => "a list of bare-metal nodes",
+            false => "an Ansible inventory",
         });
-        return Ok(());
+        let groups = Groups::resolve(self.groups)?;
+        let mut hosts = Vec::from_iter(self.hosts);
+        hosts.sort_by_key(|it| it.1.line);
+        for (name, host) in hosts {
+            let mut variables = groups.variables(&host.groups);
+            variables.extend(host.variables);
+            match driver_info::entry(&variables, host.line, self.ledger.default_of("agent")) {
+                Some(_) if name.contains('[') => {
+                    let message = "a range of hosts has a BMC address; expand it with ansible-inventory --list";
+                    return Err(Problem::at(host.line, message));
+                }
+                Some(mut entry) => {
+                    entry.set("host", "the inventory's host names", name);
+                    self.ledger.add(entry)?;
+                }
+                None => self.without_bmc.push(name),
+            }
+        }
+        if !self.without_bmc.is_empty() {
+            let count = counted(self.without_bmc.len(), "host");
+            // A typo can turn a variable and its value into one name.
+            let names = self
+                .without_bmc
+                .iter()
+                .filter(|it| is_host_name(it) && !it.contains([':', '=', ' ']));
+            let mut names = Vec::from_iter(names.copied().take(NAMED_MAX));
+            names.extend((names.len() < self.without_bmc.len()).then_some("..."));
+            let names = names.join(", ");
+            self.ledger.note(format!(
+                "ignored {count} without ipmi_address or redfish_address: {names}"
+            ));
+        } else if self.ledger.count() == 0 {
+            self.ledger
+                .note("no mapping has the key ipmi_address or redfish_address".to_owned());
+        }
+        Ok(())
     }
-    let depth = groups.len();
-    groups.extend(child(node, "vars"));
-    for entry in children(node).iter().filter(|it| &*it.key != "vars") {
-        ansible(&entry.node, Some(&entry.key), groups, entries)?;
-    }
-    groups.truncate(depth);
-    Ok(())
 }

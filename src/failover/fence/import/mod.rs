@@ -3,28 +3,40 @@
 //! Only IPMI and Redfish devices are imported. A BMC cuts a whole host's power, whereas a PDU outlet is safe only in
 //! one level with the host's other power supplies, which the sources do not reliably show.
 
+mod address;
+mod bmc;
 mod cib;
+mod columns;
+mod document;
+mod driver_info;
 mod entry;
+mod fencing_config;
+mod groups;
 mod inventory;
+mod ledger;
+mod pacemaker;
+mod records;
+mod render;
 mod table;
+mod titles;
+mod topology;
+mod tree;
+mod xml;
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use serde_json::json;
 
-use self::entry::{Bmc, Rejection};
-use super::device::{Device, HostEntry, Level};
+use self::bmc::Bmc;
+use self::columns::{Choices, Header};
+use self::ledger::Ledger;
 use super::problem::Problem;
 use super::process::Deadline;
-use super::{conflicts, options, system_uuid};
+use super::{options, system_uuid};
+use crate::app::files::decode_text;
 use crate::failover::core::is_same_uuid;
 use crate::support::text::paste_hint;
-
-/// Maximum number of devices in a source. A larger source is refused.
-const DEVICES_MAX: usize = 20_000;
 
 /// Maximum number of BMCs that are queried at once. The others wait.
 const QUERIES_MAX: usize = 16;
@@ -36,6 +48,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(25);
 pub struct Import {
     bmcs: Vec<Bmc>,
     skipped: Vec<Problem>,
+    account: Vec<String>,
 }
 
 /// The result of an import.
@@ -49,41 +62,39 @@ pub struct Imported {
 }
 
 impl Import {
-    /// Recognizes the format and validates every entry. `defaults` are options for entries that lack them.
-    pub fn parse(text: &str, defaults: &[(String, String)]) -> Result<Import, Vec<Problem>> {
-        let entries = match text.trim_start() {
-            start if start.starts_with('<') => cib::read(start),
-            _ if inventory::is_inventory(text) => inventory::read(text).map_err(|mut problem| {
-                problem.message += &paste_hint(text);
-                problem
-            }),
-            _ => table::read(text),
-        };
-        let entries = entries.map_err(|problem| vec![problem])?;
-        if !(1..=DEVICES_MAX).contains(&entries.len()) {
-            let message = format!(
-                "found {} devices, expected 1 to {DEVICES_MAX}",
-                entries.len()
-            );
+    /// Recognizes the format and validates every entry. `defaults` are options for entries that lack them, and
+    /// `columns` has the operator's choice of a table's columns.
+    pub fn parse(
+        bytes: Vec<u8>,
+        defaults: &[(String, String)],
+        columns: &[(String, String)],
+    ) -> Result<Import, Vec<Problem>> {
+        let text = decode_text(bytes);
+        let mut ledger = Ledger::new(defaults);
+        read(&text, columns, &mut ledger).map_err(|problem| vec![problem])?;
+        let account = ledger.account();
+        if ledger.count() == 0 {
+            let message = format!("found 0 devices; {}", account.join("; "));
             return Err(vec![Problem::of_file(message)]);
         }
-        let (mut bmcs, mut skipped, mut problems) = (Vec::new(), Vec::new(), Vec::new());
-        for entry in entries {
-            let (line, host) = (entry.line, entry.valid_host());
-            let problem = |message| Problem {
-                host,
-                ..Problem::at(line, message)
-            };
-            match entry.into_bmc(defaults) {
-                Ok(bmc) => bmcs.push(bmc),
-                Err(Rejection::Unsupported(reason)) => skipped.push(problem(reason)),
-                Err(Rejection::Invalid(reason)) => problems.push(problem(reason)),
-            }
+        match ledger.problems.is_empty() {
+            true => Ok(Import {
+                bmcs: ledger.bmcs,
+                skipped: ledger.skipped,
+                account,
+            }),
+            false => Err(ledger.problems),
         }
-        match problems.is_empty() {
-            true => Ok(Import { bmcs, skipped }),
-            false => Err(problems),
-        }
+    }
+
+    /// The lines that report the source's format, what gave each option, and what was ignored.
+    pub fn account(&self) -> &[String] {
+        &self.account
+    }
+
+    /// Whether every entry was left out.
+    pub fn is_empty(&self) -> bool {
+        self.bmcs.is_empty()
     }
 
     /// Whether an option holds a secret.
@@ -102,14 +113,14 @@ impl Import {
         self.bmcs = named;
         let queries = unnamed.into_iter().map(async |bmc| {
             let uuid = system_uuid::try_read(&bmc.device, Deadline::after(QUERY_TIMEOUT)).await;
-            (bmc.device, uuid.and_then(|uuid| owner(&uuid, uuids)))
+            (bmc, uuid.and_then(|uuid| owner(&uuid, uuids)))
         });
         let answers: Vec<_> = stream::iter(queries).buffered(QUERIES_MAX).collect().await;
         let mut claims: BTreeMap<_, usize> = BTreeMap::new();
-        for (device, host) in &answers {
+        for (Bmc { device, .. }, host) in &answers {
             *claims.entry((host.clone(), device.is_ipmi())).or_default() += 1;
         }
-        for (device, host) in answers {
+        for (Bmc { device, level, .. }, host) in answers {
             let is_contested = claims.get(&(host.clone(), device.is_ipmi())) > Some(&1);
             let reason = match host {
                 Ok(host) if is_contested => {
@@ -118,6 +129,7 @@ impl Import {
                 Ok(host) => {
                     self.bmcs.push(Bmc {
                         host: Some(host),
+                        level,
                         device,
                     });
                     continue;
@@ -129,36 +141,9 @@ impl Import {
         }
     }
 
-    /// Renders the BMCs that have a host, each as a level of its own. Fails if a host or device is listed twice.
+    /// Renders the BMCs that have a host. Fails if a host or device is listed twice.
     pub fn finish(mut self) -> Result<Imported, Vec<Problem>> {
-        let mut hosts: BTreeMap<String, HostEntry> = BTreeMap::new();
-        for Bmc { host, device } in self.bmcs {
-            let Some(name) = host else { continue };
-            let entry = hosts.entry(name.clone()).or_insert(HostEntry {
-                name,
-                line: device.line,
-                levels: Vec::new(),
-                storage: None,
-                kdump: Vec::new(),
-            });
-            entry.levels.push(Level::new(vec![device]));
-        }
-        let hosts = Vec::from_iter(hosts.into_values());
-        let problems = conflicts::find(&hosts);
-        if !problems.is_empty() {
-            return Err(problems);
-        }
-        let (mut text, mut devices) = (
-            "# Written by `compute-ha import-devices`.\nhosts:\n".to_owned(),
-            Vec::new(),
-        );
-        for host in &hosts {
-            let _ = writeln!(text, "  {}:\n    levels:", json!(host.name));
-            for device in host.levels.iter().flat_map(|level| &level.devices) {
-                text += &render(device);
-                devices.push(format!("{}: {}", host.name, device.describe()));
-            }
-        }
+        let (text, devices) = render::file(self.bmcs)?;
         self.skipped.sort();
         Ok(Imported {
             text,
@@ -166,6 +151,42 @@ impl Import {
             skipped: self.skipped,
         })
     }
+}
+
+/// Recognizes the format, and adds the source's entries to the ledger.
+fn read(text: &str, columns: &[(String, String)], ledger: &mut Ledger) -> Result<(), Problem> {
+    if text.trim().is_empty() {
+        return Err(Problem::of_file("found 0 devices; the file is empty"));
+    }
+    // The YAML parser would take a NUL for the end of the file.
+    if let Some((before, _)) = text.split_once('\0') {
+        let message = "a NUL byte is not text; remove it, or save a workbook as CSV";
+        return Err(Problem::at(before.matches('\n').count() + 1, message));
+    }
+    if text.starts_with("$ANSIBLE_VAULT;") {
+        return Err(Problem::of_file(
+            "the file is encrypted; decrypt a copy with ansible-vault",
+        ));
+    }
+    let choices = Choices::new(columns)?;
+    let is_xml = text.trim_start().starts_with('<') || text.contains("<primitive ");
+    let header = Header::find(text, &choices).filter(|_| !is_xml);
+    let is_yaml =
+        !is_xml && !header.as_ref().is_some_and(Header::is_certain) && document::is_document(text);
+    let result = match header {
+        Some(header) if !is_yaml => return table::read(&header, &choices, ledger),
+        _ if !columns.is_empty() => {
+            let message = "--column needs a table whose header has the column of the addresses";
+            return Err(Problem::of_file(message));
+        }
+        _ if is_xml => cib::read(text, ledger),
+        _ if is_yaml => document::read(text, ledger),
+        _ => table::read_addresses(text, ledger),
+    };
+    result.map_err(|mut problem| {
+        problem.message += &paste_hint(text);
+        problem
+    })
 }
 
 /// The only host with this system UUID.
@@ -180,16 +201,4 @@ fn owner(uuid: &str, uuids: &BTreeMap<String, String>) -> Result<String, String>
         }
         (None, _) => Err(format!("no agent has reported its system UUID {uuid}")),
     }
-}
-
-/// One level of the devices file. A JSON string is also a YAML string.
-fn render(device: &Device) -> String {
-    let options = device.options.iter();
-    let options =
-        options.map(|(name, value)| format!("        {name}: {}\n", json!(value.expose())));
-    format!(
-        "      - agent: {}\n{}",
-        device.agent,
-        String::from_iter(options)
-    )
 }

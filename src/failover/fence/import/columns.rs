@@ -1,0 +1,287 @@
+//! Finds a table's header, and decides which column holds which setting.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::ledger::Ledger;
+use super::records::{Record, Records};
+use super::titles::{Rank, Title};
+use crate::failover::fence::problem::Problem;
+
+/// Maximum number of lines before the header, such as a title. A later header is not found.
+const PREAMBLE_LINES_MAX: usize = 20;
+
+/// Maximum size of the header and the lines before it. A spreadsheet's 16,384 empty columns fit.
+const HEADER_BYTES_MAX: usize = 64 << 10;
+
+/// The columns that `--column` chooses, by the names that the manual gives them, with their settings.
+const CHOOSABLE: [(&str, &str); 7] = [
+    ("host", "host"),
+    ("address", "ip"),
+    ("port", "ipport"),
+    ("username", "username"),
+    ("password", "password"),
+    ("agent", "agent"),
+    ("cipher", "cipher"),
+];
+
+/// The operator's choice of a column for each setting. An empty title means that no column holds the setting.
+pub(super) struct Choices<'a>(BTreeMap<&'static str, (&'a str, Title)>);
+
+impl<'a> Choices<'a> {
+    pub(super) fn new(chosen: &'a [(String, String)]) -> Result<Self, Problem> {
+        let choice = |(name, title): &'a (String, String)| {
+            let known = CHOOSABLE.iter().find(|it| it.0 == name || it.1 == name);
+            let unknown = || {
+                let names = CHOOSABLE.map(|it| it.0).join(", ");
+                Problem::of_file(format!("--column takes {names}"))
+            };
+            Ok((known.ok_or_else(unknown)?.1, (&**title, Title::new(title))))
+        };
+        chosen
+            .iter()
+            .map(choice)
+            .collect::<Result<_, _>>()
+            .map(Choices)
+    }
+
+    fn setting(&self, title: &Title) -> Option<(&'static str, Rank)> {
+        match self.0.iter().find(|(_, chosen)| chosen.1.is(title)) {
+            Some((setting, _)) => Some((setting, Rank::Chosen)),
+            None => title.setting().filter(|it| !self.0.contains_key(it.0)),
+        }
+    }
+}
+
+pub(super) struct Column {
+    /// The name as the table has it.
+    pub(super) name: String,
+    pub(super) title: Title,
+    setting: Option<(&'static str, Rank)>,
+}
+
+/// A table's header.
+pub(super) struct Header<'a> {
+    pub(super) line: usize,
+    pub(super) columns: Vec<Column>,
+    /// The position of the first row.
+    pub(super) rows: Records<'a>,
+}
+
+/// The index of the column that holds each setting.
+pub(super) type Layout = BTreeMap<&'static str, usize>;
+
+impl<'a> Header<'a> {
+    /// Of the first lines that name an address column, finds the one that names the most known columns.
+    pub(super) fn find(text: &'a str, choices: &Choices<'_>) -> Option<Self> {
+        let head = text.split_at(text.floor_char_boundary(HEADER_BYTES_MAX)).0;
+        let (mut best, mut start) = (None::<Header<'a>>, 0);
+        for (line, row) in (1..).zip(head.split('\n')).take(PREAMBLE_LINES_MAX) {
+            for delimiter in [',', ';', '\t', '|'] {
+                let mut rows = Records {
+                    rest: head.get(start..)?,
+                    line,
+                    delimiter,
+                    is_padded: row.contains(&format!("{delimiter} ")),
+                };
+                let Ok(record) = rows.read(usize::MAX) else {
+                    continue;
+                };
+                if rows.rest.is_empty() && head.len() < text.len() {
+                    continue;
+                }
+                rows.rest = text.get(head.len() - rows.rest.len()..)?;
+                let header = Header::new(&record, rows, choices);
+                // A comment such as `# BMC` in a list of addresses is no header.
+                let to_beat = best.as_ref().map_or(0, Header::known);
+                if header.known() > to_beat.max(row.starts_with('#').into())
+                    && header.columns_of("ip").next().is_some()
+                    && !record.cells.iter().any(|cell| is_ip_address(cell))
+                {
+                    best = Some(header);
+                }
+            }
+            start += row.len() + 1;
+        }
+        best
+    }
+
+    fn new(record: &Record<'_>, rows: Records<'a>, choices: &Choices<'_>) -> Self {
+        let column = |cell: &str| {
+            let title = Title::new(cell);
+            let setting = (!cell.is_empty())
+                .then(|| choices.setting(&title))
+                .flatten();
+            // Such a cell is a row with another delimiter.
+            let is_row = cell.contains([',', ';', '\t', '|']);
+            Column {
+                name: Vec::from_iter(cell.split_whitespace()).join(" "),
+                setting: setting.filter(|it| !is_row || it.1 == Rank::Chosen),
+                title,
+            }
+        };
+        Header {
+            line: record.line,
+            columns: record
+                .cells
+                .iter()
+                .map(|it| column(it.trim_matches(' ')))
+                .collect(),
+            rows,
+        }
+    }
+
+    fn known(&self) -> usize {
+        self.columns
+            .iter()
+            .filter(|it| it.setting.is_some())
+            .count()
+    }
+
+    /// Whether the line cannot be part of a YAML or JSON file.
+    pub(super) fn is_certain(&self) -> bool {
+        self.known() > 1 && !self.columns.iter().any(|it| it.name.contains(':'))
+    }
+
+    fn columns_of(&self, setting: &str) -> impl Iterator<Item = (Rank, usize, &Column)> {
+        let columns = self.columns.iter().enumerate();
+        columns.filter_map(move |(index, column)| {
+            let (_, rank) = column.setting.filter(|it| it.0 == setting)?;
+            Some((rank, index, column))
+        })
+    }
+
+    /// Chooses the columns, and records those that are ignored. Fails if the table can be read in two ways.
+    pub(super) fn layout(
+        &self,
+        choices: &Choices<'_>,
+        ledger: &mut Ledger,
+    ) -> Result<Layout, Problem> {
+        let problem = |message| Problem::at(self.line, message);
+        for (setting, (name, _)) in choices.0.iter().filter(|it| !it.1.0.is_empty()) {
+            if self.columns_of(setting).next().is_none() {
+                return Err(problem(format!(
+                    "the header has no column {name:?} for {setting}"
+                )));
+            }
+        }
+        let mut layout = Layout::new();
+        for (setting, _) in self.columns.iter().filter_map(|it| it.setting) {
+            if layout.contains_key(setting) {
+                continue;
+            }
+            let best = self.columns_of(setting).map(|it| it.0).max();
+            let mut rivals = self.columns_of(setting).filter(|it| Some(it.0) == best);
+            match (rivals.next(), rivals.next()) {
+                (Some(one), Some(other)) => return Err(problem(either(setting, one.2, other.2))),
+                (only, _) => layout.extend(only.map(|it| (setting, it.1))),
+            }
+        }
+        let is_ignored = |index: &usize| !layout.values().any(|it| it == index);
+        let ignored = self.columns.iter().enumerate();
+        let ignored = Vec::from_iter(ignored.filter(|it| is_ignored(&it.0)));
+        self.check_address(&layout, &ignored).map_err(problem)?;
+        self.check_port(&layout, &ignored).map_err(problem)?;
+        for (_, column) in ignored.iter().filter(|it| it.1.title.bears_on_fencing()) {
+            ledger.note(format!("ignored the column {}", column.name));
+        }
+        Ok(layout)
+    }
+
+    /// The column of a setting, unless its name or the operator says that it is the BMC's.
+    fn doubtful(&self, layout: &Layout, setting: &str) -> Option<(usize, &Column)> {
+        let index = *layout.get(setting)?;
+        let column = self.columns.get(index)?;
+        (column.setting?.1 < Rank::OfBmc).then_some((index, column))
+    }
+
+    /// Refuses a column such as `ip` if it may hold the hosts' own addresses.
+    fn check_address(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
+        let Some((index, taken)) = self.doubtful(layout, "ip") else {
+            return Ok(());
+        };
+        let mut rows = self.rows.clone();
+        let mut sample = Vec::new();
+        while sample.len() < PREAMBLE_LINES_MAX && rows.skip_empty() {
+            let Ok(record) = rows.read(self.columns.len()) else {
+                break;
+            };
+            sample.push(record.cells);
+        }
+        let cells = |index: usize| sample.iter().filter_map(move |row| row.get(index));
+        let is_rival = |(index, column): &&(usize, &Column)| {
+            let has_addresses =
+                column.title.is_address() || cells(*index).any(|it| is_ip_address(it));
+            has_addresses && !column.title.is_of_other_device()
+        };
+        if taken.title.mentions_bmc() {
+            return Ok(());
+        }
+        if let Some((_, rival)) = ignored.iter().find(is_rival) {
+            return Err(either("ip", taken, rival));
+        }
+        // NetBox's default export has only the primary address, in the column `IP Address`.
+        if taken.title.mentions("ip")
+            && cells(index).any(|it| is_ip_address(it) && it.contains('/'))
+        {
+            return Err(format!(
+                "the column {} has prefix lengths, as the hosts' own addresses in NetBox do; export the column OOB IP, \
+                 or confirm that these are BMCs with {}",
+                taken.name,
+                flag("address", taken)
+            ));
+        }
+        Ok(())
+    }
+
+    /// Refuses a column `port` that follows the column of another device, whose port or outlet it may be.
+    fn check_port(&self, layout: &Layout, ignored: &[(usize, &Column)]) -> Result<(), String> {
+        let Some((index, port)) = self.doubtful(layout, "ipport") else {
+            return Ok(());
+        };
+        match ignored.iter().find(|it| it.0 + 1 == index) {
+            Some((_, other)) if other.title.is_address() || other.title.mentions("pdu switch") => {
+                Err(format!(
+                    "the column {} may belong to the BMC or to {}; use it with {}, or ignore it with --column port=",
+                    port.name,
+                    other.name,
+                    flag("port", port)
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn either(setting: &str, one: &Column, other: &Column) -> String {
+    let name = CHOOSABLE.iter().find(|it| it.1 == setting).map(|it| it.0);
+    let can_choose = !one.title.is(&other.title) && !other.name.is_empty();
+    let remedy = match name.filter(|_| can_choose) {
+        Some(name) => format!("choose with {} or {}", flag(name, one), flag(name, other)),
+        None => "rename or remove one".to_owned(),
+    };
+    let name = name.unwrap_or(setting);
+    format!(
+        "the columns {:?} and {:?} could both give the {name}; {remedy}",
+        one.name, other.name
+    )
+}
+
+/// The flag that chooses a column, quoted for a shell.
+fn flag(name: &str, column: &Column) -> String {
+    match column
+        .name
+        .chars()
+        .all(|it| it.is_alphanumeric() || "_-".contains(it))
+    {
+        true => format!("--column {name}={}", column.name),
+        false => format!("--column '{name}={}'", column.name.replace('\'', "")),
+    }
+}
+
+fn is_ip_address(cell: &str) -> bool {
+    let address = cell.trim().split('/').next();
+    address.is_some_and(|it| it.parse::<IpAddr>().is_ok())
+}

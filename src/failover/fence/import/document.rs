@@ -1,0 +1,164 @@
+//! Recognizes what a YAML or JSON source holds, and unpacks Kubernetes manifests.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use base64::prelude::{BASE64_STANDARD, Engine as _};
+
+use super::ledger::Ledger;
+use super::tree::{child, children, items, scalar, text};
+use super::{fencing_config, inventory};
+use crate::failover::fence::problem::Problem;
+use crate::failover::fence::yaml::{self, Node};
+
+/// Keys that only a YAML or JSON source has.
+const MARKERS: [&str; 6] = [
+    "FencingConfig",
+    "_address",
+    "pm_addr",
+    "apiVersion",
+    "hosts",
+    "driver_info",
+];
+
+/// Whether the text starts like JSON or YAML, or has a marker as a key outside a comment.
+pub(super) fn is_document(source: &str) -> bool {
+    let start = source.trim_start().trim_start_matches(['[', ' ', '\n']);
+    if start.starts_with('{') || start.starts_with("---\n") {
+        return true;
+    }
+    let is_key = |rest: &str| rest.trim_start_matches(['"', '\'', ' ']).starts_with(':');
+    let mut lines = source
+        .lines()
+        .filter(|it| it.contains(':') && !it.starts_with('#'));
+    lines.any(|line| {
+        MARKERS
+            .iter()
+            .any(|marker| line.split(marker).skip(1).any(is_key))
+    })
+}
+
+pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
+    let documents = parse(source)?;
+    let mut manifests = Vec::new();
+    for document in &documents {
+        if child(document, "apiVersion")?.is_some() {
+            manifests.push(document);
+            manifests.extend(child(document, "items")?.map_or(&[][..], items));
+        }
+    }
+    match &documents[..] {
+        _ if !manifests.is_empty() => read_manifests(&manifests, ledger),
+        [] => Ok(()),
+        [root] => match fencing_config::find(root)? {
+            Some(config) => fencing_config::read(config, ledger),
+            None => inventory::read(root, ledger),
+        },
+        [_, second, ..] => Err(Problem::at(
+            second.line,
+            "only one YAML document is allowed",
+        )),
+    }
+}
+
+fn parse(source: &str) -> Result<Vec<Node>, Problem> {
+    // YAML would read the key and its value as one text, and the setting would be lost.
+    let is_pasted = |line: &str| line.contains(":\u{a0}") && !line.trim_start().starts_with('#');
+    if let Some(index) = source.lines().position(is_pasted) {
+        return Err(Problem::at(
+            index + 1,
+            "a key must be followed by a plain space",
+        ));
+    }
+    yaml::read_foreign(source).map_err(|problem| {
+        match source
+            .lines()
+            .position(|it| it.trim_start().starts_with("//"))
+        {
+            Some(index) => Problem::at(index + 1, "JSON has no comments; remove the line"),
+            None => problem,
+        }
+    })
+}
+
+/// A file in a Secret or a ConfigMap.
+struct Packed<'a> {
+    kind: &'a str,
+    key: &'a str,
+    line: usize,
+    text: String,
+}
+
+/// Reads the only `FencingConfig` in the manifests.
+fn read_manifests(manifests: &[&Node], ledger: &mut Ledger) -> Result<(), Problem> {
+    let mut found = Vec::new();
+    for manifest in manifests {
+        found.extend(unpack(manifest)?.filter(|it| it.text.contains("FencingConfig")));
+    }
+    let packed = match &found[..] {
+        [only] => only,
+        [] => {
+            let message = "this Kubernetes manifest has no Secret with InstanceHA's FencingConfig; check its kind and data";
+            return Err(Problem::of_file(message));
+        }
+        [first, second, ..] => {
+            let message = format!("line {} also has a FencingConfig; remove one", first.line);
+            return Err(Problem::at(second.line, message));
+        }
+    };
+    let Packed {
+        kind,
+        key,
+        line,
+        text,
+    } = packed;
+    ledger.format(format!("the key {key} of a Kubernetes {kind}"));
+    ledger.line = Some(*line);
+    let mut read = || match &parse(text)?[..] {
+        [root] => match fencing_config::find(root)? {
+            Some(config) => fencing_config::read(config, ledger),
+            None => Err(Problem::of_file("the key FencingConfig is missing")),
+        },
+        _ => Err(Problem::of_file("expected one YAML document")),
+    };
+    read().map_err(|problem| Problem::at(*line, format!("in {key}: {problem}")))
+}
+
+/// The text files of a Secret or a ConfigMap. As in Kubernetes, `stringData` overrides `data`.
+fn unpack(manifest: &Node) -> Result<impl Iterator<Item = Packed<'_>>, Problem> {
+    let (kind, mut files) = (text(manifest, "kind")?, BTreeMap::new());
+    let sections: &[(&str, bool)] = match kind {
+        "Secret" => &[("data", true), ("stringData", false)],
+        "ConfigMap" => &[("data", false)],
+        _ => &[],
+    };
+    for &(section, is_encoded) in sections {
+        for file in child(manifest, section)?.map_or(&[][..], children) {
+            let (key, line) = (&*file.key, file.line);
+            let mut text = scalar(&file.node).unwrap_or_default().to_owned();
+            if is_encoded {
+                text.retain(|it| !it.is_ascii_whitespace());
+                let message = "a value under the Secret's data is not Base64; plain text belongs under stringData";
+                let bytes = BASE64_STANDARD
+                    .decode(&text)
+                    .map_err(|_| Problem::at(line, message))?;
+                text = String::from_utf8_lossy(&bytes).into_owned();
+            }
+            // The YAML parser would take a NUL for the end of the text.
+            let text = text
+                .trim_start_matches('\u{feff}')
+                .replace('\0', "\u{fffd}");
+            files.insert(
+                key,
+                Packed {
+                    kind,
+                    key,
+                    line,
+                    text,
+                },
+            );
+        }
+    }
+    Ok(files.into_values())
+}

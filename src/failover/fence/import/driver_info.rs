@@ -1,0 +1,201 @@
+//! Turns Ironic's `driver_info` keys, which Bifrost and Kayobe also use as variables, into an entry.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use super::entry::{Entry, ignored};
+use super::ledger::Ledger;
+use super::titles::Title;
+use super::tree::{children, repeated, scalar};
+use crate::failover::fence::options::boolean;
+use crate::failover::fence::problem::Problem;
+use crate::failover::fence::yaml::{self, Node, Value};
+
+/// The keys of one driver, the address first, with their settings.
+type Keys = &'static [(&'static str, &'static str)];
+
+const IPMI: Keys = &[
+    ("ipmi_address", "ip"),
+    ("ipmi_port", "ipport"),
+    ("ipmi_username", "username"),
+    ("ipmi_password", "password"),
+    ("ipmi_cipher_suite", "cipher"),
+    ("ipmi_priv_level", "privlvl"),
+    ("ipmi_hex_kg_key", "hexadecimal_kg"),
+    ("ipmi_protocol_version", "lanplus"),
+    ("ipmi_bridging", "bridging"),
+    ("ipmi_target_address", "target_address"),
+    ("ipmi_target_channel", "target_channel"),
+    ("ipmi_local_address", "local_address"),
+];
+
+const REDFISH: Keys = &[
+    ("redfish_address", "ip"),
+    ("redfish_port", "ipport"),
+    ("redfish_username", "username"),
+    ("redfish_password", "password"),
+    ("redfish_system_id", "systems_uri"),
+    ("redfish_verify_ca", "ssl_insecure"),
+];
+
+/// The keys of TripleO's `instackenv.json`, whose protocol is in `pm_type`.
+const INSTACKENV: Keys = &[
+    ("pm_addr", "ip"),
+    ("pm_port", "ipport"),
+    ("pm_user", "username"),
+    ("pm_password", "password"),
+    ("pm_system_id", "systems_uri"),
+];
+
+/// The addresses of Ironic's other power drivers.
+const OTHER_ADDRESSES: [&str; 7] = [
+    "ilo_address",
+    "drac_address",
+    "irmc_address",
+    "ibmc_address",
+    "xclarity_manager_ip",
+    "snmp_address",
+    "ssh_address",
+];
+
+/// The keys that name a node's power driver, the most specific first.
+const DRIVER_KEYS: [&str; 5] = [
+    "power_interface",
+    "pm_type",
+    "driver",
+    "Driver",
+    "ironic_driver",
+];
+
+/// The keys that hold a mapping of further variables, besides words such as `bmc`.
+const WRAPPERS: [&str; 4] = ["driver_info", "Driver Info", "ironic_driver_info", "power"];
+
+/// The variables that are read, by name.
+pub(super) type Variables<'a> = BTreeMap<&'a str, &'a Node>;
+
+pub(super) fn is_wrapper(entry: &yaml::Entry) -> bool {
+    let is_mapping = !children(&entry.node).is_empty();
+    is_mapping && (WRAPPERS.contains(&&*entry.key) || Title::new(&entry.key).is_bmc_word())
+}
+
+fn is_known(key: &str) -> bool {
+    let is_in = |keys: &Keys| keys.iter().any(|it| it.0 == key);
+    [IPMI, REDFISH, INSTACKENV].iter().any(is_in)
+        || OTHER_ADDRESSES.contains(&key)
+        || DRIVER_KEYS.contains(&key)
+}
+
+/// Adds a mapping's variables to `found`, and records those that concern a BMC but are not read.
+pub(super) fn collect<'a>(
+    node: &'a Node,
+    found: &mut Variables<'a>,
+    ledger: &mut Ledger,
+) -> Result<(), Problem> {
+    for entry in children(node) {
+        let key = &*entry.key;
+        if is_known(key) {
+            let earlier = found.insert(key, &entry.node);
+            if let Some(earlier) = earlier.filter(|it| scalar(it) != scalar(&entry.node)) {
+                return Err(repeated(earlier.line, entry.line));
+            }
+        } else if is_wrapper(entry) {
+            collect(&entry.node, found, ledger)?;
+        } else if concerns_bmc(key) && scalar(&entry.node).is_some_and(|it| !it.is_empty()) {
+            ledger.note(ignored(key));
+        }
+    }
+    Ok(())
+}
+
+fn concerns_bmc(key: &str) -> bool {
+    let is_word = |word: &str| {
+        let words = [
+            "bmc", "ipmi", "redfish", "ilo", "drac", "idrac", "oob", "pdu", "pm", "fence",
+            "fencing", "stonith",
+        ];
+        words.iter().any(|it| it.eq_ignore_ascii_case(word))
+    };
+    key.split(['_', '-', ' ']).any(is_word)
+}
+
+/// A variable's text, or why the source does not reveal it.
+fn value(node: &Node) -> Result<&str, &'static str> {
+    match (scalar(node), children(node)) {
+        (Some(text), _) if text.contains("{{") || (text.contains("{%") && text.contains("%}")) => {
+            Err("is a template")
+        }
+        (Some(text), _) => Ok(text),
+        _ if matches!(node.value, Value::Tagged) => Err("has a YAML tag such as !vault"),
+        // `ansible-inventory` writes tagged values as mappings.
+        (None, [only]) if &*only.key == "__ansible_vault" => Err("is encrypted with Ansible Vault"),
+        (None, _) => Err("is not a single value"),
+    }
+}
+
+/// The entry of a node, or None if it has no address of a power device. `agent` is the operator's default.
+pub(super) fn entry<'a>(
+    variables: &Variables<'a>,
+    line: usize,
+    agent: Option<&str>,
+) -> Option<Entry<'a>> {
+    let has = |key: &&str| variables.get(key).is_some_and(|it| value(it) != Ok(""));
+    let drivers = DRIVER_KEYS
+        .iter()
+        .filter_map(|key| scalar(variables.get(key)?));
+    let driver = drivers
+        .chain(agent)
+        .find(|it| it.contains("ipmi") || it.contains("redfish"));
+    let prefers_redfish = driver.is_some_and(|it| it.contains("redfish"));
+    let mut entry = Entry::new(line);
+    let (keys, agent) = match ["ipmi_address", "redfish_address", "pm_addr"].map(|it| has(&it)) {
+        [true, true, _] if prefers_redfish => {
+            entry
+                .notes
+                .push("ignored ipmi_address in favour of redfish_address".to_owned());
+            (REDFISH, "redfish")
+        }
+        [true, true, _] => {
+            let remedy = if driver.is_none() {
+                "; --option agent=redfish prefers it"
+            } else {
+                ""
+            };
+            entry.notes.push(format!("ignored redfish_address{remedy}"));
+            (IPMI, "ipmi")
+        }
+        [true, ..] => (IPMI, "ipmi"),
+        [_, true, _] => (REDFISH, "redfish"),
+        [.., true] if prefers_redfish => (INSTACKENV, "redfish"),
+        [.., true] if driver.is_some() || !has(&"pm_type") => (INSTACKENV, "ipmi"),
+        [.., has_other] => {
+            let key = OTHER_ADDRESSES
+                .into_iter()
+                .find(has)
+                .or(has_other.then_some("pm_type"))?;
+            entry.skip(format!(
+                "{key} is for neither IPMI nor Redfish; add the device by hand if it cuts the power"
+            ));
+            return Some(entry);
+        }
+    };
+    entry.imply("agent", agent);
+    for &(key, name) in keys {
+        match (variables.get(key).map(|it| value(it)), name) {
+            (None | Some(Ok("")), _) => {}
+            (Some(Err(why)), _) => entry.withheld.push((name, format!("{key} {why}"))),
+            (Some(Ok(version)), "lanplus") => {
+                entry.set(name, key, (version.trim() != "1.5").to_string());
+            }
+            (Some(Ok(verify)), "ssl_insecure") => match boolean(verify) {
+                Some(true) => {}
+                Some(false) => entry.set(name, key, "true"),
+                None => entry.notes.push(format!(
+                    "ignored {key}; add that CA to the system's trust store"
+                )),
+            },
+            (Some(Ok(text)), _) => entry.set(name, key, text),
+        }
+    }
+    Some(entry)
+}

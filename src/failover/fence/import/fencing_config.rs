@@ -1,0 +1,132 @@
+//! Reads the `FencingConfig` of TripleO and of InstanceHA.
+//!
+//! Pure: no I/O and no clock.
+
+use super::entry::Entry;
+use super::ledger::Ledger;
+use super::tree::{child, children, items, scalar, single, text, unique};
+use super::{bmc, pacemaker};
+use crate::failover::fence::options::boolean;
+use crate::failover::fence::problem::Problem;
+use crate::failover::fence::yaml::{self, Node, Value};
+
+/// The system that InstanceHA controls if an entry has no `uuid`.
+const DEFAULT_SYSTEM: &str = "System.Embedded.1";
+
+/// Parameters of TripleO's devices that are for Puppet, not for the fence agent.
+const PUPPET_PARAMETERS: [&str; 6] = [
+    "ensure",
+    "interval",
+    "meta_attr",
+    "tries",
+    "try_sleep",
+    "update_settle_secs",
+];
+
+pub(super) fn find(root: &Node) -> Result<Option<&Node>, Problem> {
+    let parameters = child(root, "parameter_defaults")?.or(child(root, "parameters")?);
+    child(parameters.unwrap_or(root), "FencingConfig")
+}
+
+pub(super) fn read(config: &Node, ledger: &mut Ledger) -> Result<(), Problem> {
+    if !matches!(config.value, Value::Map(_)) {
+        return Err(Problem::at(config.line, "FencingConfig must be a mapping"));
+    }
+    let Some(devices) = child(config, "devices")? else {
+        ledger.format("InstanceHA's FencingConfig");
+        return unique(config)?
+            .iter()
+            .try_for_each(|it| ledger.add(instance_ha(it)?));
+    };
+    ledger.format("TripleO's FencingConfig");
+    if children(config).len() > 1 {
+        ledger.note("ignored the keys of FencingConfig other than devices".to_owned());
+    }
+    for device in items(devices) {
+        ledger.add(tripleo(device, None)?)?;
+    }
+    for level in unique(devices)? {
+        let number = level
+            .key
+            .strip_prefix("level")
+            .and_then(|it| it.parse().ok());
+        if number.is_none() || !matches!(level.node.value, Value::List(_) | Value::Empty) {
+            let message = "devices must be a list, or lists under level1, level2 and so on";
+            return Err(Problem::at(level.line, message));
+        }
+        for device in items(&level.node) {
+            ledger.add(tripleo(device, number)?)?;
+        }
+    }
+    Ok(())
+}
+
+fn tripleo(device: &Node, level: Option<usize>) -> Result<Entry<'_>, Problem> {
+    let mut entry = Entry {
+        level,
+        is_lanplus: false,
+        ..Entry::new(device.line)
+    };
+    let agent = text(device, "agent")?;
+    entry.set("agent", "agent", agent);
+    for parameter in child(device, "params")?.map_or(&[][..], children) {
+        let key = &*parameter.key;
+        match key {
+            "pcmk_host_list" | "pcmk_host_map" => {}
+            _ if !bmc::is_bmc(agent) => continue,
+            _ if PUPPET_PARAMETERS.contains(&key) => {
+                entry.ignore(key);
+                continue;
+            }
+            _ => {}
+        }
+        entry.set(key, key, single(&parameter.node)?);
+    }
+    pacemaker::name_host(&mut entry)?;
+    if entry.get("host").is_none() && child(device, "host_mac")?.is_some() {
+        entry.ignore("host_mac");
+    }
+    Ok(entry)
+}
+
+fn instance_ha(host: &yaml::Entry) -> Result<Entry<'_>, Problem> {
+    if scalar(&host.node).is_some() {
+        return Err(Problem::at(
+            host.line,
+            "a host must be a mapping with agent and ipaddr",
+        ));
+    }
+    let mut entry = Entry::new(host.line);
+    entry.set("host", "the keys of FencingConfig", &*host.key);
+    let is_redfish = text(&host.node, "agent")?
+        .to_ascii_lowercase()
+        .ends_with("redfish");
+    for setting in unique(&host.node)? {
+        match &*setting.key {
+            key @ ("agent" | "ipaddr" | "ipport" | "login" | "passwd") => {
+                entry.set(key, key, single(&setting.node)?);
+            }
+            "uuid" | "tls" if is_redfish => {}
+            // An unquoted comma turns the rest of a password into a key without a value.
+            _ if scalar(&setting.node) == Some("") => {
+                entry.notes.push("ignored a key without a value".to_owned());
+            }
+            key => entry.ignore(key),
+        }
+    }
+    if is_redfish {
+        let (key, system) = match text(&host.node, "uuid")?.trim() {
+            "" => ("InstanceHA's default for uuid", DEFAULT_SYSTEM),
+            system => ("uuid", system),
+        };
+        entry.set("systems_uri", key, format!("/redfish/v1/Systems/{system}"));
+        match boolean(text(&host.node, "tls")?) {
+            Some(true) => {}
+            Some(false) => entry.skip("tls is false, and fence_redfish needs HTTPS"),
+            None => entry
+                .notes
+                .push("without tls InstanceHA uses HTTP, but fence_redfish uses HTTPS".to_owned()),
+        }
+    }
+    Ok(entry)
+}

@@ -1,0 +1,105 @@
+//! Arranges imported BMCs in levels, and writes them as a devices file.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use serde_json::json;
+
+use super::bmc::Bmc;
+use crate::failover::fence::device::{Device, HostEntry, Level};
+use crate::failover::fence::parse::LIST_MAX;
+use crate::failover::fence::problem::Problem;
+use crate::failover::fence::{conflicts, secret_file};
+
+/// The devices file, and one line for each device. Fails if the decider would not load the file.
+pub(super) fn file(bmcs: Vec<Bmc>) -> Result<(String, Vec<String>), Vec<Problem>> {
+    let hosts = hosts(bmcs)?;
+    let problems = conflicts::find(&hosts);
+    if !problems.is_empty() {
+        return Err(problems);
+    }
+    let mut text = "# Written by `compute-ha import-devices`.\nhosts:\n".to_owned();
+    let mut lines = Vec::new();
+    for host in &hosts {
+        let _ = writeln!(text, "  {}:\n    levels:", json!(host.name));
+        for (number, level) in (1..).zip(&host.levels) {
+            let is_nested = level.devices.len() > 1;
+            text += if is_nested { "      -\n" } else { "" };
+            for device in &level.devices {
+                write_device(
+                    &mut text,
+                    if is_nested { "        " } else { "      " },
+                    device,
+                );
+                let mut line = format!("{}: {}", host.name, device.describe());
+                line.extend(device.option("target").map(|it| format!(" target {it}")));
+                line.extend(
+                    (is_nested || host.levels.len() > 1).then(|| format!(" (level {number})")),
+                );
+                lines.push(line);
+            }
+        }
+    }
+    if text.len() as u64 > secret_file::BYTES_MAX {
+        return Err(vec![Problem::of_file(
+            "the devices file would exceed 16 MiB",
+        )]);
+    }
+    Ok((text, lines))
+}
+
+/// Groups the BMCs that have a host. One without a level in its source follows the others, as a level of its own.
+fn hosts(bmcs: Vec<Bmc>) -> Result<Vec<HostEntry>, Vec<Problem>> {
+    let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
+    for (
+        position,
+        Bmc {
+            host,
+            level,
+            device,
+        },
+    ) in bmcs.into_iter().enumerate()
+    {
+        let Some(name) = host else { continue };
+        let order = (level.is_none(), level.unwrap_or(position));
+        hosts
+            .entry(name)
+            .or_default()
+            .entry(order)
+            .or_default()
+            .push(device);
+    }
+    let entry = |(name, levels): (String, BTreeMap<_, Vec<Device>>)| {
+        let line = levels
+            .values()
+            .flatten()
+            .map(|it| it.line)
+            .min()
+            .unwrap_or_default();
+        if levels.len() > LIST_MAX || levels.values().any(|it| it.len() > LIST_MAX) {
+            let problem = Problem::at(line, format!("more than {LIST_MAX} BMCs have this host"));
+            return Err(vec![Problem {
+                host: Some(name),
+                ..problem
+            }]);
+        }
+        Ok(HostEntry {
+            name,
+            line,
+            levels: levels.into_values().map(Level::new).collect(),
+            storage: None,
+            kdump: Vec::new(),
+        })
+    };
+    hosts.into_iter().map(entry).collect()
+}
+
+/// A JSON string is also a YAML string.
+fn write_device(text: &mut String, indent: &str, device: &Device) {
+    let _ = writeln!(text, "{indent}- agent: {}", device.agent);
+    for (name, value) in &device.options {
+        let _ = writeln!(text, "{indent}  {name}: {}", json!(value.expose()));
+    }
+}

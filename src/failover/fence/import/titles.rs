@@ -1,0 +1,140 @@
+//! Interprets the names that people give to columns and variables.
+//!
+//! Pure: no I/O and no clock.
+
+/// The words that mark a name as the BMC's rather than the host's. A word precedes the words that it starts with.
+const BMC_WORDS: &str = "bmc ipmi redfish idrac drac ilom ilo imm xcc cimc irmc ibmc oob outofband";
+
+/// The names of each setting, in lower case and without separators.
+const NAMES: [(&str, &str); 13] = [
+    ("host", "host hostname name node"),
+    (
+        "ip",
+        "address ip ipaddr ipaddress addr ipv4 ipv4address url",
+    ),
+    ("ipport", "port ipport"),
+    ("username", "username user login"),
+    ("password", "password passwd pass pwd"),
+    ("agent", "agent protocol"),
+    ("cipher", "cipher ciphersuite"),
+    ("privlvl", "privlvl privlevel"),
+    ("systems_uri", "systemsuri"),
+    ("bridging", "bridging"),
+    ("target_address", "targetaddress"),
+    ("target_channel", "targetchannel"),
+    ("local_address", "localaddress"),
+];
+
+/// Further names that need a BMC word, because they mean something else without one.
+const BMC_NAMES: [(&str, &str); 3] = [
+    ("systems_uri", "systemid"),
+    ("target", "target"),
+    ("lanplus", "lanplus"),
+];
+
+/// Names that count only if the table has no better column for the setting.
+const FALLBACK_NAMES: &str =
+    "fqdn nodename servername computername devicename addr ipv4 ipv4address url pass pwd";
+
+/// Words in the name of an address that is neither a BMC's nor likely to be mistaken for one.
+const OTHER_ADDRESS_WORDS: &str =
+    "host node server os primary pdu switch gateway mask mac dns mail";
+
+/// Words, besides those above, in the name of something that bears on fencing.
+const FENCING_WORDS: &str = "fenc stonith pdu outlet plug power user login pass secret credential cipher priv \
+    lanplus bridg target transit port status mgmt management";
+
+/// How sure it is that a column holds its setting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Rank {
+    Fallback,
+    /// A name such as `ip` or `user`, or one such as `iLO` that does not say what it holds.
+    Plain,
+    /// A name such as `iLO IP` or `BMC user`.
+    OfBmc,
+    /// The operator chose the column.
+    Chosen,
+}
+
+/// A name in lower case, without separators.
+pub(super) struct Title(String);
+
+impl Title {
+    pub(super) fn new(name: &str) -> Self {
+        // NetBox starts the name of a custom field with `cf_`.
+        let name = name.trim().trim_start_matches("cf_");
+        let letters = name.chars().filter(|it| it.is_alphanumeric());
+        Title(letters.flat_map(char::to_lowercase).collect())
+    }
+
+    pub(super) fn is(&self, other: &Title) -> bool {
+        !self.0.is_empty() && self.0 == other.0
+    }
+
+    /// The setting that a column of this name holds.
+    pub(super) fn setting(&self) -> Option<(&'static str, Rank)> {
+        let find = |table: &[(&'static str, &str)], name: &str| {
+            Some(table.iter().find(|it| has_word(it.1, name))?.0)
+        };
+        let Some(rest) = self.without_bmc_word() else {
+            let is_fallback = has_word(FALLBACK_NAMES, &self.0);
+            return match find(&NAMES, &self.0) {
+                setting if is_fallback => Some((setting.unwrap_or("host"), Rank::Fallback)),
+                setting => Some((setting?, Rank::Plain)),
+            };
+        };
+        match find(&NAMES, rest).or_else(|| find(&BMC_NAMES, rest)) {
+            // `bmc_host` names the BMC, not the compute host.
+            Some("host") => Some(("ip", Rank::Plain)),
+            Some(setting) => Some((setting, Rank::OfBmc)),
+            None => (rest.is_empty() || rest == "fqdn").then_some(("ip", Rank::Plain)),
+        }
+    }
+
+    /// The rest of a name that starts or ends with a BMC word, or one with a version such as `ilo5`.
+    fn without_bmc_word(&self) -> Option<&str> {
+        BMC_WORDS.split(' ').find_map(|word| {
+            let after = self.0.strip_prefix(word);
+            let after = after.map(|rest| rest.trim_start_matches(|it: char| it.is_ascii_digit()));
+            after.or_else(|| self.0.strip_suffix(word))
+        })
+    }
+
+    /// Whether the name is only a word such as `bmc` or `ipmi`.
+    pub(super) fn is_bmc_word(&self) -> bool {
+        has_word(BMC_WORDS, &self.0)
+    }
+
+    pub(super) fn mentions_bmc(&self) -> bool {
+        self.without_bmc_word().is_some() || self.mentions("bmc ipmi redfish drac")
+    }
+
+    pub(super) fn mentions(&self, words: &str) -> bool {
+        words.split_whitespace().any(|word| self.0.contains(word))
+    }
+
+    pub(super) fn is_address(&self) -> bool {
+        let has_word = self.0.ends_with("ip") || self.mentions("addr ipv4 ipv6");
+        (has_word && !self.mentions("mac mail ship")) || matches!(self.setting(), Some(("ip", _)))
+    }
+
+    /// Whether the name says that an address belongs to something other than a BMC.
+    pub(super) fn is_of_other_device(&self) -> bool {
+        let mut words = OTHER_ADDRESS_WORDS.split(' ');
+        words.any(|word| self.0.starts_with(word) || self.0.ends_with(word))
+            && !self.mentions_bmc()
+            && !self.mentions("mgmt management")
+    }
+
+    pub(super) fn bears_on_fencing(&self) -> bool {
+        self.setting().is_some()
+            || self.mentions_bmc()
+            || self.is_address()
+            || self.mentions(FENCING_WORDS)
+            || has_word("server device computer hypervisor", &self.0)
+    }
+}
+
+fn has_word(words: &str, word: &str) -> bool {
+    words.split(' ').any(|it| it == word)
+}

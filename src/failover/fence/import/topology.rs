@@ -1,0 +1,112 @@
+//! Reads the `fencing-topology` of a Pacemaker CIB.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use roxmltree::Node;
+
+use super::entry::Entry;
+use crate::failover::fence::problem::Problem;
+
+/// Maximum number of devices in one level. A CIB with more is refused.
+const LEVEL_DEVICES_MAX: usize = 16;
+
+/// One mention of a device in a level.
+struct Member<'a> {
+    index: usize,
+    /// None if the level selects hosts by a pattern or an attribute.
+    target: Option<&'a str>,
+    has_others: bool,
+}
+
+/// The levels of all hosts.
+#[derive(Default)]
+pub(super) struct Topology<'a> {
+    /// The first level of each device for each target.
+    members: BTreeMap<&'a str, BTreeMap<Option<&'a str>, Member<'a>>>,
+    targets: BTreeSet<&'a str>,
+}
+
+impl<'a> Topology<'a> {
+    pub(super) fn read(root: Node<'a, '_>) -> Result<Self, Problem> {
+        let mut topology = Topology::default();
+        for level in root
+            .descendants()
+            .filter(|it| it.has_tag_name("fencing-level"))
+        {
+            let devices = level.attribute("devices").unwrap_or_default();
+            let index = level
+                .attribute("index")
+                .and_then(|it| it.trim().parse().ok());
+            let Some(index) = index.filter(|_| devices.split(',').nth(LEVEL_DEVICES_MAX).is_none())
+            else {
+                let line = level.document().text_pos_at(level.range().start).row;
+                let message = format!(
+                    "a fencing-level needs a number as its index, and at most {LEVEL_DEVICES_MAX} devices"
+                );
+                return Err(Problem::at(line as usize, message));
+            };
+            let (target, has_others) = (level.attribute("target"), devices.contains(','));
+            topology.targets.extend(target);
+            for device in devices.split(',') {
+                let levels = topology.members.entry(device.trim()).or_default();
+                if levels.get(&target).is_none_or(|it| index < it.index) {
+                    levels.insert(
+                        target,
+                        Member {
+                            index,
+                            target,
+                            has_others,
+                        },
+                    );
+                }
+            }
+        }
+        Ok(topology)
+    }
+
+    /// Gives the entry of the resource `id` its level, and its host if it names none.
+    pub(super) fn place(&self, id: &str, entry: &mut Entry<'a>) {
+        let levels = self.members.get(id);
+        let of_target = |target| levels?.get(&target);
+        let host = entry.get("host").map(|it| self.targets.get(it).copied());
+        let member = match host {
+            // A level that names the host overrides every level that selects it by a pattern or an attribute.
+            Some(Some(host)) => of_target(Some(host)),
+            Some(None) => of_target(None),
+            None => levels
+                .filter(|it| it.len() == 1)
+                .and_then(|it| it.values().next()),
+        };
+        let Some(member) = member else {
+            match (host, levels) {
+                (Some(Some(_)), _) => {
+                    entry.skip("the host's fencing-topology does not use this device");
+                }
+                (_, Some(_)) => entry
+                    .notes
+                    .push("ignored a fencing-topology level for another host".to_owned()),
+                (_, None) => {}
+            }
+            return;
+        };
+        entry.level = Some(member.index);
+        entry
+            .notes
+            .push("took the level from fencing-topology".to_owned());
+        match member.target {
+            Some(target) if host.is_none() => entry.set("host", "fencing-topology", target),
+            Some(_) => {}
+            None => entry.notes.push(
+                "assumed that a level's target-pattern or target-attribute matches the host"
+                    .to_owned(),
+            ),
+        }
+        if member.has_others {
+            entry.notes.push(
+                "kept only the BMCs of a fencing-topology level with several devices".to_owned(),
+            );
+        }
+    }
+}
