@@ -1,10 +1,12 @@
 //! Reads the configuration files of Nova and Ceph, and locates the excerpts that the agent's unit makes of them.
 
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Maximum bytes read from one file. Nova's sample configuration has 200 kB.
+use crate::support::files::read_whole;
+
+/// Maximum size of one file. Nova's sample configuration has 200 kB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The runtime directory of the agent's unit, for commands that run outside it.
@@ -17,9 +19,7 @@ pub(super) fn excerpt(name: &str) -> PathBuf {
 }
 
 pub(super) fn read_file(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    let file = fs::File::open(path)?;
-    file.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    let bytes = read_whole(fs::File::open(path)?, FILE_BYTES_MAX)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
