@@ -18,7 +18,7 @@ use clap::{Parser, Subcommand};
 /// Exit codes: 0 success, 1 failure, 2 usage or configuration error, 3 urgent problem found by `status --problems`.
 #[derive(Parser)]
 #[command(name = "compute-ha", version, help_template = help_template())]
-struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 
@@ -58,7 +58,9 @@ enum Command {
     Serve,
 
     /// Check the database, schema, collector, message broker, clocks, keys, hosts, delivery paths and failover, and
-    /// suggest fixes; exit 1 if a check fails. It changes nothing, but asks the decider for a new coverage report
+    /// suggest fixes; exit 1 if a check fails. With failover enabled, it also fails if it cannot
+    /// confirm that a failover would work. It changes nothing, but queries OpenStack and the fence devices, and asks the
+    /// decider for a new coverage report
     Doctor {
         /// Output format
         #[arg(long, value_enum, default_value_t = Format::Table)]

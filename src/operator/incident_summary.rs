@@ -7,23 +7,22 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::failover::core::{Ending, Incident, InstanceState, Phase};
-use crate::status::FleetStatus;
-use crate::status::Problem;
 use crate::status::i18n::{Language, tr};
 use crate::status::open_incidents::OpenIncident;
+use crate::status::{CodedProblem, FleetJson};
 use crate::support::text::printable;
 
 /// A snapshot of all monitored hosts, with the decider's open incidents.
 #[derive(Serialize, utoipa::ToSchema)]
 pub(crate) struct FleetWithIncidents<'a> {
     #[serde(flatten)]
-    pub(crate) fleet: &'a FleetStatus,
+    pub(crate) fleet: FleetJson<'a>,
     pub(crate) incidents: &'a [OpenIncident],
 }
 
-pub(crate) fn summarize(open: &[Incident], problems: &[Problem]) -> Vec<OpenIncident> {
+pub(crate) fn summarize(open: &[Incident], problems: &[CodedProblem]) -> Vec<OpenIncident> {
     let language = Language::English;
-    let mut symptoms: BTreeMap<&str, Vec<&Problem>> = BTreeMap::new();
+    let mut symptoms: BTreeMap<&str, Vec<&CodedProblem>> = BTreeMap::new();
     for (host, problem) in problems
         .iter()
         .filter_map(|it| Some((it.symptom_of()?, it)))

@@ -1,6 +1,69 @@
-//! Re-exports renamed items of `status` under the names that earlier releases used.
+//! Keeps the items of `status` that earlier releases offered: their names, and the functions of a [`FleetView`], whose
+//! problems have no codes.
 //!
 //! Pure: no I/O and no clock.
 
-pub use super::problem_groups::{ProblemGroup as Incident, problem_groups as incidents};
+use super::codes::{CodedProblem, ProblemCode};
+use super::details::Details;
+use super::i18n::Language;
+use super::printer::TableOptions;
+use super::problem::{Problem, ProblemKind};
+use super::problem_groups::{ProblemGroup, problem_groups_in};
+use super::table::{render_problems_with, render_with_details};
+use super::view::FleetView;
+
+pub use self::problem_groups as incidents;
+pub use super::problem_groups::ProblemGroup as Incident;
 pub use super::view::StorageState as Verdict;
+
+/// Groups the fleet's problems, the most urgent first and, within a kind, the newest first.
+pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
+    let problems = fleet.coded_problems();
+    let groups = problem_groups_in(Language::English, fleet, &problems, &Details::new());
+    groups.into_iter().map(|it| it.group).collect()
+}
+
+/// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
+/// columns wide.
+pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
+    render_with_details(view, &view.coded_problems(), &Details::new(), &[], options)
+}
+
+/// Renders only the problems, without the host table.
+pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
+    render_problems_with(view, &view.coded_problems(), &Details::new(), &[], options)
+}
+
+impl FleetView {
+    /// Gives each problem the most exact code that its released fields allow.
+    pub(crate) fn coded_problems(&self) -> Vec<CodedProblem> {
+        let coded = |problem: &Problem| CodedProblem {
+            code: code_of(problem),
+            problem: problem.clone(),
+        };
+        self.problems.iter().map(coded).collect()
+    }
+}
+
+fn code_of(problem: &Problem) -> ProblemCode {
+    let subject = problem.subject.as_deref().unwrap_or_default();
+    match problem.kind {
+        ProblemKind::CollectorSilent => ProblemCode::CollectorSilent,
+        ProblemKind::CollectorDeaf => ProblemCode::CollectorDeaf,
+        ProblemKind::GatewayDead => ProblemCode::of_dead_gateway(subject),
+        ProblemKind::InstanceTwice => ProblemCode::InstanceTwice,
+        ProblemKind::StorageLost => ProblemCode::StorageLost,
+        ProblemKind::HostDead => ProblemCode::HostDead,
+        ProblemKind::HostSilent => ProblemCode::HostSilent,
+        ProblemKind::IdentityConflict if subject.is_empty() => ProblemCode::IdentityConflict,
+        ProblemKind::IdentityConflict => ProblemCode::NameAmbiguous,
+        ProblemKind::StorageUnknown => ProblemCode::StorageUnknown,
+        ProblemKind::GatewayLost => ProblemCode::of_lost_gateway(subject, false),
+        ProblemKind::HypervisorSilent => ProblemCode::HypervisorSilent,
+        ProblemKind::InstanceTrouble => ProblemCode::InstanceTrouble,
+        ProblemKind::NetworkLost => ProblemCode::NetworkLost,
+        ProblemKind::ProbeFailed => ProblemCode::ProbeFailed,
+        ProblemKind::PublisherQuiet => ProblemCode::PublisherQuiet,
+        ProblemKind::CollectorGone => ProblemCode::CollectorGone,
+    }
+}

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
+use super::codes::CodedProblem;
 use super::i18n::{Language, tr};
 use super::legacy_liveness::derived_liveness;
 use super::rows::{HostRows, is_valid, text_of, texts};
-use super::view::FleetView;
+use super::view::{CollectorView, FleetView, HostView, ObserverView, PlacedInstanceView};
 use crate::model::{
     Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, StateRow, UtcTime,
     meters,
@@ -21,13 +22,57 @@ use crate::model::{
 use crate::support::text::printable;
 
 /// A snapshot of all monitored hosts.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct FleetStatus {
-    #[serde(flatten)]
     pub(crate) view: FleetView,
+    /// The problems of `view`, with their exact codes.
+    pub(crate) problems: Vec<CodedProblem>,
     /// Liveness, maintenance and identity of each host that runs an agent, by name.
     pub(crate) host_details: BTreeMap<String, HostDetails>,
+}
+
+/// A snapshot of all monitored hosts.
+#[derive(Serialize)]
+#[cfg_attr(feature = "decider", derive(utoipa::ToSchema), schema(as = FleetStatus))]
+pub(crate) struct FleetJson<'a> {
+    /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
+    now: String,
+    /// Current problems, most urgent first, then newest first.
+    problems: &'a [CodedProblem],
+    /// All hosts that have reported or are probed externally, sorted by severity, then by name.
+    hosts: &'a [HostView],
+    /// Nodes that run external probes, sorted like `hosts`. An observer that also monitors itself appears in `hosts`
+    /// too.
+    observers: &'a [ObserverView],
+    /// All known instances, sorted by UUID and host. A migrated instance has an entry for each host.
+    instances: &'a [PlacedInstanceView],
+    /// Collectors, sorted by name.
+    collectors: &'a [CollectorView],
+    /// Liveness, maintenance and identity of each host that runs an agent, by name.
+    host_details: &'a BTreeMap<String, HostDetails>,
+}
+
+impl FleetStatus {
+    /// Returns the JSON form, in which the problems with codes replace those of the released view.
+    pub(crate) fn json(&self) -> FleetJson<'_> {
+        let FleetView {
+            now,
+            problems: _,
+            hosts,
+            observers,
+            instances,
+            collectors,
+        } = &self.view;
+        FleetJson {
+            now: now.to_string(),
+            problems: &self.problems,
+            hosts,
+            observers,
+            instances,
+            collectors,
+            host_details: &self.host_details,
+        }
+    }
 }
 
 impl Deref for FleetStatus {

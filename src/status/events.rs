@@ -63,10 +63,10 @@ pub fn events(
 }
 
 /// Like [`events`], but in `language`. `problems` must be the fleet's problems in that language.
-pub(crate) fn events_in(
+pub(crate) fn events_in<'a>(
     language: Language,
     view: &FleetView,
-    problems: &[Problem],
+    problems: impl IntoIterator<Item = &'a Problem>,
     range: (UtcTime, UtcTime),
     host: Option<&str>,
     changes: &[ChangeRow],
@@ -74,7 +74,7 @@ pub(crate) fn events_in(
 ) -> Vec<Event> {
     let is_about =
         |one: &&Problem| host.is_none() || one.host.is_none() || one.host.as_deref() == host;
-    let problems = problems.iter().filter(is_about);
+    let problems = Vec::from_iter(problems.into_iter().filter(is_about));
     let known = view.hosts.iter().map(|host| {
         let gateways = host.gateways.iter().map(|gateway| &*gateway.address);
         let beat = host.heartbeat.as_ref();
@@ -84,7 +84,13 @@ pub(crate) fn events_in(
         };
         (&*host.host, known)
     });
-    let mut events = events_from_changes(language, range, changes, problems, &known.collect());
+    let mut events = events_from_changes(
+        language,
+        range,
+        changes,
+        problems.into_iter(),
+        &known.collect(),
+    );
     let notifications = with_agent_names(view, host, notifications);
     events.extend(nova::events(language, &notifications, host));
     newest_first(events)

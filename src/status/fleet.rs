@@ -43,7 +43,8 @@ impl FleetStatus {
     /// Adds liveness and problems, and sorts the hosts by the urgency of their problems.
     pub(super) fn with_problems(mut self, liveness: Option<LivenessRows>) -> Self {
         set_liveness(&mut self.host_details, &self.view, liveness);
-        self.view.problems = problems(Language::English, &self);
+        self.problems = problems(Language::English, &self);
+        self.view.problems = Vec::from_iter(self.problems.iter().map(|it| it.problem.clone()));
         sort_by_urgency(&mut self.view);
         self
     }
@@ -82,6 +83,7 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     let FleetStatus {
         view: new,
         host_details,
+        ..
     } = without_problems(updates, &twice);
     for (host, mut renewed) in host_details {
         // Discard these results, because matching host names requires the whole fleet.
@@ -107,6 +109,7 @@ pub fn renewed(before: &FleetView, updates: &Fleet) -> FleetView {
     fleet.hosts.extend(new.into_values());
     let status = FleetStatus {
         view: fleet,
+        problems: Vec::new(),
         host_details: details,
     };
     status.with_problems(None).view
@@ -186,7 +189,11 @@ pub(super) fn assemble<'a>(
     let others = outside.into_iter();
     let others = others.map(|(host, views)| HostRows::new(now, host).view(views));
     view.hosts.extend(others);
-    FleetStatus { view, host_details }
+    FleetStatus {
+        view,
+        problems: Vec::new(),
+        host_details,
+    }
 }
 
 fn sort_by_uuid(instances: &mut [PlacedInstanceView]) {

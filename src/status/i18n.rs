@@ -100,8 +100,14 @@ impl Language {
 
     pub(crate) fn source(self) -> &'static str {
         match self {
-            Language::English => include_str!("locales/en.ftl"),
-            Language::Chinese => include_str!("locales/zh.ftl"),
+            Language::English => concat!(
+                include_str!("locales/en.ftl"),
+                include_str!("locales/remedies.en.ftl")
+            ),
+            Language::Chinese => concat!(
+                include_str!("locales/zh.ftl"),
+                include_str!("locales/remedies.zh.ftl")
+            ),
         }
     }
 

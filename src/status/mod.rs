@@ -9,6 +9,7 @@ mod affected;
 mod ageing;
 mod agent;
 mod claims;
+mod codes;
 mod collectors;
 mod compat;
 mod details;
@@ -43,20 +44,22 @@ mod view;
 
 pub use self::host_state::HostState;
 pub use self::problem::{Problem, ProblemKind};
-pub use compat::{Incident, Verdict, incidents};
+pub use compat::{Incident, Verdict, incidents, problem_groups, render_problems, render_table};
 pub use event::{Event, EventKind};
 pub use events::{events, render_events, stretch};
 pub use fleet::{renewed, view};
 pub use printer::TableOptions;
-pub use problem_groups::{ProblemGroup, problem_groups};
-pub use table::{render_problems, render_table};
+pub use problem_groups::ProblemGroup;
 pub use view::*;
 
-pub(crate) use details::{FleetStatus, HostDetails};
+pub(crate) use codes::CodedProblem;
+#[cfg(test)]
+pub(crate) use codes::ProblemCode;
+pub(crate) use details::{FleetJson, FleetStatus, HostDetails};
 pub(crate) use event_details::{DetailedEvent, with_details};
 pub(crate) use events::{events_in, time_range};
 pub(crate) use instance_index::InstanceIndex;
-pub(crate) use problem_groups::problem_groups_in;
+pub(crate) use problem_groups::{CodedGroup, problem_groups_in};
 pub(crate) use problems::problems as problems_in;
 pub(crate) use rows::gateway_status;
 pub(crate) use selection::Selection;
@@ -64,5 +67,7 @@ pub(crate) use summary::{Contested, FleetSummary};
 
 pub use crate::model::{Place, UnknownReason};
 
+#[cfg(test)]
+mod codes_tests;
 #[cfg(test)]
 mod tests;

@@ -5,6 +5,7 @@
 
 use serde::Serialize;
 
+use super::codes::CodedProblem;
 use super::problem::{Problem, ProblemKind};
 
 /// An open incident.
@@ -21,7 +22,7 @@ pub(crate) struct OpenIncident {
     /// Human-readable description. The wording may change.
     pub(crate) words: String,
     /// The host's problems that the incident explains. They are also in `problems`.
-    pub(crate) symptoms: Vec<Problem>,
+    pub(crate) symptoms: Vec<CodedProblem>,
     /// Whether the host was powered off and has not returned. If so, the symptoms are merely effects of the power-off.
     pub(crate) powered_off: bool,
 }
@@ -39,9 +40,9 @@ impl Problem {
 
 /// Returns the problems that are not symptoms of an incident. `hosts` are the hosts that have an incident.
 pub(crate) fn unexplained<'a>(
-    problems: &[Problem],
+    problems: &[CodedProblem],
     hosts: impl Iterator<Item = &'a str>,
-) -> Vec<Problem> {
+) -> Vec<CodedProblem> {
     let hosts = std::collections::BTreeSet::from_iter(hosts);
     let others = problems
         .iter()

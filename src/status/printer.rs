@@ -27,6 +27,20 @@ pub(crate) enum Tone {
     Bad = 31,
 }
 
+/// Makes each span in backticks unbreakable, so that a command stays on one line and can be copied.
+pub(crate) fn tie_code(text: &str) -> String {
+    let mut parts = Vec::from_iter(text.split('`').map(str::to_owned));
+    for span in parts
+        .iter_mut()
+        .skip(1)
+        .step_by(2)
+        .take(text.matches('`').count() / 2)
+    {
+        *span = span.replace(' ', NO_BREAK_SPACE);
+    }
+    parts.join("`")
+}
+
 /// A builder for wrapped, coloured terminal output.
 #[derive(Debug)]
 pub(crate) struct Printer {

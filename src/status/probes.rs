@@ -3,11 +3,10 @@
 //!
 //! Pure: no I/O and no clock.
 
+use super::codes::ProblemCode;
 use super::event::NAMED_MAX;
-use super::i18n::{Language, code_name, tr};
-use super::problem::{Problem, ProblemKind};
-use super::problem_groups::ProblemGroup;
-use super::view::{CodeView, FleetView, GatewayView, HostView, StorageState};
+use super::i18n::{Language, tr};
+use super::view::{CodeView, GatewayView, HostView, StorageState};
 use crate::model::GatewayStatus;
 use crate::model::storage_probe::{self, ProbeKind};
 
@@ -77,53 +76,34 @@ impl HostView {
     }
 }
 
-impl FleetView {
-    /// Returns the advice for a problem.
-    pub(crate) fn advice(&self, language: Language, problem: &Problem) -> String {
-        match self.probe_advice(problem) {
-            Some(key) => language.text(key),
-            None => (language).code("advice", &code_name(problem.kind), problem.kind.advice()),
+impl ProblemCode {
+    /// Returns the code for a probe that fails on all hosts.
+    pub(super) fn of_dead_gateway(name: &str) -> Self {
+        match ProbeKind::of(name) {
+            ProbeKind::Ping => ProblemCode::GatewayDead,
+            ProbeKind::Path => ProblemCode::PathDead,
+            _ => ProblemCode::ServiceDead,
         }
     }
 
-    /// Returns the advice for a problem group, based on one of its problems.
-    pub(crate) fn group_advice(&self, language: Language, group: &ProblemGroup) -> String {
-        let same_kind = self.problems.iter().filter(|one| one.kind == group.kind);
-        let mut of_first_host = same_kind.filter(|one| one.host.as_ref() == group.hosts.first());
-        let is_subject =
-            |one: &&Problem| (one.subject.as_ref()).is_some_and(|it| group.words.contains(it));
-        match of_first_host
-            .clone()
-            .find(is_subject)
-            .or_else(|| of_first_host.next())
-        {
-            Some(problem) => self.advice(language, problem),
-            None => (language).code("advice", &code_name(group.kind), group.kind.advice()),
+    /// Returns the code for a probe that fails on a host that still has its storage.
+    pub(super) fn of_lost_gateway(name: &str, is_contradicted: bool) -> Self {
+        match ProbeKind::of(name) {
+            ProbeKind::Ping if is_contradicted => ProblemCode::PingFiltered,
+            ProbeKind::Ping => ProblemCode::GatewayLost,
+            ProbeKind::Path => ProblemCode::PathLost,
+            _ => ProblemCode::ServiceLost,
         }
     }
 
-    /// Returns the message key of more specific advice, if the problem is a failed service or path probe, or a failed
-    /// ping that such a probe contradicts.
-    fn probe_advice(&self, problem: &Problem) -> Option<&'static str> {
-        let name = problem.host.as_ref();
-        let host = || self.hosts.iter().find(|host| Some(&host.host) == name);
-        let failed = match problem.kind {
-            ProblemKind::GatewayDead | ProblemKind::GatewayLost => problem.subject.as_ref()?,
-            ProblemKind::StorageLost => {
-                let mut gateways = host()?.gateways.iter();
-                &gateways
-                    .find(|one| one.is_lost() && !one.is_ping())?
-                    .address
-            }
-            _ => return None,
-        };
-        match ProbeKind::of(failed) {
-            ProbeKind::Ping => {
-                let gateway = host()?.gateways.iter().find(|one| one.address == *failed)?;
-                host()?.contradiction(gateway).map(|_| "reply-advice-icmp")
-            }
-            ProbeKind::Path => Some("reply-advice-path"),
-            _ => Some("reply-advice-service"),
+    /// Returns the code for a host that has lost its storage. A failed service or path says more than a failed ping.
+    pub(super) fn of_lost_storage(host: &HostView) -> Self {
+        let mut gateways = host.gateways.iter();
+        let failed = gateways.find(|one| one.is_lost() && !one.is_ping());
+        match failed.map(|one| ProbeKind::of(&one.address)) {
+            None => ProblemCode::StorageLost,
+            Some(ProbeKind::Path) => ProblemCode::StoragePathLost,
+            Some(_) => ProblemCode::StorageServiceLost,
         }
     }
 }

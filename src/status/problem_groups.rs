@@ -6,21 +6,23 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
+use super::codes::{CodedProblem, ProblemCode};
 use super::details::{Details, append_affected};
-use super::i18n::{Language, code_name, tr};
-use super::problem::{Problem, ProblemKind};
+use super::i18n::{Language, tr};
+use super::problem::ProblemKind;
 use super::rows::tally;
 use super::view::FleetView;
 use crate::model::UtcTime;
-use crate::model::storage_probe::is_ping;
+
 use crate::support::text::age;
 
 /// Maximum time, in seconds, between the starts of consecutive problems in one group. The window is this wide because
 /// hosts that poll every 30 s detect the same loss at different times.
 const MERGE_WINDOW_SECONDS: f64 = 30.0;
 
-/// Maximum number of groups per kind, so that all groups fit on a screen. Any additional groups are merged into the
+/// Maximum number of groups per code, so that all groups fit on a screen. Any additional groups are merged into the
 /// last group. The JSON output lists every problem.
 const GROUPS_MAX: usize = 3;
 
@@ -41,30 +43,31 @@ pub struct ProblemGroup {
     pub hosts: Vec<String>,
 }
 
-impl ProblemGroup {
-    /// Whether the group is urgent, given the problems that it was built from.
-    pub(crate) fn is_urgent(&self, problems: &[Problem]) -> bool {
-        let is_affected = |host: &String| self.hosts.binary_search(host).is_ok();
-        let mut urgent = problems
-            .iter()
-            .filter(|it| it.urgent && it.kind == self.kind);
-        urgent.any(|problem| problem.host.as_ref().is_none_or(is_affected))
+/// Problems with one code that began together.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct CodedGroup {
+    pub(crate) code: ProblemCode,
+    /// Whether any of the problems is urgent.
+    pub(crate) is_urgent: bool,
+    pub(crate) group: ProblemGroup,
+}
+
+impl Deref for CodedGroup {
+    type Target = ProblemGroup;
+
+    fn deref(&self) -> &ProblemGroup {
+        &self.group
     }
 }
 
-/// Groups the fleet's problems, the most urgent first and, within a kind, the newest first.
-pub fn problem_groups(fleet: &FleetView) -> Vec<ProblemGroup> {
-    problem_groups_in(Language::English, fleet, &fleet.problems, &Details::new())
-}
-
-/// Like [`problem_groups`], but in `language`. `problems` must be the fleet's problems in that language. `details`
-/// supplies the affected instances.
+/// Groups the problems, the most urgent first and, within a kind, the newest first. `problems` must be the fleet's
+/// problems in `language`. `details` supplies the affected instances.
 pub(crate) fn problem_groups_in(
     language: Language,
     fleet: &FleetView,
-    problems: &[Problem],
+    problems: &[CodedProblem],
     details: &Details,
-) -> Vec<ProblemGroup> {
+) -> Vec<CodedGroup> {
     // The number of hosts per cluster.
     let clusters = fleet
         .hosts
@@ -72,7 +75,7 @@ pub(crate) fn problem_groups_in(
         .filter_map(|host| host.cluster.as_deref());
     let clusters = tally(clusters);
     let kinds = problems.chunk_by(|a, b| a.kind == b.kind);
-    let groups = kinds.flat_map(group_by_start);
+    let groups = kinds.flat_map(group_by_code);
     let mut described = Vec::from_iter(
         groups.filter_map(|group| describe_group(language, &group, &clusters, fleet.now)),
     );
@@ -80,32 +83,44 @@ pub(crate) fn problem_groups_in(
         .iter_mut()
         .filter(|one| one.kind == ProblemKind::StorageLost)
     {
-        append_affected(language, &mut one.words, &one.hosts, details);
+        append_affected(language, &mut one.group.words, &one.group.hosts, details);
     }
     described
 }
 
 /// Describes one problem in a sentence.
-pub(super) fn sentence(language: Language, problem: &Problem, now: UtcTime) -> String {
+pub(super) fn sentence(language: Language, problem: &CodedProblem, now: UtcTime) -> String {
     let alone = describe_group(language, &[problem], &BTreeMap::new(), now);
-    alone.map_or_else(String::new, |group| group.words)
+    alone.map_or_else(String::new, |it| it.group.words)
 }
 
-/// Groups problems of one kind by urgency, subject and start time. Urgent groups come first, then the newest.
-fn group_by_start(same_kind: &[Problem]) -> Vec<Vec<&Problem>> {
-    let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&Problem>> = BTreeMap::new();
-    for problem in same_kind {
+/// Groups problems of one kind by code, so that one remedy fits each group. Urgent groups come first, then the newest.
+fn group_by_code(same_kind: &[CodedProblem]) -> Vec<Vec<&CodedProblem>> {
+    let codes = BTreeSet::from_iter(same_kind.iter().map(|it| it.code));
+    let of_code = |code| group_by_start(same_kind.iter().filter(move |it| it.code == code));
+    let mut groups = Vec::from_iter(codes.into_iter().flat_map(of_code));
+    groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
+    groups
+}
+
+/// Groups problems with one code by urgency, subject and start time.
+fn group_by_start<'p>(
+    same_code: impl Iterator<Item = &'p CodedProblem>,
+) -> Vec<Vec<&'p CodedProblem>> {
+    let mut by_subject: BTreeMap<(bool, Option<&String>), Vec<&CodedProblem>> = BTreeMap::new();
+    for problem in same_code {
         by_subject
             .entry((problem.urgent, problem.subject.as_ref()))
             .or_default()
             .push(problem);
     }
-    let is_next =
-        |a: &&Problem, b: &&Problem| seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS;
+    let is_next = |a: &&CodedProblem, b: &&CodedProblem| {
+        seconds_apart(a.since, b.since) <= MERGE_WINDOW_SECONDS
+    };
     let groups = by_subject
         .values()
         .flat_map(|problems| problems.chunk_by(is_next));
-    let mut groups: Vec<Vec<&Problem>> = groups.map(<[_]>::to_vec).collect();
+    let mut groups: Vec<Vec<&CodedProblem>> = groups.map(<[_]>::to_vec).collect();
     groups.sort_by_key(|group| Reverse(group.first().map(|it| (it.urgent, it.since))));
     if groups.len() > GROUPS_MAX {
         let rest = groups.split_off(GROUPS_MAX - 1);
@@ -125,11 +140,11 @@ fn seconds_apart(newer: Option<UtcTime>, older: Option<UtcTime>) -> f64 {
 
 fn describe_group(
     language: Language,
-    problems: &[&Problem],
+    problems: &[&CodedProblem],
     clusters: &BTreeMap<&str, usize>,
     now: UtcTime,
-) -> Option<ProblemGroup> {
-    let kind = problems.first()?.kind;
+) -> Option<CodedGroup> {
+    let code = problems.first()?.code;
     let hosts = problems.iter();
     let hosts = hosts.filter_map(|one| Some((one.host.as_deref()?, one.cluster.as_deref())));
     let hosts: BTreeMap<&str, Option<&str>> = hosts.collect();
@@ -141,20 +156,26 @@ fn describe_group(
         now,
     )?;
     let evidence = evidence(language, problems);
-    Some(ProblemGroup {
-        kind,
+    let group = ProblemGroup {
+        kind: code.kind(),
         words: match evidence.is_empty() {
             true => fact,
             false => tr!(language, "text-with-detail", text = fact, detail = evidence),
         },
         hosts: hosts.into_keys().map(str::to_owned).collect(),
+    };
+    let is_urgent = problems.iter().any(|it| it.urgent);
+    Some(CodedGroup {
+        code,
+        is_urgent,
+        group,
     })
 }
 
 /// Describes the problem, the affected hosts and the duration.
 fn fact(
     language: Language,
-    problems: &[&Problem],
+    problems: &[&CodedProblem],
     host_list: &str,
     count: usize,
     now: UtcTime,
@@ -170,18 +191,7 @@ fn fact(
     let subjects = problems.iter().filter_map(|one| one.subject.clone());
     let subjects: BTreeSet<String> = subjects.collect();
     let subject = language.some_of(subjects.into_iter().map(|subject| (subject, 1)), 1);
-    let key = match problems.first()? {
-        first if first.kind == ProblemKind::IdentityConflict && first.subject.is_some() => {
-            "problem-ambiguous-name".to_owned()
-        }
-        first if first.kind == ProblemKind::GatewayDead && !is_ping(&subject) => {
-            "problem-probe-dead".to_owned()
-        }
-        first if first.kind == ProblemKind::GatewayLost && !is_ping(&subject) => {
-            "problem-probe-lost".to_owned()
-        }
-        first => format!("problem-{}", code_name(first.kind)),
-    };
+    let key = problems.first()?.code.sentence_key();
     Some(tr!(
         language,
         &key,
@@ -216,7 +226,7 @@ fn host_list(
 
 /// Summarizes the evidence. If the hosts have different evidence, each piece is followed by the number of hosts that it
 /// applies to.
-fn evidence(language: Language, problems: &[&Problem]) -> String {
+fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
     let pieces = tally(problems.iter().filter_map(|one| one.evidence.as_deref()));
     let mut pieces: Vec<(&str, usize)> = pieces.into_iter().collect();
     if let [(evidence, count)] = pieces[..]
@@ -236,14 +246,15 @@ fn evidence(language: Language, problems: &[&Problem]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::problem::Problem;
     use super::*;
 
     #[test]
-    fn every_kind_of_problem_has_a_sentence_in_both_languages() {
+    fn every_problem_code_has_a_sentence_and_a_remedy_in_both_languages() {
         let now = UtcTime::from_unix_micros(0);
-        for kind in ProblemKind::ALL {
+        for &(code, _) in ProblemCode::ALL {
             let problems = ["n7", "n8"].map(|host| Problem {
-                kind: *kind,
+                kind: code.kind(),
                 urgent: true,
                 host: Some(host.to_owned()),
                 cluster: None,
@@ -252,14 +263,18 @@ mod tests {
                 words: String::new(),
                 evidence: None,
             });
+            let problems = problems.map(|problem| CodedProblem { code, problem });
             let problems = problems.each_ref();
             for group in [&problems[..1], &problems] {
                 for language in Language::ALL {
                     let text = describe_group(language, group, &BTreeMap::new(), now)
                         .unwrap()
+                        .group
                         .words;
                     assert!(text.contains("n7") || text.contains("10.0.0.1"), "{text}");
                     assert_eq!(text.is_ascii(), language == Language::English, "{text}");
+                    let remedy = code.remedy(language);
+                    assert_eq!(remedy.is_ascii(), language == Language::English, "{remedy}");
                 }
             }
         }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::codes::{CodedProblem, ProblemCode};
 use super::collectors::is_long_overdue;
 use super::details::{FleetStatus, HostDetails, append_affected};
 use super::i18n::{Language, code_name, tr};
@@ -37,11 +38,11 @@ struct Problems<'a> {
     duplicate_seconds: BTreeMap<&'a str, f64>,
     /// Whether a collector problem explains the hosts' unknown states.
     is_collector_blamed: bool,
-    all: Vec<Problem>,
+    all: Vec<CodedProblem>,
 }
 
 /// Returns all current problems, the most urgent first and, within a kind, the newest first.
-pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> {
+pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     let none = HostDetails::default();
     let mut problems = Problems {
         language,
@@ -73,8 +74,9 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<Problem> 
         problems.add_observer_problems(observer);
     }
     let mut problems = problems.all;
-    for problem in &mut problems {
-        problem.words = sentence(language, problem, fleet.now);
+    for coded in &mut problems {
+        coded.problem.words = sentence(language, coded, fleet.now);
+        let problem = &mut coded.problem;
         if problem.kind == ProblemKind::StorageLost {
             let (words, hosts) = (&mut problem.words, problem.host.as_slice());
             append_affected(language, words, hosts, &fleet.host_details);
@@ -95,15 +97,15 @@ impl Problems<'_> {
     /// omitted.
     fn add(
         &mut self,
-        kind: ProblemKind,
+        code: ProblemCode,
         subject: &str,
         held_seconds: impl Into<Option<f64>>,
         evidence: impl Into<String>,
     ) {
         let since = held_seconds.into().map(|seconds| self.now.before(seconds));
         self.push(
-            kind,
-            kind.is_urgent(),
+            code,
+            code.kind().is_urgent(),
             subject,
             since,
             [Some(evidence.into())],
@@ -113,18 +115,18 @@ impl Problems<'_> {
     /// Adds a problem. If the host is in maintenance, the problem is not marked urgent unless it risks disk corruption.
     fn push(
         &mut self,
-        kind: ProblemKind,
+        code: ProblemCode,
         urgent: bool,
         subject: &str,
         since: Option<UtcTime>,
         evidence: impl IntoIterator<Item = Option<String>>,
     ) {
-        let is_muted = self.details.maintenance.is_some() && kind != ProblemKind::InstanceTwice;
+        let is_muted = self.details.maintenance.is_some() && code != ProblemCode::InstanceTwice;
         let muted = is_muted.then(|| self.language.text("evidence-maintenance"));
         let evidence = evidence.into_iter().chain([muted]).flatten();
         let evidence: Vec<String> = evidence.filter(|text| !text.is_empty()).collect();
-        self.all.push(Problem {
-            kind,
+        let problem = Problem {
+            kind: code.kind(),
             urgent: urgent && !is_muted,
             host: self.host.map(str::to_owned),
             cluster: self.cluster.map(str::to_owned),
@@ -134,22 +136,23 @@ impl Problems<'_> {
             words: String::new(),
             evidence: (!evidence.is_empty())
                 .then(|| evidence.join(&self.language.text("list-clauses"))),
-        });
+        };
+        self.all.push(CodedProblem { code, problem });
     }
 
     fn add_collector_problems(&mut self, collector: &CollectorView, fleet: &FleetStatus) {
         let (name, age) = (&collector.collector, collector.age_seconds);
         let is_gone = |collector: &CollectorView| collector.age_seconds > COLLECTOR_GONE_SECONDS;
         let has_no_hosts = fleet.hosts.is_empty();
-        let (kind, held) = match collector.trouble {
-            Some(UnknownReason::CollectorSilent) => (ProblemKind::CollectorSilent, Some(age)),
-            Some(_) => (ProblemKind::CollectorDeaf, collector.heard_seconds),
+        let (code, held) = match collector.trouble {
+            Some(UnknownReason::CollectorSilent) => (ProblemCode::CollectorSilent, Some(age)),
+            Some(_) => (ProblemCode::CollectorDeaf, collector.heard_seconds),
             None if fleet.collectors.iter().all(is_gone) => {
-                (ProblemKind::CollectorSilent, Some(age))
+                (ProblemCode::CollectorSilent, Some(age))
             }
-            None if is_gone(collector) => (ProblemKind::CollectorGone, Some(age)),
+            None if is_gone(collector) => (ProblemCode::CollectorGone, Some(age)),
             None if has_no_hosts && !collector.refused.is_empty() => {
-                (ProblemKind::CollectorDeaf, None)
+                (ProblemCode::CollectorDeaf, None)
             }
             None => return,
         };
@@ -159,7 +162,7 @@ impl Problems<'_> {
         let is_refusing =
             has_no_hosts || fleet.host_details.values().any(|it| it.unusable.is_some());
         let refused =
-            (kind == ProblemKind::CollectorDeaf && is_refusing && !collector.refused.is_empty())
+            (code == ProblemCode::CollectorDeaf && is_refusing && !collector.refused.is_empty())
                 .then(|| {
                     tr!(
                         self.language,
@@ -168,13 +171,24 @@ impl Problems<'_> {
                     )
                 });
         let since = held.map(|seconds| self.now.before(seconds));
-        self.push(kind, kind.is_urgent(), name, since, [unknown, refused]);
+        let code = if refused.is_some() {
+            ProblemCode::CollectorRejecting
+        } else {
+            code
+        };
+        self.push(
+            code,
+            code.kind().is_urgent(),
+            name,
+            since,
+            [unknown, refused],
+        );
     }
 
     /// Adds a problem for each name that could refer to either this host or another host.
     fn ambiguous_names(&mut self) {
         for name in &self.details.ambiguous_names {
-            self.push(ProblemKind::IdentityConflict, false, name, None, []);
+            self.push(ProblemCode::NameAmbiguous, false, name, None, []);
         }
     }
 
@@ -210,7 +224,12 @@ impl Problems<'_> {
                 count = views.len()
             );
             let held = held.reduce(f64::min);
-            self.add(ProblemKind::GatewayDead, address, held, evidence);
+            self.add(
+                ProblemCode::of_dead_gateway(address),
+                address,
+                held,
+                evidence,
+            );
         }
         probed.into_keys().collect()
     }
@@ -226,14 +245,9 @@ impl Problems<'_> {
                 let since = Some(self.now.before(gateway.held_seconds));
                 let caveat = (host.contradiction(gateway))
                     .map(|one| tr!(self.language, "evidence-ping-vetoed", name = &one.address));
+                let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
                 let evidence = [Some(gateway.status_words(self.language)), caveat];
-                self.push(
-                    ProblemKind::GatewayLost,
-                    false,
-                    &gateway.address,
-                    since,
-                    evidence,
-                );
+                self.push(code, false, &gateway.address, since, evidence);
             }
         }
         for failure in &self.details.mtu_failures {
@@ -241,12 +255,12 @@ impl Problems<'_> {
                 .mtu
                 .map_or_else(|| "?".to_owned(), |mtu| mtu.to_string());
             let evidence = tr!(self.language, "evidence-mtu", mtu = mtu);
-            let (kind, since) = (ProblemKind::GatewayLost, Some(failure.since));
-            self.push(kind, false, &failure.gateway, since, [Some(evidence)]);
+            let (code, since) = (ProblemCode::LargePacketsLost, Some(failure.since));
+            self.push(code, false, &failure.gateway, since, [Some(evidence)]);
         }
         if let Some(hypervisor) = host.dead_hypervisor() {
             let held = hypervisor.held_seconds;
-            self.add(ProblemKind::HypervisorSilent, "", held, "");
+            self.add(ProblemCode::HypervisorSilent, "", held, "");
         }
         self.add_instance_problems(host);
         self.lost_networks(&host.outside);
@@ -264,7 +278,7 @@ impl Problems<'_> {
         let held = storage.verdict_seconds;
         let since = held.map(|seconds| self.now.before(seconds));
         match storage.reason {
-            _ if host.conflict.is_some() => self.add(ProblemKind::IdentityConflict, "", held, ""),
+            _ if host.conflict.is_some() => self.add(ProblemCode::IdentityConflict, "", held, ""),
             _ if self.details.is_missing() => self.silent(&host.outside, since),
             None if storage.verdict == StorageState::Lost => {
                 let gateways = lost_gateways(self.language, &host.gateways);
@@ -277,7 +291,7 @@ impl Problems<'_> {
                     )
                 });
                 self.push(
-                    ProblemKind::StorageLost,
+                    ProblemCode::of_lost_storage(host),
                     true,
                     "",
                     since,
@@ -291,25 +305,22 @@ impl Problems<'_> {
             Some(reason) if reason.is_of_collector() && self.is_collector_blamed => {}
             Some(_) if self.details.unusable.is_some() => {
                 let evidence = self.details.unusable_words(self.language);
-                self.push(ProblemKind::StorageUnknown, true, "", since, [evidence]);
+                self.push(ProblemCode::ReadingsUnusable, true, "", since, [evidence]);
             }
             Some(_) if host.is_silent() => self.silent(&host.outside, since),
             Some(reason) => {
                 // A host whose readings are all missing or unusable is treated as urgently as a silent host.
-                let is_urgent = match reason {
+                let (code, is_urgent) = match reason {
                     UnknownReason::ClockOff | UnknownReason::ClockWentBack => {
-                        self.is_whole_fleet_unknown
+                        (ProblemCode::ReadingsMistimed, self.is_whole_fleet_unknown)
                     }
-                    _ => reason.is_of_collector() && is_long_overdue(host),
+                    _ => (
+                        ProblemCode::StorageUnknown,
+                        reason.is_of_collector() && is_long_overdue(host),
+                    ),
                 };
                 let evidence = unknown_evidence(self.language, host, reason);
-                self.push(
-                    ProblemKind::StorageUnknown,
-                    is_urgent,
-                    "",
-                    since,
-                    [Some(evidence)],
-                );
+                self.push(code, is_urgent, "", since, [Some(evidence)]);
             }
         }
     }
@@ -326,13 +337,13 @@ impl Problems<'_> {
             true => Some(language.text("evidence-ignored-pings")),
             false => observers("evidence-no-ping", false),
         });
-        let kind = match details.liveness {
-            Liveness::Dead => ProblemKind::HostDead,
-            _ => ProblemKind::HostSilent,
+        let code = match details.liveness {
+            Liveness::Dead => ProblemCode::HostDead,
+            _ => ProblemCode::HostSilent,
         };
         let evidence = [details.shutdown_words(language), probes];
         let since = details.since.or(last_seen);
-        self.push(kind, !details.excused, "", since, evidence);
+        self.push(code, !details.excused, "", since, evidence);
     }
 
     fn add_instance_problems(&mut self, host: &HostView) {
@@ -353,17 +364,17 @@ impl Problems<'_> {
             });
             let held = held.flatten().copied();
             let held = held.reduce(f64::max);
-            let (kind, subject) = match instances.first().and_then(|one| one.trouble) {
-                Some(Trouble::TwoHosts) => (ProblemKind::InstanceTwice, String::new()),
+            let (code, subject) = match instances.first().and_then(|one| one.trouble) {
+                Some(Trouble::TwoHosts) => (ProblemCode::InstanceTwice, String::new()),
                 trouble => (
-                    ProblemKind::InstanceTrouble,
+                    ProblemCode::InstanceTrouble,
                     trouble.map_or_else(String::new, |fault| {
                         self.language
                             .code("fault", &code_name(fault), fault.words())
                     }),
                 ),
             };
-            self.add(kind, &subject, held, evidence);
+            self.add(code, &subject, held, evidence);
         }
     }
 
@@ -387,8 +398,8 @@ impl Problems<'_> {
             );
             let ignores = self.details.ignores_pings;
             let caveat = ignores.then(|| self.language.text("evidence-ignores-pings"));
-            let (kind, since) = (ProblemKind::NetworkLost, Some(self.now.before(held)));
-            self.push(kind, false, network, since, [Some(evidence), caveat]);
+            let (code, since) = (ProblemCode::NetworkLost, Some(self.now.before(held)));
+            self.push(code, false, network, since, [Some(evidence), caveat]);
         }
     }
 
@@ -396,7 +407,7 @@ impl Problems<'_> {
         for failure in failures {
             let (pollster, held) = (&failure.pollster, failure.held_seconds);
             self.add(
-                ProblemKind::ProbeFailed,
+                ProblemCode::ProbeFailed,
                 pollster,
                 held,
                 failure.words(self.language),
@@ -412,7 +423,7 @@ impl Problems<'_> {
                 path, age_seconds, ..
             } in paths.iter().filter(|path| !path.fresh)
             {
-                self.add(ProblemKind::PublisherQuiet, path, *age_seconds, "");
+                self.add(ProblemCode::PublisherQuiet, path, *age_seconds, "");
             }
         }
     }
@@ -423,7 +434,7 @@ impl Problems<'_> {
         // If the observer is also a host, these problems were already added for the host.
         if !observer.is_host {
             if observer.conflict.is_some() {
-                return self.add(ProblemKind::IdentityConflict, "", None, "");
+                return self.add(ProblemCode::IdentityConflict, "", None, "");
             }
             self.ambiguous_names();
             if self.details.is_missing() {
@@ -431,7 +442,7 @@ impl Problems<'_> {
             }
             if let Some(evidence) = self.details.unusable_words(self.language) {
                 let subject = self.language.text("evidence-other-hosts");
-                return self.add(ProblemKind::ProbeFailed, &subject, age, evidence);
+                return self.add(ProblemCode::ObserverUnusable, &subject, age, evidence);
             }
             self.lost_networks(&observer.outside);
             self.quiet_publishers(&observer.paths);
@@ -440,7 +451,7 @@ impl Problems<'_> {
         if observer.stale && beats {
             let evidence = self.language.text("evidence-stale");
             let subject = self.language.text("evidence-other-hosts");
-            self.add(ProblemKind::ProbeFailed, &subject, age, evidence);
+            self.add(ProblemCode::ObserverStale, &subject, age, evidence);
         }
     }
 }
@@ -510,7 +521,7 @@ mod tests {
 
     /// Returns the problems of a fleet without hosts, given each collector's heartbeat age and number of rejected
     /// messages.
-    fn of_collectors(collectors: &[(f64, u64)]) -> Vec<(ProblemKind, bool)> {
+    fn of_collectors(collectors: &[(f64, u64)]) -> Vec<(ProblemCode, bool)> {
         let collector = |&(age_seconds, refused): &(f64, u64)| CollectorRow {
             collector: age_seconds.to_string(),
             age_seconds,
@@ -528,22 +539,22 @@ mod tests {
             observers: Vec::new(),
             collectors: collectors.iter().map(collector).collect(),
         };
-        let problems = FleetStatus::new(&fleet, None).view.problems.into_iter();
-        problems.map(|it| (it.kind, it.urgent)).collect()
+        let problems = FleetStatus::new(&fleet, None).problems.into_iter();
+        problems.map(|it| (it.code, it.urgent)).collect()
     }
 
     #[test]
     fn losing_a_redundant_collector_is_reported_but_not_urgent() {
         assert_eq!(of_collectors(&[(0.5, 0), (4.0, 0)]), []);
-        let gone = (ProblemKind::CollectorGone, false);
+        let gone = (ProblemCode::CollectorGone, false);
         assert_eq!(of_collectors(&[(0.5, 0), (60.0, 0)]), [gone]);
     }
 
     #[test]
     fn last_collector_going_silent_or_rejecting_all_messages_is_urgent() {
-        let silent = (ProblemKind::CollectorSilent, true);
+        let silent = (ProblemCode::CollectorSilent, true);
         assert_eq!(of_collectors(&[(60.0, 0)]), [silent]);
-        let deaf = (ProblemKind::CollectorDeaf, true);
+        let deaf = (ProblemCode::CollectorRejecting, true);
         assert_eq!(of_collectors(&[(0.5, 3)]), [deaf]);
     }
 }

@@ -6,6 +6,7 @@
 //! Pure: no I/O and no clock.
 
 use super::affected::{DependentInstance, Impact};
+use super::codes::CodedProblem;
 use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
@@ -45,29 +46,31 @@ const INSTANCES_LISTED_MAX: usize = 10;
 /// shown in ordinary problem groups.
 const OPEN_INCIDENTS_MAX: usize = 5;
 
-/// Renders the problems, followed by the host table. Every line ends in a newline and is at most `options.width`
-/// columns wide.
-pub fn render_table(view: &FleetView, options: &TableOptions) -> String {
-    render_with_details(view, &Details::new(), &[], options)
-}
-
-/// Like [`render_table`], but also shows the open incidents and each host's maintenance and announced shutdown.
+/// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
+/// `options.width` columns wide.
 pub(crate) fn render_status(
     status: &FleetStatus,
     open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
-    render_with_details(status, &status.host_details, open, options)
+    render_with_details(
+        status,
+        &status.problems,
+        &status.host_details,
+        open,
+        options,
+    )
 }
 
-fn render_with_details(
+pub(super) fn render_with_details(
     view: &FleetView,
+    problems: &[CodedProblem],
     details: &Details,
     open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details, open);
+    print_problems(&mut printer, view, problems, details, open);
     if !is_empty(view) {
         printer.line("");
         Table::new(&mut printer, view, details).print(view);
@@ -75,20 +78,16 @@ fn render_with_details(
     printer.text
 }
 
-/// Renders only the problems, without the host table.
-pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
-    render_problems_with(view, &Details::new(), &[], options)
-}
-
-/// Like [`render_problems`], but also shows the open incidents and the affected instances.
+/// Renders only the open incidents and the problems, without the host table.
 pub(crate) fn render_problems_with(
     view: &FleetView,
+    problems: &[CodedProblem],
     details: &Details,
     open: &[OpenIncident],
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    print_problems(&mut printer, view, details, open);
+    print_problems(&mut printer, view, problems, details, open);
     printer.text
 }
 
@@ -100,6 +99,7 @@ fn is_empty(view: &FleetView) -> bool {
 fn print_problems(
     printer: &mut Printer,
     view: &FleetView,
+    problems: &[CodedProblem],
     details: &Details,
     open: &[OpenIncident],
 ) {
@@ -122,10 +122,10 @@ fn print_problems(
         );
         printer.line(&more);
     }
-    let problems = unexplained(&view.problems, shown.iter().map(|it| &*it.host));
+    let problems = unexplained(problems, shown.iter().map(|it| &*it.host));
     let groups = problem_groups_in(English, view, &problems, details);
     for group in &groups {
-        let tone = match group.is_urgent(&problems) {
+        let tone = match group.is_urgent {
             true => Tone::Bad,
             false => Tone::Doubtful,
         };

@@ -94,7 +94,10 @@ async fn open_incidents(connection: &Secret) -> Vec<Incident> {
 fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<String, DaemonError> {
     let incidents = &summarize(open, &fleet.problems);
     if !args.problems {
-        let all = FleetWithIncidents { fleet, incidents };
+        let all = FleetWithIncidents {
+            fleet: fleet.json(),
+            incidents,
+        };
         return format::text(args.format, &all, |options| {
             render_status(fleet, incidents, options)
         });
@@ -102,7 +105,13 @@ fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<Str
     let problems =
         json!({ "now": fleet.now.to_string(), "problems": fleet.problems, "incidents": incidents });
     format::text(args.format, &problems, |options| {
-        render_problems_with(fleet, &fleet.host_details, incidents, options)
+        render_problems_with(
+            fleet,
+            &fleet.problems,
+            &fleet.host_details,
+            incidents,
+            options,
+        )
     })
 }
 

@@ -72,7 +72,12 @@ pub(super) async fn fleet(
     let response = async {
         let fleet = &cache.fleet(&snapshot).await?;
         let incidents = &summarize(open, &fleet.problems);
-        block_in_place(|| json(&FleetWithIncidents { fleet, incidents }))
+        block_in_place(|| {
+            json(&FleetWithIncidents {
+                fleet: fleet.json(),
+                incidents,
+            })
+        })
     };
     let mut hasher = DefaultHasher::new();
     (snapshot.full_fingerprint, open).hash(&mut hasher);

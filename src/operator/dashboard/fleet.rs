@@ -23,8 +23,7 @@ use super::snapshot::FleetSnapshot;
 use crate::status::i18n::{code_name, tr};
 use crate::status::open_incidents::unexplained;
 use crate::status::{
-    FleetView, HostState, HostView, InstanceIndex, Problem, ProblemGroup, ProblemKind,
-    problem_groups_in,
+    CodedGroup, FleetView, HostState, HostView, InstanceIndex, ProblemKind, problem_groups_in,
 };
 
 /// Maximum number of hosts in the table. The remaining hosts can be found with filters.
@@ -60,24 +59,20 @@ pub(super) fn page(
 ) -> Markup {
     let open = open_incidents(failover).len();
     let (view, all) = (&snapshot.view, snapshot.problems(cx.language));
-    let (problems, grouped) = match open {
-        0 => (
-            Cow::from(all),
-            Cow::from(snapshot.problem_groups(cx.language)),
-        ),
+    let grouped = match open {
+        0 => Cow::from(snapshot.problem_groups(cx.language)),
         _ => {
             let others = unexplained(all, hosts_with_cards(failover));
-            let grouped = problem_groups_in(cx.language, view, &others, &view.host_details);
-            (others.into(), grouped.into())
+            problem_groups_in(cx.language, view, &others, &view.host_details).into()
         }
     };
-    let urgent = grouped.iter().filter(|it| it.is_urgent(&problems)).count();
+    let urgent = grouped.iter().filter(|it| it.is_urgent).count();
     let shown = filter.hosts(view, &snapshot.index);
     let main = html! {
         h1 { (heading(cx, snapshot, failover, urgent)) }
         @if snapshot.is_partial { p .faint { (cx.text("fleet-partial")) } }
         (overview(cx, failover, all, None))
-        (problem_groups(cx, view, &grouped, &problems))
+        (problem_groups(cx, &grouped))
         @if view.hosts.is_empty() {
             p { (cx.text("fleet-empty-advice")) }
         } @else {
@@ -123,19 +118,14 @@ fn heading(
     tr!(cx.language, key, hosts = hosts, count = count)
 }
 
-fn problem_groups(
-    cx: Context,
-    view: &FleetView,
-    groups: &[ProblemGroup],
-    problems: &[Problem],
-) -> Markup {
+fn problem_groups(cx: Context, groups: &[CodedGroup]) -> Markup {
     html! {
         @if !groups.is_empty() {
             ul .incidents aria-label=(cx.text("page-problems")) {
                 @for group in groups {
-                    li .urgent[group.is_urgent(problems)] {
+                    li .urgent[group.is_urgent] {
                         (group_link(cx, group))
-                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&view.group_advice(cx.language, group))) } }
+                        details { summary { (cx.text("fleet-advice")) } p { (with_code(&group.code.remedy(cx.language))) } }
                     }
                 }
             }
@@ -144,7 +134,7 @@ fn problem_groups(
 }
 
 /// Renders a problem group's description as a link to the affected host or hosts.
-fn group_link(cx: Context, group: &ProblemGroup) -> Markup {
+fn group_link(cx: Context, group: &CodedGroup) -> Markup {
     let path = match &group.hosts[..] {
         [] => return html! { span { (group.words) } },
         [host] => host_path(host),

@@ -16,7 +16,9 @@ use crate::failover::core::{Incident, InstanceState};
 use crate::model::{Place, StateRow};
 use crate::status::i18n::tr;
 use crate::status::open_incidents::unexplained;
-use crate::status::{FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView, Problem};
+use crate::status::{
+    CodedProblem, FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView,
+};
 use crate::support::text::printable;
 
 /// Maximum number of instances, and of readings, on the page. The API returns all of them.
@@ -33,7 +35,7 @@ pub(super) fn page(
     history: &History,
 ) -> Markup {
     let all = snapshot.problems(cx.language).iter();
-    let own: Vec<Problem> = all
+    let own: Vec<CodedProblem> = all
         .filter(|problem| problem.host.as_ref() == Some(&host.host))
         .cloned()
         .collect();
@@ -53,7 +55,7 @@ pub(super) fn page(
                 @for problem in &problems {
                     li .urgent[problem.urgent] {
                         span { (problem.words) }
-                        p { (with_code(&snapshot.view.advice(cx.language, problem))) }
+                        p { (with_code(&problem.code.remedy(cx.language))) }
                     }
                 }
             }

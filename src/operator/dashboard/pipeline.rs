@@ -11,7 +11,7 @@ use super::layout::{self, host_link, live_duration, table, with_code};
 use super::snapshot::FleetSnapshot;
 use crate::status::i18n::tr;
 use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::status::{CollectorView, HostView, Problem, ProblemKind};
+use crate::status::{CodedProblem, CollectorView, HostView, ProblemKind};
 use crate::support::text::age;
 
 /// The problem kinds that concern the pipeline rather than a host or its storage.
@@ -34,7 +34,7 @@ pub(super) fn page(
     keys: &BTreeMap<u32, Vec<String>>,
 ) -> Markup {
     let problems = snapshot.problems(cx.language).iter();
-    let problems: Vec<&Problem> = problems
+    let problems: Vec<&CodedProblem> = problems
         .filter(|problem| PIPELINE_PROBLEMS.contains(&problem.kind))
         .collect();
     let main = html! {

@@ -20,8 +20,8 @@ use crate::db::{Database, StoreError, key_users};
 use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
 use crate::status::i18n::Language;
 use crate::status::{
-    self, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails, HostView, InstanceIndex,
-    Problem, ProblemGroup, Selection,
+    self, CodedGroup, CodedProblem, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails,
+    HostView, InstanceIndex, Selection,
 };
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -55,9 +55,9 @@ pub(super) struct FleetSnapshot {
     /// Whether the snapshot has only the hosts' liveness and storage connectivity.
     pub(super) is_partial: bool,
     /// The problem groups, described in English.
-    problem_groups: Arc<[ProblemGroup]>,
+    problem_groups: Arc<[CodedGroup]>,
     /// Problems and problem groups in Chinese, formatted on first use.
-    chinese: Arc<OnceLock<(Vec<Problem>, Vec<ProblemGroup>)>>,
+    chinese: Arc<OnceLock<(Vec<CodedProblem>, Vec<CodedGroup>)>>,
     /// A hash of the problems and of the host, gateway and collector states.
     pub(super) fingerprint: u64,
     /// Like `fingerprint`, but also covers the instances' states and placement.
@@ -270,7 +270,7 @@ impl SnapshotCache {
         let events = status::events_in(
             language,
             &snapshot.view,
-            snapshot.problems(language),
+            snapshot.problems(language).iter().map(|it| &it.problem),
             range,
             host,
             changes,
@@ -393,15 +393,15 @@ impl FleetSnapshot {
         })
     }
 
-    pub(super) fn problems(&self, language: Language) -> &[Problem] {
+    pub(super) fn problems(&self, language: Language) -> &[CodedProblem] {
         self.localized(language).0
     }
 
-    pub(super) fn problem_groups(&self, language: Language) -> &[ProblemGroup] {
+    pub(super) fn problem_groups(&self, language: Language) -> &[CodedGroup] {
         self.localized(language).1
     }
 
-    fn localized(&self, language: Language) -> (&[Problem], &[ProblemGroup]) {
+    fn localized(&self, language: Language) -> (&[CodedProblem], &[CodedGroup]) {
         let cached = match language {
             Language::English => return (&self.view.problems, &self.problem_groups),
             Language::Chinese => &self.chinese,
@@ -434,7 +434,7 @@ impl FleetSnapshot {
 fn hash_status(view: &FleetStatus, hasher: &mut DefaultHasher) {
     for problem in &view.problems {
         let name = (&problem.host, &problem.subject, &problem.evidence);
-        (problem.kind, problem.urgent, name).hash(hasher);
+        (problem.code, problem.urgent, name).hash(hasher);
     }
     for host in &view.hosts {
         let gateways = host.gateways.iter();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use super::{Check, Finding};
+use super::{Code, Diagnosis};
 use crate::config::BrokerSettings;
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -21,7 +21,7 @@ const BACKLOG: u32 = 10_000;
 pub(super) async fn check_members(
     settings: &BrokerSettings,
     name: &str,
-) -> (Vec<Finding>, Option<Link>) {
+) -> (Vec<Diagnosis>, Option<Link>) {
     let mut checks = JoinSet::new();
     for (index, member) in settings.members.iter().enumerate() {
         let single_member = BrokerSettings {
@@ -37,30 +37,28 @@ pub(super) async fn check_members(
     let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
     let (mut findings, mut kept) = (Vec::new(), None);
     for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
-        let name = member.to_string();
-        let about = Check::Broker.about(&name);
-        findings.push(match answer {
+        let diagnosis = match answer {
             Ok((link, took_ms)) => {
                 if let Some(surplus) = kept.replace(link) {
                     surplus.close().await;
                 }
                 let user = &member.user;
-                about.pass(format!(
+                Code::broker_ok.found(format!(
                     "logged in as {user} in {took_ms:.0} ms; accepts messages"
                 ))
             }
-            Err((problem, advice)) if is_any_available => about.warn(problem, advice),
-            Err((problem, advice)) => about.fail(problem, advice),
-        });
+            Err((code, problem)) => code.found(problem).tolerated_if(is_any_available),
+        };
+        findings.push(diagnosis.about(&member.to_string()));
     }
     (findings, kept)
 }
 
 /// Connects and checks that publishing is not blocked. Returns the connection and the connect time in milliseconds, or
-/// the problem and its remedy.
-async fn check_member(broker: &Broker) -> Result<(Link, f64), (String, &'static str)> {
+/// the code and description of the problem.
+async fn check_member(broker: &Broker) -> Result<(Link, f64), (Code, String)> {
     let started = clock::now();
-    let describe = |error: BrokerError| (Chain(&error).to_string(), remedy(&error));
+    let describe = |error: BrokerError| (code_of(&error), Chain(&error).to_string());
     let link = broker.connect().await.map_err(describe)?;
     let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
     let Some(why) = link.why_blocked().await.map_err(describe)? else {
@@ -68,78 +66,58 @@ async fn check_member(broker: &Broker) -> Result<(Link, f64), (String, &'static 
     };
     link.close().await;
     Err((
+        Code::broker_blocking,
         format!("RabbitMQ is blocking publishers: {why}"),
-        "check its memory and disk alarms with `rabbitmq-diagnostics alarms`",
     ))
 }
 
-/// Returns the remedy for a broker error.
-fn remedy(error: &BrokerError) -> &'static str {
+fn code_of(error: &BrokerError) -> Code {
     match error {
-        BrokerError::Unreachable { .. } => {
-            "check that RabbitMQ is running, that firewalls allow its port and that `[DEFAULT] \
-             transport_url` is correct"
-        }
-        BrokerError::TooLate { .. } => {
-            "RabbitMQ is hung or packets are being dropped: check its log and load, and the \
-             firewalls"
-        }
-        BrokerError::Tls { .. } | BrokerError::File { .. } => {
-            "correct the `ssl` options of `[oslo_messaging_rabbit]`, or the broker's certificate"
-        }
-        BrokerError::Login { .. } => {
-            "correct the user and password in `[DEFAULT] transport_url`, or run `rabbitmqctl \
-             change_password`"
-        }
-        BrokerError::VirtualHost { .. } => {
-            "correct the virtual host in `[DEFAULT] transport_url`, or grant access with \
-             `rabbitmqctl set_permissions`"
-        }
-        BrokerError::Failed { .. } => {
-            "check RabbitMQ's log and the user's permissions (`rabbitmqctl list_permissions`)"
-        }
+        BrokerError::Unreachable { .. } => Code::broker_unreachable,
+        BrokerError::TooLate { .. } => Code::broker_hung,
+        BrokerError::Tls { .. } | BrokerError::File { .. } => Code::broker_tls_failed,
+        BrokerError::Login { .. } => Code::broker_login_refused,
+        BrokerError::VirtualHost { .. } => Code::broker_vhost_refused,
+        BrokerError::Failed { .. } => Code::broker_failed,
     }
 }
 
 /// Checks that a topic's queue exists, has a consumer and has no backlog.
-pub(super) async fn check_queue(link: &Link, topic: &str) -> Finding {
-    let name = Queue::of_topic(topic).name;
-    let about = Check::Queue.about(&name);
-    let queue = match queue(link, &name).await {
-        Ok(Some(queue)) => queue,
-        Ok(None) => {
-            let advice = "start the collector or an agent; either one declares the queue";
-            return about.fail(
-                "the queue does not exist, so published messages are discarded",
-                advice,
-            );
+pub(super) async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
+    check_state(link, &Queue::of_topic(topic).name, |queue| {
+        let Some(queue) = queue else {
+            return Code::queue_missing
+                .found("the queue does not exist, so published messages are discarded");
+        };
+        let found = format!(
+            "{} waiting, {}",
+            counted(queue.messages, "message"),
+            counted(queue.consumers, "consumer")
+        );
+        if queue.consumers == 0 {
+            Code::queue_unconsumed.found(found)
+        } else if queue.messages > BACKLOG {
+            Code::queue_backlog.found(format!(
+                "{found}: history is delayed, but current state is not"
+            ))
+        } else {
+            Code::queue_ok.found(found)
         }
-        Err(finding) => return finding,
-    };
-    let found = format!(
-        "{} waiting, {}",
-        counted(queue.messages, "message"),
-        counted(queue.consumers, "consumer")
-    );
-    if queue.consumers == 0 {
-        let advice = "start the collector and check that `[collector] topics` includes this \
-            topic; its `/readyz` shows why it is not consuming";
-        return about.fail(found, advice);
-    }
-    match queue.messages > BACKLOG {
-        true => about.warn(
-            format!("{found}: history is delayed, but current state is not"),
-            "check the database's write throughput; a backlog after an outage clears by itself",
-        ),
-        false => about.pass(found),
-    }
+    })
+    .await
 }
 
-/// Reads a queue's state. On failure, returns a finding that explains why it could not be checked.
-pub(super) async fn queue(link: &Link, name: &str) -> Result<Option<QueueState>, Finding> {
-    let queue = link.queue_state(name).await;
-    queue.map_err(|error| {
-        let why = Chain(&error).to_string();
-        Check::Queue.about(name).unseen(why, remedy(&error))
-    })
+/// Reads a queue's state and judges it. The state is None if the queue does not exist.
+pub(super) async fn check_state(
+    link: &Link,
+    name: &str,
+    judge: impl FnOnce(Option<QueueState>) -> Diagnosis,
+) -> Diagnosis {
+    let diagnosis = match link.queue_state(name).await {
+        Ok(queue) => judge(queue),
+        Err(error) => Code::queue_unchecked
+            .found(Chain(&error).to_string())
+            .advising(code_of(&error).remedy),
+    };
+    diagnosis.about(name)
 }

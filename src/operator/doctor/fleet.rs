@@ -5,10 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Check, Finding, some_of};
-use crate::status::i18n::Language;
+use super::code::Severity;
+use super::{Check, Code, Diagnosis, some_of};
+use crate::status::i18n::{Language, code_name};
 use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::status::{FleetView, HostView, ProblemGroup, ProblemKind, problem_groups};
+use crate::status::{
+    CodedGroup, CodedProblem, FleetView, HostView, ProblemKind, problem_groups_in,
+};
 use crate::support::text::{age, counted};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
@@ -39,41 +42,43 @@ pub struct FleetContext {
 }
 
 /// Runs the fleet checks and returns all findings, including those that passed.
-pub fn check_fleet(view: &FleetView, context: &FleetContext) -> Vec<Finding> {
+pub(super) fn diagnose(
+    view: &FleetView,
+    problems: &[CodedProblem],
+    context: &FleetContext,
+    has_auto: bool,
+) -> Vec<Diagnosis> {
     let hosts = view.hosts.iter();
     let reporting = hosts
         .clone()
         .filter(|host| host.paths.iter().any(|path| path.fresh));
     let reporting: Vec<&HostView> = reporting.collect();
-    let groups = problem_groups(view);
-    let mut findings: Vec<Finding> = groups.iter().filter_map(|it| problem(it, view)).collect();
-    let is_reported = |check| findings.iter().any(|finding| finding.check == check);
+    let groups = problem_groups_in(Language::English, view, problems, &BTreeMap::new());
+    let mut findings: Vec<Diagnosis> = groups.iter().filter_map(problem).collect();
+    let is_reported = |check| findings.iter().any(|it| it.finding.check == check);
     let (has_host_finding, has_conflict_finding) =
         (is_reported(Check::Host), is_reported(Check::Identity));
     if hosts.clone().all(|host| host.paths.is_empty()) {
-        findings.push(Check::Host.itself().warn(
-            "no host has reported yet",
-            "start ceilometer-polling-ha on the compute nodes with this collector's address and \
-             `telemetry_secret`; run it with `--check` to diagnose problems",
-        ));
+        findings.push(Code::hosts_absent.found("no host has reported yet"));
     } else if !has_host_finding && !reporting.is_empty() {
         let reporting = counted(reporting.len(), "host");
-        findings.push(Check::Host.itself().pass(format!("{reporting} reporting")));
+        findings.push(Code::hosts_ok.found(format!("{reporting} reporting")));
     }
     if !has_conflict_finding {
-        findings.push(Check::Identity.itself().pass("no duplicate host names"));
+        findings.push(Code::names_unique.found("no duplicate host names"));
     }
     findings.extend(refusals(view));
     findings.extend(publishers(&reporting));
     findings.extend(rate_limited_gateways(&reporting));
     findings.extend(clocks(&reporting, context));
-    findings.extend(host_key_usage(&reporting, context));
+    // A host without a key can be impersonated, and so be fenced in `auto` mode while it is healthy.
+    findings.extend(host_key_usage(&reporting, context).map(|it| it.tolerated_if(!has_auto)));
     findings.extend(legacy_agents(&reporting));
     findings
 }
 
 /// Warns about hosts whose readings are accepted only under `accept_legacy_agents`.
-fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
+fn legacy_agents(hosts: &[&HostView]) -> Option<Diagnosis> {
     let legacy = hosts
         .iter()
         .filter(|host| host.quality.as_deref() == Some("legacy"));
@@ -85,25 +90,23 @@ fn legacy_agents(hosts: &[&HostView]) -> Option<Finding> {
     let found = format!(
         "readings from {count} with an outdated agent are weakly authenticated and unfit for fencing: {names}"
     );
-    let advice = "upgrade these agents (docs/guide/upgrade.md)";
-    Some(Check::Key.itself().warn(found, advice).of_hosts(&legacy))
+    Some(Code::agents_outdated.found(found).of_hosts(&legacy))
 }
 
 /// Warns about rejected messages, which may come from hosts that are not known yet.
-fn refusals(view: &FleetView) -> impl Iterator<Item = Finding> {
+fn refusals(view: &FleetView) -> impl Iterator<Item = Diagnosis> {
     let refusing = view.collectors.iter().filter(|one| !one.refused.is_empty());
     refusing.map(|collector| {
         let (name, refused) = (&collector.collector, collector.refusals());
-        Check::Collector.itself().warn(
-            format!("collector {name} has rejected messages since it started: {refused}"),
-            "find the senders in the collector's log and the reasons in docs/reference/wire.md",
-        )
+        Code::messages_rejected.found(format!(
+            "collector {name} has rejected messages since it started: {refused}"
+        ))
     })
 }
 
 /// Converts a problem group, as shown by `compute-ha status`, into a finding with advice. Skips publishers that deliver
 /// no readings, because [`publishers`] reports them for the whole fleet.
-fn problem(group: &ProblemGroup, view: &FleetView) -> Option<Finding> {
+fn problem(group: &CodedGroup) -> Option<Diagnosis> {
     let check = match group.kind {
         ProblemKind::CollectorSilent | ProblemKind::CollectorDeaf | ProblemKind::CollectorGone => {
             Check::Collector
@@ -112,12 +115,14 @@ fn problem(group: &ProblemGroup, view: &FleetView) -> Option<Finding> {
         ProblemKind::PublisherQuiet => return None,
         _ => Check::Host,
     };
-    let (about, advice) = (check.itself(), view.group_advice(Language::English, group));
-    let finding = match group.is_urgent(&view.problems) {
-        true => about.fail(&group.words, advice),
-        false => about.warn(&group.words, advice),
+    let severity = if group.is_urgent {
+        Severity::Fail
+    } else {
+        Severity::Warn
     };
-    Some(finding.of_hosts(&group.hosts))
+    let (code, remedy) = (code_name(group.code), group.code.remedy(Language::English));
+    let diagnosis = Diagnosis::foreign(&code, (check, severity), &group.words, &remedy);
+    Some(diagnosis.of_hosts(&group.hosts))
 }
 
 /// Groups the entries by publisher or gateway name. For each name, returns the number of hosts that use it and the list
@@ -135,7 +140,7 @@ fn group_by_name<'v>(
 }
 
 /// Returns one finding per publisher, the most widely used first.
-fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
+fn publishers(reporting: &[&HostView]) -> Vec<Diagnosis> {
     let paths = reporting.iter().flat_map(|host| {
         let paths = host.paths.iter();
         paths.map(|path| (*host, path.path.as_str(), !path.fresh))
@@ -144,20 +149,23 @@ fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
     publishers.sort_by_key(|(_, (count, _))| std::cmp::Reverse(*count));
     let publishers = publishers.into_iter().take(LINES_MAX);
     let finding = |(path, (count, quiet)): (&str, (usize, Vec<String>))| {
-        let about = Check::Ways.about(path);
         let all = counted(count, "host");
         let affected = match quiet.len() {
-            0 => return about.pass(format!("delivers readings from {all}")),
+            0 => {
+                return Code::delivery_ok
+                    .found(format!("delivers readings from {all}"))
+                    .about(path);
+            }
             some if some == count => format!("any of its {all}"),
             some => format!("{some} of its {all}"),
         };
         let some = some_of(&quiet, NAMED);
         let found =
             format!("delivers no readings from {affected}, although another path does: {some}");
-        let advice = "check for a firewall or network failure with `ceilometer-polling-ha \
-            --check` on an affected host; a path removed from the pipeline stays listed until \
-            `compute-ha forget HOST`";
-        about.warn(found, advice).of_hosts(&quiet)
+        Code::delivery_incomplete
+            .found(found)
+            .about(path)
+            .of_hosts(&quiet)
     };
     publishers.map(finding).collect()
 }
@@ -165,7 +173,7 @@ fn publishers(reporting: &[&HostView]) -> Vec<Finding> {
 /// Finds gateways to which many hosts see partial packet loss at the same time. This indicates ICMP rate limiting or a
 /// bad link near the gateway. A dead gateway would answer no host at all, and a host's bad cable would affect only that
 /// host.
-fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
+fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Diagnosis> {
     let gateways = reporting.iter().flat_map(|host| {
         let gateways = host.gateways.iter().filter(|gateway| !gateway.stale);
         gateways.map(|gateway| {
@@ -184,11 +192,10 @@ fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
             losing.len(),
             counted(probing, "host")
         );
-        let advice = "raise its ICMP rate limit (FreeBSD-based systems: `sysctl \
-            net.inet.icmp.icmplim`, 200 per second in total by default) or the agents' polling \
-            interval; otherwise check its links for errors and drops";
-        let about = Check::Gateway.about(gateway);
-        about.warn(found, advice).of_hosts(&losing)
+        Code::gateway_rate_limited
+            .found(found)
+            .about(gateway)
+            .of_hosts(&losing)
     };
     gateways.into_iter().take(LINES_MAX).map(finding).collect()
 }
@@ -196,7 +203,7 @@ fn rate_limited_gateways(reporting: &[&HostView]) -> Vec<Finding> {
 /// A host name and the seconds by which its clock is behind.
 type HostSkew = (String, f64);
 
-fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
+fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
     let shown = reporting.iter();
     let shown = shown.filter_map(|host| Some((host.host.clone(), host.clock_behind_seconds?)));
     // A host whose clock is off by minutes keeps sending readings, but it appears silent or unknown. Take the skew of
@@ -208,9 +215,9 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
         .filter(|(_, behind)| behind.abs() > CLOCK_OFF_SECONDS)
         .collect();
     skewed.sort_by(|(_, a), (_, b)| b.abs().total_cmp(&a.abs()));
-    let about = Check::Clock.about("the hosts");
+
     if skewed.is_empty() {
-        let pass = || about.pass("no clock is off by more than a second");
+        let pass = || Code::host_clocks_ok.found("no clock is off by more than a second");
         return (!reporting.is_empty()).then(pass).into_iter().collect();
     }
     if let Some(finding) = local_clock_finding(&known, &skewed) {
@@ -225,14 +232,11 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
         });
         let some = some_of(&Vec::from_iter(words), NAMED);
         let found = |by| format!("clock skew {by}: {some}");
-        let advice = "correct their clocks and enable NTP; queueing or network delay can also appear as \
-             skew";
         let finding = match skewed.iter().all(is_within_tolerance) {
-            true => about.warn(found("above one second"), advice),
-            false => about.fail(
-                found("above clock_tolerance, so readings do not update current state"),
-                advice,
-            ),
+            true => Code::host_clocks_skewed.found(found("above one second")),
+            false => Code::host_clocks_wrong.found(found(
+                "above clock_tolerance, so readings do not update current state",
+            )),
         };
         finding.of_hosts(&Vec::from_iter(skewed.iter().map(|(host, _)| host.clone())))
     };
@@ -243,7 +247,7 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Finding> {
 
 /// Reports the database's clock or the local clock as wrong if the clocks of several hosts agree with each other and
 /// none agrees with the database.
-fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Finding> {
+fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Option<Diagnosis> {
     let behind = skewed.iter().map(|(_, behind)| *behind);
     let (lowest, highest) = (behind.clone().reduce(f64::min)?, behind.reduce(f64::max)?);
     let is_skewed = |host: &&String| skewed.iter().any(|(name, _)| name == *host);
@@ -256,22 +260,15 @@ fn local_clock_finding(reporting: &BTreeSet<&String>, skewed: &[HostSkew]) -> Op
         age(highest.abs()),
         counted(skewed.len(), "host")
     );
-    let about = Check::Clock.about("the database server or this machine");
-    Some(about.fail(
-        found,
-        "correct its clock and enable NTP; the hosts' clocks need no change",
-    ))
+    Some(Code::database_clock_wrong.found(found))
 }
 
-/// The subject of the finding about hosts without a key.
-pub(super) const KEY_USAGE: &str = "the hosts";
-
 /// Reports which hosts authenticate with a host key. Returns `None` if no keys are configured.
-fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Finding> {
+fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Diagnosis> {
     if !context.has_keys || reporting.is_empty() {
         return None;
     }
-    let about = Check::Key.about(KEY_USAGE);
+
     let uses_host_key = |host: &&&HostView| host.quality.as_deref() == Some("host_key");
     let without_key = reporting.iter().filter(|host| !uses_host_key(host));
     let without_key: Vec<String> = without_key.map(|host| host.host.clone()).collect();
@@ -282,7 +279,7 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Fin
         } else {
             "is not"
         };
-        return Some(about.pass(format!(
+        return Some(Code::host_keys_ok.found(format!(
             "all reporting hosts ({all}) authenticate with host keys; require_proof {is} set"
         )));
     }
@@ -292,14 +289,12 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Fin
         without_key.len(),
         some_of(&without_key, NAMED)
     );
-    let advice = "run `compute-ha key issue HOST` and set `[publisher] host_key_file` on each host \
-         (docs/guide/security.md)";
-    Some(about.warn(found, advice).of_hosts(&without_key))
+    Some(Code::host_keys_missing.found(found).of_hosts(&without_key))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::CheckResult;
+    use super::super::{CheckResult, check_fleet};
     use super::*;
     use crate::model::{
         Fleet, ObserverRow, PathRow, ReadingStatus as RowVerdict, Rival, StateRow, UnknownReason,

@@ -1,99 +1,106 @@
-//! Collects findings into a report with an overall verdict.
-//!
-//! Pure: no I/O and no clock.
+//! Prints the findings with an overall verdict, and turns that verdict into the command's result.
+
+use std::cmp::Reverse;
+use std::time::Instant;
 
 use serde::Serialize;
 
-use super::{CheckResult, Finding, Subject};
+use super::table::{self, Line};
+use super::{CheckResult, Diagnosis, Subject};
+use crate::app::DaemonError;
+use crate::app::format::{Format, print_result};
+use crate::support::clock;
 
-/// The report, as printed by `--format json`. The field names are a stable interface. The report includes every
-/// finding. The number of findings depends on the gateways, publishers and brokers, but not on the fleet's size.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-pub struct Report {
-    /// The checked machine's name, from `[DEFAULT] host`.
-    pub host: String,
-    /// Whether a node or a controller was checked.
-    pub subject: Subject,
-    /// The version of the program that ran the checks.
-    pub version: &'static str,
-    /// The duration of the checks.
-    pub seconds: f64,
+/// The output of `--format json`. The field names are a stable interface. The number of findings depends on the
+/// gateways, publishers and brokers, and on failing fence devices, but not otherwise on the fleet's size.
+#[derive(Serialize)]
+struct Output<'a> {
+    host: &'a str,
+    subject: Subject,
+    version: &'static str,
+    seconds: f64,
     /// The worst verdict of all findings.
-    pub verdict: CheckResult,
-    /// All findings, in the order of the checks.
-    pub findings: Vec<Finding>,
+    verdict: CheckResult,
+    /// All findings, in the order of their released checks.
+    findings: Vec<&'a Diagnosis>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    before_auto: Option<&'a [String]>,
 }
 
-impl Report {
-    /// Creates a report with the findings sorted by check.
-    pub fn new(host: &str, subject: Subject, seconds: f64, mut findings: Vec<Finding>) -> Self {
-        // The sort is stable, so the findings of one check keep their order.
-        findings.sort_by_key(|finding| finding.check);
-        let worst = findings.iter().map(|finding| finding.verdict).max();
-        Report {
-            host: host.to_owned(),
-            subject,
-            version: env!("CARGO_PKG_VERSION"),
-            seconds,
-            verdict: worst.unwrap_or(CheckResult::Pass),
-            findings,
-        }
+/// Prints the report of checks that began at `started`. `before_auto` lists what must still be done before `auto` mode,
+/// if that concerns the examined machine. Returns an error if a check failed.
+pub(super) fn print(
+    (subject, host): (Subject, &str),
+    diagnoses: &[Diagnosis],
+    before_auto: Option<&[String]>,
+    started: Instant,
+    format: Format,
+) -> Result<(), DaemonError> {
+    let mut findings = Vec::from_iter(diagnoses);
+    findings.sort_by_key(|it| it.finding.check);
+    let worst = diagnoses.iter().map(|it| it.finding.verdict).max();
+    let output = Output {
+        host,
+        subject,
+        version: env!("CARGO_PKG_VERSION"),
+        seconds: (clock::now() - started).as_secs_f64(),
+        verdict: worst.unwrap_or(CheckResult::Pass),
+        findings,
+        before_auto,
+    };
+    let lines = worst_first(diagnoses);
+    print_result(format, &output, |options| {
+        let steps = before_auto.map(|it| table::steps(it, options));
+        table::render(&lines, host, output.seconds, options) + &steps.unwrap_or_default()
+    })?;
+    if output.verdict == CheckResult::Fail {
+        let failed = table::names(&lines, CheckResult::Fail);
+        return Err(DaemonError::failed(format!("the check of {host}"), failed));
     }
+    Ok(())
+}
 
-    /// Returns the names of the checks that have a finding with this verdict, without duplicates.
-    pub fn names(&self, verdict: CheckResult) -> Vec<String> {
-        let names = self.with(verdict).map(|finding| finding.check.to_string());
-        let mut names = Vec::from_iter(names);
-        names.dedup();
-        names
-    }
-
-    /// Returns the findings with this verdict.
-    pub(super) fn with(&self, verdict: CheckResult) -> impl Iterator<Item = &Finding> {
-        let findings = self.findings.iter();
-        findings.filter(move |finding| finding.verdict == verdict)
-    }
+/// Orders the findings by verdict, and puts faults before the checks that they kept from running. Otherwise, each code
+/// stays where it first appears.
+fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
+    let mut sorted = Vec::from_iter(diagnoses);
+    sorted.sort_by_cached_key(|it| {
+        let first = diagnoses.iter().position(|other| other.code == it.code);
+        (Reverse(it.finding.verdict), it.is_unchecked(), first)
+    });
+    let lines = sorted.into_iter();
+    lines.map(|it| (it.code.to_string(), &it.finding)).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::Check;
+    use super::super::Code;
     use super::*;
 
     #[test]
-    fn report_json_format_is_stable() {
-        let hosts = ["n1".to_owned()];
-        let report = Report::new(
-            "node-1",
-            Subject::Node,
-            0.5,
-            vec![
-                Check::State
-                    .itself()
-                    .warn("it is full", "make room")
-                    .of_hosts(&hosts),
-                Check::Icmp.about("IPv4").pass("by CAP_NET_RAW"),
-            ],
-        );
-        let json = serde_json::to_value(&report).unwrap();
-        let expected = serde_json::json!({
-            "host": "node-1", "subject": "node", "version": env!("CARGO_PKG_VERSION"),
-            "seconds": 0.5, "verdict": "warn",
-            "findings": [
-                {"check": "icmp", "subject": "IPv4", "verdict": "pass", "found": "by CAP_NET_RAW",
-                 "advice": null, "hosts": null},
-                {"check": "state", "subject": "", "verdict": "warn", "found": "it is full",
-                 "advice": "make room", "hosts": {"count": 1, "named": ["n1"]}},
-            ],
-        });
-        assert_eq!(json, expected);
-        assert_eq!(report.names(CheckResult::Warn), ["state"]);
-        assert_eq!(report.with(CheckResult::Fail).count(), 0);
+    fn the_table_leads_with_faults_and_keeps_each_code_together() {
+        let codes = [
+            Code::broker_ok,
+            Code::ntp_unchecked,
+            Code::queue_backlog,
+            Code::queue_missing,
+            Code::broker_hung,
+            Code::queue_missing,
+        ];
+        let diagnoses = codes.map(|it| it.found(""));
+        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().map(|it| it.0));
+        let expected =
+            "queue_missing queue_missing broker_hung queue_backlog ntp_unchecked broker_ok";
+        assert_eq!(names.join(" "), expected);
     }
 
     #[test]
-    fn report_without_findings_passes() {
-        let report = Report::new("c", Subject::Controller, 0.0, Vec::new());
-        assert_eq!(report.verdict, CheckResult::Pass);
+    fn json_has_the_code_beside_the_released_fields() {
+        let json = serde_json::to_value(Code::ntp_unchecked.found("why")).unwrap();
+        let expected = serde_json::json!({
+            "code": "ntp_unchecked", "check": "clock", "subject": "this machine", "verdict": "warn",
+            "found": "could not be checked: why", "advice": "check with `chronyc tracking` or `ntpq -p`", "hosts": null,
+        });
+        assert_eq!(json, expected);
     }
 }

@@ -1,15 +1,12 @@
-//! Runs groups of read-only checks in parallel threads under one timeout and prints the report.
+//! Runs groups of checks in parallel threads under one timeout.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
-use serde::Serialize;
-
-use super::table::steps;
-use super::{Check, CheckResult, Finding, Report, Subject};
-use crate::app::format::{Format, print_result};
+use super::{Code, Diagnosis};
 use crate::app::workers::{begin, within};
 use crate::app::{DaemonError, output};
 use crate::support::clock;
@@ -20,66 +17,50 @@ pub(super) const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A group of checks that runs on one thread. The tuple holds the group's first check, which serves as the group's
-/// name, and the function that runs all its checks. Each check may yield any number of findings.
-pub(super) type Group<C> = (Check, fn(&C) -> Vec<Finding>);
+/// A group of checks that runs on one thread: the code to report if it does not finish in time, and the function that
+/// runs its checks.
+pub(super) type Group<C> = (Code, fn(&C, &Findings));
 
-/// A function that lists what must still be done before `auto` mode, if that concerns the examined machine.
-pub(super) type NextSteps<C> = fn(&C, &Report) -> Option<Vec<String>>;
+/// Receives a group's findings as they are made, so that a later check that hangs cannot hide them.
+pub(super) struct Findings(Sender<Diagnosis>);
 
-/// The printed output. The JSON field names are a stable interface.
-#[derive(Serialize)]
-struct Output {
-    #[serde(flatten)]
-    report: Report,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    before_auto: Option<Vec<String>>,
+impl Findings {
+    pub(super) fn add(&self, diagnosis: Diagnosis) {
+        // The send fails once the report has been made without this finding.
+        drop(self.0.send(diagnosis));
+    }
+
+    pub(super) fn extend(&self, diagnoses: impl IntoIterator<Item = Diagnosis>) {
+        diagnoses.into_iter().for_each(|it| self.add(it));
+    }
 }
 
-/// Runs all checks and prints the report. The timeout counts from `started`. Returns an error if a check failed.
+/// Runs all checks, and returns their findings in the order of the groups. The timeout counts from `started`.
 pub(super) fn examine<C: Send + Sync + 'static>(
-    (subject, host): (Subject, &str),
-    (groups, next_steps): (&[Group<C>], NextSteps<C>),
-    context: C,
+    groups: &[Group<C>],
+    context: &Arc<C>,
     started: Instant,
-    format: Format,
-) -> Result<(), DaemonError> {
-    let context = Arc::new(context);
+) -> Result<Vec<Diagnosis>, DaemonError> {
     let mut pending = Vec::new();
-    for (check, run_group) in groups.iter().copied() {
-        let context = Arc::clone(&context);
-        let answer = begin(&format!("check {check}"), move || run_group(&context));
+    for (unfinished, run_group) in groups.iter().copied() {
+        let (check, context, (sender, found)) = (unfinished.check, Arc::clone(context), channel());
+        let end = begin(&format!("check {check}"), move || {
+            run_group(&context, &Findings(sender));
+        });
         let failed = |error| DaemonError::failed(format!("starting the {check} check"), error);
-        pending.push((check, answer.map_err(failed)?));
+        pending.push((unfinished, end.map_err(failed)?, found));
     }
-    let mut findings = Vec::new();
-    for (check, answer) in pending {
-        output::progress(&format!("waiting for the {check} check"));
+    let mut diagnoses = Vec::new();
+    for (unfinished, end, found) in pending {
+        output::progress(&format!("waiting for the {} check", unfinished.check));
         let left = (started + OVERALL_TIMEOUT).saturating_duration_since(clock::now());
-        findings.extend(answer.recv_timeout(left).unwrap_or_else(|_| {
-            vec![check.itself().unseen(
-                format!("timed out after {} s", OVERALL_TIMEOUT.as_secs()),
-                "check for a hung disk, DNS resolver or daemon, then run this check again",
-            )]
-        }));
+        let is_late = end.recv_timeout(left).is_err();
+        diagnoses.extend(found.try_iter());
+        let why = format!("timed out after {} s", OVERALL_TIMEOUT.as_secs());
+        diagnoses.extend(is_late.then(|| unfinished.found(why)));
     }
     output::progress("");
-    let seconds = (clock::now() - started).as_secs_f64();
-    let report = Report::new(host, subject, seconds, findings);
-    let before_auto = next_steps(&context, &report);
-    let output = Output {
-        report,
-        before_auto,
-    };
-    print_result(format, &output, |options| {
-        let list = output.before_auto.as_deref().map(|it| steps(it, options));
-        output.report.table(options) + &list.unwrap_or_default()
-    })?;
-    let failed = output.report.names(CheckResult::Fail).join(", ");
-    match failed.is_empty() {
-        true => Ok(()),
-        false => Err(DaemonError::failed(format!("the check of {host}"), failed)),
-    }
+    Ok(diagnoses)
 }
 
 /// Resolves a host name or IP address, waiting at most `RESOLVE_TIMEOUT`.
@@ -91,4 +72,30 @@ pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     within("resolve", RESOLVE_TIMEOUT, move || {
         (host.as_str(), port).to_socket_addrs().map(Vec::from_iter)
     })?
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+
+    #[test]
+    fn a_hung_check_is_reported_and_hides_neither_its_group_nor_the_next() {
+        let groups: [Group<Barrier>; 2] = [
+            (Code::queue_unchecked, |hang, findings| {
+                findings.add(Code::broker_ok.found(""));
+                hang.wait();
+            }),
+            (Code::ntp_unchecked, |_, findings| {
+                findings.add(Code::ntp_ok.found(""));
+            }),
+        ];
+        let hang = Arc::new(Barrier::new(2));
+        let started = clock::now() + Duration::from_secs(2) - OVERALL_TIMEOUT;
+        let diagnoses = examine(&groups, &hang, started).unwrap();
+        hang.wait();
+        let codes = Vec::from_iter(diagnoses.iter().map(|it| &it.code));
+        assert_eq!(codes, ["broker_ok", "queue_unchecked", "ntp_ok"]);
+    }
 }

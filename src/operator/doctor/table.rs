@@ -2,67 +2,76 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::{CheckResult, Finding, Report};
-use crate::status::printer::{Printer, TableOptions, Tone};
+use super::finding::{CheckResult, Finding};
+use crate::status::printer::{Printer, TableOptions, Tone, tie_code};
 
-/// Maximum number of findings shown per check and verdict, so that a node with 1,000 gateways does not print 1,000
+/// Maximum number of findings shown per name and verdict, so that a node with 1,000 gateways does not print 1,000
 /// lines. The rest are counted, and the JSON output has all.
 const LINES_MAX: usize = 20;
 
-impl Report {
-    /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
-    pub fn table(&self, options: &TableOptions) -> String {
-        let mut printer = Printer::new(options);
-        let mut findings: Vec<&Finding> = self.findings.iter().collect();
-        let names = findings.iter().map(|one| one.check.to_string().len());
-        let name_columns = names.max().unwrap_or(0);
-        let kind = |finding: &Finding| (finding.check, finding.verdict);
-        findings.sort_by_key(|finding| kind(finding));
-        for group in findings.chunk_by(|a, b| kind(a) == kind(b)) {
-            let [first, ..] = group else { continue };
-            let (word, tone) = match first.verdict {
-                CheckResult::Pass => ("pass", Tone::Good),
-                CheckResult::Warn => ("warn", Tone::Doubtful),
-                CheckResult::Fail => ("fail", Tone::Bad),
-            };
-            let word = printer.paint(word, Some(tone));
-            let prefix = format!("{word}  {:<name_columns$}  ", first.check);
-            for finding in group.iter().take(LINES_MAX) {
-                let colon = if finding.subject.is_empty() { "" } else { ": " };
-                let words = format!("{}{colon}{}", finding.subject, finding.found);
-                printer.paragraph(&prefix, &words, None);
-                if let Some(advice) = &finding.advice {
-                    let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
-                    printer.paragraph(&arrow, advice, None);
-                }
-            }
-            if let more @ 1.. = group.len().saturating_sub(LINES_MAX) {
-                let words = format!("{more} more; use --format json to list all");
-                printer.paragraph(&prefix, &words, None);
+/// A finding, and the name under which it is listed.
+pub(super) type Line<'a> = (String, &'a Finding);
+
+/// Renders the findings and a summary as newline-terminated lines, wrapped to the width in `options`. Lines with the
+/// same name and verdict must be adjacent.
+pub(super) fn render(
+    lines: &[Line<'_>],
+    host: &str,
+    seconds: f64,
+    options: &TableOptions,
+) -> String {
+    let mut printer = Printer::new(options);
+    let name_columns = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
+    for group in lines.chunk_by(|a, b| (&a.0, a.1.verdict) == (&b.0, b.1.verdict)) {
+        let [(name, first), ..] = group else { continue };
+        let (word, tone) = match first.verdict {
+            CheckResult::Pass => ("pass", Tone::Good),
+            CheckResult::Warn => ("warn", Tone::Doubtful),
+            CheckResult::Fail => ("fail", Tone::Bad),
+        };
+        let word = printer.paint(word, Some(tone));
+        let prefix = format!("{word}  {name:<name_columns$}  ");
+        for (_, finding) in group.iter().take(LINES_MAX) {
+            let colon = if finding.subject.is_empty() { "" } else { ": " };
+            let words = format!("{}{colon}{}", finding.subject, finding.found);
+            printer.paragraph(&prefix, &words, None);
+            if let Some(advice) = &finding.advice {
+                let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
+                printer.paragraph(&arrow, &tie_code(advice), None);
             }
         }
-        printer.paragraph("", &self.summary(), None);
-        printer.text
+        if let more @ 1.. = group.len().saturating_sub(LINES_MAX) {
+            let words = format!("{more} more; use --format json to list all");
+            printer.paragraph(&prefix, &words, None);
+        }
     }
+    let summary = format!("{host}: {}, in {seconds:.1} s", counts(lines));
+    printer.paragraph("", &summary, None);
+    printer.text
+}
 
-    /// Returns the summary line, such as `node-1: 1 failed (gateway), 2 warned (clock, ways), 14 passed, in 0.9 s`.
-    fn summary(&self) -> String {
-        let part = |verdict, words: &str| match self.with(verdict).count() {
+/// Lists the distinct names of the lines with this verdict.
+pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
+    let lines = lines.iter().filter(|(_, it)| it.verdict == verdict);
+    let mut names = Vec::from_iter(lines.map(|(name, _)| name.as_str()));
+    names.dedup();
+    names.join(", ")
+}
+
+/// Counts the verdicts, such as `1 failed (gateway_down), 2 warned (ntp_off, links_single), 14 passed`.
+fn counts(lines: &[Line<'_>]) -> String {
+    let part =
+        |verdict, words: &str| match lines.iter().filter(|(_, it)| it.verdict == verdict).count() {
             0 => None,
             count if verdict == CheckResult::Pass => Some(format!("{count} {words}")),
-            count => Some(format!(
-                "{count} {words} ({})",
-                self.names(verdict).join(", ")
-            )),
+            count => Some(format!("{count} {words} ({})", names(lines, verdict))),
         };
-        let parts = [
-            part(CheckResult::Fail, "failed"),
-            part(CheckResult::Warn, "warned"),
-            part(CheckResult::Pass, "passed"),
-        ];
-        let parts = Vec::from_iter(parts.into_iter().flatten()).join(", ");
-        format!("{}: {parts}, in {:.1} s", self.host, self.seconds)
-    }
+    let parts = [
+        part(CheckResult::Fail, "failed"),
+        part(CheckResult::Warn, "warned"),
+        part(CheckResult::Pass, "passed"),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(", ")
 }
 
 /// Renders the numbered steps that remain before `auto` mode.
@@ -75,14 +84,14 @@ pub(super) fn steps(steps: &[String], options: &TableOptions) -> String {
     };
     printer.paragraph("", heading, None);
     for (number, step) in (1..).zip(steps) {
-        printer.paragraph(&format!("{number:>2}. "), step, None);
+        printer.paragraph(&format!("{number:>2}. "), &tie_code(step), None);
     }
     printer.text
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Check, Subject};
+    use super::super::{Check, Report, Subject};
     use super::*;
 
     fn table(findings: Vec<Finding>, width: usize) -> String {
@@ -117,6 +126,16 @@ node-1: 1 failed (gateway), 1 warned (ways), 1 passed, in
 0.9 s
 ";
         assert_eq!(text, expected);
+    }
+
+    #[test]
+    fn a_command_in_the_advice_is_not_wrapped() {
+        let advice = "add the hosts, or run `compute-ha confirm-off ID --reason TEXT`";
+        let text = table(vec![Check::Host.itself().warn("x", advice)], 60);
+        assert!(
+            text.contains("`compute-ha confirm-off ID --reason TEXT`"),
+            "{text}"
+        );
     }
 
     #[test]

@@ -117,7 +117,7 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
     let config = site.collector_config("");
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));
     let journal = Journal::new(&url).unwrap();
-    let status = DeciderStatus {
+    let mut status = DeciderStatus {
         mode: Mode::Auto,
         cluster_modes: [].into(),
         is_stopped: true,
@@ -129,7 +129,8 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
     write_private(&site.path("decider/fence_devices.yaml"), "hosts:");
     journal.announce("ctl-1", &status).await.unwrap();
     let result = doctor(&config, "observe");
-    result.expect(DECIDER, "warn", "none holds the lease", "takeover");
+    // A running decider's mode counts, although this configuration has `observe`.
+    result.expect(DECIDER, "fail", "none holds the lease", "takeover");
     result.expect(("host", "incidents"), "pass", "0 open incidents", "");
     result.expect(
         ("host", "fence devices"),
@@ -173,12 +174,13 @@ async fn doctor_reports_the_lease_open_incidents_and_stored_device_checks() {
         .commit(tenure.unwrap().lease.token, &report)
         .await
         .unwrap();
+    status.mode = Mode::Observe;
     journal.announce("ctl-1", &status).await.unwrap();
     let result = doctor(&config, "observe");
     result.expect(
         DECIDER,
         "pass",
-        "ctl-1 holds the lease in auto mode, with 0 standbys",
+        "ctl-1 holds the lease in observe mode, with 0 standbys",
         "",
     );
     result.expect(
@@ -228,7 +230,7 @@ fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
     let words = [
         "a key",
         "compute-ha-decider",
-        "setup`",
+        "setup ADMIN_FILE`",
         "setup-database",
         "import-devices",
         "coverage",
@@ -240,7 +242,7 @@ fn auto_mode_fails_without_host_keys_and_the_open_steps_are_listed_in_order() {
             .unwrap_or_else(|| panic!("{word}: {steps}"))
     });
     assert!(
-        positions.is_sorted() && !steps.contains("make the database"),
+        positions.is_sorted() && !steps.contains("migrate the database"),
         "{steps}"
     );
 
@@ -281,7 +283,7 @@ async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_n
     let url = Secret::new(format!("sqlite:///{}", site.database().display()));
     let journal = Journal::new(&url).unwrap();
     let status = DeciderStatus {
-        mode: Mode::Auto,
+        mode: Mode::Observe,
         cluster_modes: [].into(),
         is_stopped: true,
         missing: Vec::new(),
@@ -312,5 +314,5 @@ async fn stored_findings_and_open_steps_are_reported_although_the_leader_makes_n
     }
     let result = running.join().unwrap();
     result.expect(("host", "stop file"), "fail", "ctl-1 is stopped", "");
-    result.expect(("host", "coverage"), "warn", "no new report", "");
+    result.expect(("host", "coverage"), "fail", "no new report", "");
 }

@@ -13,7 +13,7 @@ use crate::operator::dashboard::failover_cache::{Failover, FailoverResult};
 use crate::operator::dashboard::layout::{self, countdown, iso};
 use crate::operator::incident_summary;
 use crate::status::i18n::tr;
-use crate::status::{HostView, Problem};
+use crate::status::{CodedProblem, HostView};
 use crate::support::text::{age, printable, sanitize};
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
@@ -24,7 +24,7 @@ const CARDS_MAX: usize = 5;
 pub(in crate::operator::dashboard) fn overview(
     cx: Context,
     failover: &FailoverResult,
-    problems: &[Problem],
+    problems: &[CodedProblem],
     host: Option<&str>,
 ) -> Markup {
     let failover = match failover {
@@ -146,7 +146,12 @@ fn modes(cx: Context, status: &DeciderStatus) -> Markup {
     }
 }
 
-fn card(cx: Context, failover: &Failover, incident: &Incident, problems: &[Problem]) -> Markup {
+fn card(
+    cx: Context,
+    failover: &Failover,
+    incident: &Incident,
+    problems: &[CodedProblem],
+) -> Markup {
     let symptoms = Vec::from_iter(
         problems
             .iter()
@@ -246,7 +251,7 @@ fn before_fence(cx: Context, failover: &Failover, incident: &Incident) -> Markup
             (cx.text(countdown_key(assessment))) " " strong { (countdown(failover.now, end)) }
             progress max=(grace.seconds) value=(left) data-until=(iso(end)) aria-hidden="true" {}
             @if assessment.mode != Mode::Observe {
-                span .prevent { (cx.text("situation-prevent")) " " code { "compute-ha abandon " (incident.id) " --reason TEXT" } }
+                span .prevent { (cx.text("situation-prevent")) " " code { (format!("compute-ha abandon {} --reason TEXT", incident.id)) } }
             }
         };
     }

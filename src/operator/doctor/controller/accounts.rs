@@ -1,22 +1,19 @@
 //! Checks that neither the dashboard's nor the collector's database account can command the decider.
 
 use super::Controller;
-use super::failover_check::FailoverCheck;
 use crate::app::files;
 use crate::config::{Account, Connection};
 use crate::db::accounts::writable_journal;
-use crate::operator::doctor::Finding;
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
 use crate::support::log::Chain;
 
-pub(super) const SEPARATE: &str = "use MariaDB or MySQL, and give the collector, the decider and the dashboard an \
-    account each with `compute-ha setup-database` (docs/reference/database.md)";
-
 /// An installation whose decider has no credential gets no finding.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    if !controller.has_decider() {
-        return Vec::new();
-    }
-    let about = FailoverCheck::Accounts.about();
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    findings.extend(controller.has_decider().then(|| separation(controller)));
+}
+
+fn separation(controller: &Controller) -> Diagnosis {
     for (account, name) in [
         (Account::Shared, "dashboard"),
         (Account::Collector, "collector"),
@@ -27,17 +24,13 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
                 let found = format!(
                     "the {name} can write the decider's journal, and so approve or confirm a fence"
                 );
-                return vec![about.warn(found, SEPARATE)];
+                return Code::accounts_shared.found(found);
             }
-            Err(why) => {
-                return vec![about.unseen(
-                    why,
-                    "run doctor as root, and resolve the database findings first",
-                )];
-            }
+            Err(why) => return Code::accounts_unchecked.found(why),
         }
     }
-    vec![about.pass("neither the dashboard nor the collector can write the decider's journal")]
+    Code::accounts_ok
+        .found("neither the dashboard nor the collector can write the decider's journal")
 }
 
 fn may_write_journal(controller: &Controller, account: Account) -> Result<bool, String> {

@@ -1,45 +1,46 @@
 //! Checks the collector's RabbitMQ nodes, sample queues and quarantine queues.
 
 use super::Controller;
-use crate::operator::doctor::{Check, Finding, broker};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis, broker};
 use crate::support::text::counted;
 use crate::transport::broker::Link;
 
 /// Runs the broker checks, if the collector consumes from RabbitMQ.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
+pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings;
     let topics = &settings.collector.topics;
     if !settings.broker.is_chosen || topics.is_empty() {
-        return Vec::new();
+        return;
     }
     controller.runtime.block_on(async {
         let name = format!("{} doctor", settings.host);
-        let (mut findings, link) = broker::check_members(&settings.broker, &name).await;
+        let (members, link) = broker::check_members(&settings.broker, &name).await;
+        findings.extend(members);
         if let Some(link) = link {
             for topic in topics {
-                findings.push(broker::check_queue(&link, topic).await);
-                findings.push(check_quarantine(&link, topic).await);
+                findings.add(broker::check_queue(&link, topic).await);
+                findings.add(check_quarantine(&link, topic).await);
             }
             link.close().await;
         }
-        findings
-    })
+    });
 }
 
 /// Checks a topic's quarantine queue, which holds messages that could not be decoded or verified.
-async fn check_quarantine(link: &Link, topic: &str) -> Finding {
+async fn check_quarantine(link: &Link, topic: &str) -> Diagnosis {
     let name = format!("{topic}.quarantine");
-    let about = Check::Queue.about(&name);
-    match broker::queue(link, &name).await {
-        Ok(Some(queue)) if queue.messages > 0 => about.warn(
-            format!(
+    broker::check_state(link, &name, |queue| match queue {
+        Some(queue) if queue.messages > 0 => {
+            let found = format!(
                 "{} could not be read or verified",
                 counted(queue.messages, "message")
-            ),
-            "inspect their `ha_reason` header with `rabbitmqadmin get queue=NAME`; after fixing a \
-             secret mismatch, shovel them back to the topic's queue",
-        ),
-        Ok(_) => about.pass("no quarantined messages"),
-        Err(finding) => finding,
-    }
+            );
+            Code::queue_quarantine_used
+                .found(found)
+                .filling("QUEUE", &name)
+        }
+        _ => Code::queue_quarantine_empty.found("no quarantined messages"),
+    })
+    .await
 }

@@ -4,45 +4,46 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::Controller;
-use super::failover_check::FailoverCheck;
 use crate::config::Subnet;
 use crate::db::Database;
 use crate::failover::core::Host;
 use crate::failover::evidence::{Evidence, Topology};
 use crate::failover::fence::{CephClient, DevicesFile};
-use crate::operator::doctor::Finding;
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
 
-const SET_UP: &str = "run `compute-ha setup` with --ceph-conf (docs/guide/fence-devices.md)";
-
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    // Other checks report a devices file or a database that cannot be read.
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    // Other checks report a devices file that cannot be read.
     let path = controller.settings.decider.fence_devices_file.as_deref();
     let Some(file) = path.and_then(|path| DevicesFile::load(path).ok()) else {
-        return Vec::new();
+        return;
     };
     let (clusters, hosts) = (controller.runtime)
         .block_on(async { tokio::join!(file.ceph_clients(), compute_hosts(controller)) });
-    let (about, hosts) = (FailoverCheck::CephLocks.about(), hosts.unwrap_or_default());
-    if clusters.is_empty() && hosts.iter().any(uses_ceph) {
-        return vec![about.warn(
-            "the decider has no Ceph login, so guests wait up to 30 s for their locks",
-            SET_UP,
-        )];
+    let unknown = || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
+    if clusters.is_empty() {
+        // Without a login, a failover is only slower.
+        let missing = "the decider has no Ceph login, so guests wait up to 30 s for their locks";
+        return findings.extend(match hosts {
+            Some(hosts) => hosts
+                .iter()
+                .any(uses_ceph)
+                .then(|| Code::ceph_login_missing.found(missing)),
+            None => Some(unknown().tolerated_if(true)),
+        });
     }
-    let subnets = hosts.iter().flat_map(|host| &host.addresses);
-    let addresses = subnets
-        .filter_map(|it| Some(Subnet::from_cidr(it)?.address()))
-        .collect();
-    let findings = clusters.into_iter().map(|(name, clients)| match clients {
-        Ok(clients) => judge(name, &clients, &addresses),
-        Err(failure) => about.warn(
-            format!(
-                "cannot list the clients, so guests wait up to 30 s for their locks: {failure}"
-            ),
-            SET_UP,
-        ),
+    let addresses = hosts.map(|hosts| {
+        let subnets = hosts.iter().flat_map(|host| &host.addresses);
+        BTreeSet::from_iter(subnets.filter_map(|it| Some(Subnet::from_cidr(it)?.address())))
     });
-    findings.collect()
+    findings.extend(clusters.into_iter().map(|(name, clients)| {
+        match (clients, &addresses) {
+            (Ok(clients), Some(addresses)) => judge(name, &clients, addresses),
+            (Ok(_), None) => unknown(),
+            (Err(failure), _) => Code::ceph_unavailable
+                .found(format!("cannot list the clients of ceph {name}: {failure}")),
+        }
+    }));
 }
 
 fn uses_ceph(host: &Host) -> bool {
@@ -66,8 +67,7 @@ async fn compute_hosts(controller: &Controller) -> Option<Vec<Host>> {
 }
 
 /// Judges the users that are connected from the compute nodes. Nova's is among them while any guest runs.
-fn judge(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Finding {
-    let about = FailoverCheck::CephLocks.about();
+fn judge(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Diagnosis {
     let users = |may_break_locks: bool| {
         let of_nodes = clients.iter().filter(|it| nodes.contains(&it.address.ip()));
         let matching = of_nodes.filter(|it| it.may_break_locks() == may_break_locks);
@@ -75,11 +75,17 @@ fn judge(cluster: &str, clients: &[CephClient], nodes: &BTreeSet<IpAddr>) -> Fin
         Some(Vec::from_iter(names).join(", ")).filter(|it| !it.is_empty())
     };
     match (users(false), users(true)) {
-        (Some(unable), _) => about.warn(
-            format!("ceph {cluster}: {unable} may not break locks, so its guests cannot write after a failover"),
-            "if Nova uses it, give it the monitor capability `profile rbd`, and live-migrate or restart its guests",
-        ),
-        (None, Some(able)) => about.pass(format!("ceph {cluster}: {able} may break locks")),
-        (None, None) => about.unseen(format!("no compute node is connected to ceph {cluster}"), "start an instance with a disk there"),
+        (Some(unable), _) => {
+            let effect = "so its guests cannot write after a failover";
+            Code::ceph_user_unable.found(format!(
+                "ceph {cluster}: {unable} may not break locks, {effect}"
+            ))
+        }
+        (None, Some(able)) => {
+            Code::ceph_locks_ok.found(format!("ceph {cluster}: {able} may break locks"))
+        }
+        (None, None) => {
+            Code::ceph_unused.found(format!("no compute node is connected to ceph {cluster}"))
+        }
     }
 }

@@ -1,52 +1,48 @@
 //! Checks the local collector's readiness and UDP receive buffer.
 
+use std::io::ErrorKind;
+
 use super::Controller;
 use crate::config::RECEIVE_BUFFER;
-use crate::operator::doctor::{Check, Finding, ready};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis, ready};
 
 /// The metric for the receive buffer size that the kernel granted.
 const BUFFER: &str = "ceilometer_ha_receive_buffer_bytes";
 
 /// Runs the collector checks.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let about = Check::Collector.itself();
+pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.collector;
     let Some(address) = settings.http_listen else {
-        let advice = "set `[collector] http_listen` to a loopback address to enable this check";
-        return vec![about.unseen("the collector's /readyz endpoint is disabled", advice)];
+        return findings
+            .add(Code::collector_no_readyz.found("the collector's /readyz endpoint is disabled"));
     };
-    let mut findings = match ready::readiness_problems(address) {
-        Ok(lines) if lines.is_empty() => vec![about.pass("the collector is ready")],
-        Ok(lines) => {
-            let advice = "look up this /readyz message in docs/guide/troubleshooting.md";
-            lines.iter().map(|line| about.fail(line, advice)).collect()
+    match ready::readiness_problems(address) {
+        Ok(lines) if lines.is_empty() => {
+            findings.add(Code::collector_ready.found("the collector is ready"));
         }
+        Ok(lines) => findings.extend(lines.iter().map(|line| Code::collector_unready.found(line))),
         Err(error) => {
-            return vec![about.unseen(
-                format!("failed to query the collector at {address}: {error}"),
-                "start ceilometer-collector-ha, or run doctor on the collector's host",
-            )];
+            let code = match error.kind() {
+                ErrorKind::ConnectionRefused => Code::collector_not_running,
+                _ => Code::collector_unchecked,
+            };
+            return findings.add(code.found(format!(
+                "failed to query the collector at {address}: {error}"
+            )));
         }
-    };
+    }
     if settings.udp_address.is_some() {
         let granted = ready::metric(address, BUFFER);
-        findings.push(buffer(granted.ok().flatten()));
+        findings.add(buffer(granted.ok().flatten()).filling("BYTES", RECEIVE_BUFFER));
     }
-    findings
 }
 
-fn buffer(granted: Option<f64>) -> Finding {
-    let about = Check::Buffer.itself();
+fn buffer(granted: Option<f64>) -> Diagnosis {
     let requested = RECEIVE_BUFFER;
-    let advice = format!(
-        "run `sysctl -w net.core.rmem_max={requested}` or grant CAP_NET_ADMIN, then restart the \
-         collector"
-    );
     let Some(granted) = granted else {
-        return about.unseen(
-            "the collector does not report its receive buffer size",
-            advice,
-        );
+        return Code::udp_buffer_unchecked
+            .found("the collector does not report its receive buffer size");
     };
     // Linux reports twice the requested size.
     let share = granted / 2.0 / requested as f64;
@@ -55,10 +51,9 @@ fn buffer(granted: Option<f64>) -> Finding {
         share * 100.0
     );
     match share < 1.0 {
-        true => about.warn(
-            format!("{found}: datagrams may be dropped when many hosts send at once"),
-            advice,
-        ),
-        false => about.pass(found),
+        true => Code::udp_buffer_small.found(format!(
+            "{found}: datagrams may be dropped when many hosts send at once"
+        )),
+        false => Code::udp_buffer_ok.found(found),
     }
 }

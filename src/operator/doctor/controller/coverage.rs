@@ -5,11 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use super::failover_check::FailoverCheck;
 use crate::failover::core::Access;
-use crate::failover::core::coverage::{HostRow, Latest, Protection, Reason, Summary, blockers};
+use crate::failover::core::coverage::{
+    Blocker, HostRow, Latest, Protection, Reason, Summary, blockers,
+};
 use crate::model::UtcTime;
-use crate::operator::doctor::Finding;
+use crate::operator::doctor::code::Severity;
+use crate::operator::doctor::{Check, Code, Diagnosis};
 
 /// Protection gaps that cause no warning here, because an operator chose them or another finding already reports them.
 const EXPECTED: [Reason; 4] = [
@@ -19,64 +21,88 @@ const EXPECTED: [Reason; 4] = [
     Reason::OpenIncident,
 ];
 
-const RERUN: &str = "`compute-ha coverage` checks again, and shows what to do";
+/// Whether a report still describes the cloud.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Currency {
+    Current,
+    Outdated,
+}
 
-/// Derives findings from the coverage report. Problems fail the check only if the decider may act.
+/// Derives findings from the coverage report. An outdated report still shows problems, but passes nothing.
 pub(super) fn findings(
     latest: Option<&Latest>,
     hosts: &[HostRow],
-    may_act: bool,
+    currency: Currency,
     now: UtcTime,
-) -> Vec<Finding> {
-    let about = FailoverCheck::Coverage.about();
+) -> Vec<Diagnosis> {
     let Some(latest) = latest else {
-        let unseen = about.unseen("the decider has made no report yet", RERUN);
-        return Vec::from_iter(may_act.then_some(unseen));
+        return vec![Code::coverage_unchecked.found("the decider has made no report yet")];
     };
-    match (&latest.error, &latest.summary) {
-        (None, Some(summary)) => {
-            let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
-            let mut findings = vec![rights(summary, &age, may_act), gaps(summary, hosts, &age)];
-            // Skip the cloud-wide blockers. They are permission problems, which `rights` reports in a separate finding.
-            let of_hosts = blockers(hosts).into_iter().filter(|it| !it.is_of_cloud);
-            findings.extend(
-                of_hosts.map(|it| FailoverCheck::Blockers.about().fail(it.message, it.remedy)),
-            );
-            findings.extend(notes(summary));
-            findings
-        }
-        (error, _) => {
-            let error = error.as_deref().unwrap_or_default();
-            let found = format!("the decider cannot list the cloud, so it fences nothing: {error}");
-            Vec::from_iter(may_act.then(|| about.fail(found, RERUN)))
-        }
+    let failure = latest.error.iter().map(|error| {
+        Code::coverage_failed.found(format!("the decider cannot list the cloud: {error}"))
+    });
+    let mut findings = Vec::from_iter(failure);
+    if let Some(summary) = &latest.summary {
+        let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
+        findings.extend(rights(summary, &age));
+        findings.push(gaps(summary, hosts, &age));
+        // Skip the cloud-wide blockers. They are permission problems, which `rights` reports.
+        findings.extend(
+            blockers(hosts)
+                .into_iter()
+                .filter(|it| !it.is_of_cloud)
+                .map(blocked),
+        );
+        findings.extend(notes(summary));
     }
+    if currency == Currency::Outdated || latest.error.is_some() {
+        findings.retain(|it| it.severity != Severity::Pass);
+    }
+    findings
 }
 
-fn rights(summary: &Summary, age: &str, may_act: bool) -> Finding {
-    let about = FailoverCheck::Rights.about();
+/// Reports a blocker under its own code.
+pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
+    let Blocker {
+        code,
+        message,
+        remedy,
+        is_of_cloud: _,
+    } = blocker;
+    Diagnosis::foreign(&code, (Check::Host, Severity::Fail), &message, &remedy).about("failover")
+}
+
+/// Returns the number of instances in a report.
+pub(super) fn instances(summary: &Summary) -> usize {
+    Protection::ALL
+        .map(|it| summary.instances.get(it))
+        .iter()
+        .sum()
+}
+
+fn rights(summary: &Summary, age: &str) -> Vec<Diagnosis> {
     let rights = || summary.rights.iter();
     if rights().next().is_none() {
-        return about.unseen("the leader is too old to test them", "upgrade it");
+        return vec![Code::rights_unchecked.found("the leader is too old to test them")];
     }
     if rights().all(|(_, access)| *access == Access::Granted) {
         let verbs = Vec::from_iter(rights().map(|(right, _)| right.verb()));
-        return about.pass(format!("allowed to {} ({age})", verbs.join(", ")));
+        return vec![Code::rights_ok.found(format!("allowed to {} ({age})", verbs.join(", ")))];
     }
-    let problems = Vec::from_iter(rights().filter_map(|(right, it)| it.problem(*right)));
-    let found = format!("{} ({age})", problems.join("; "));
-    let remedy = match rights().any(|(_, it)| matches!(it, Access::Unverified(_))) {
-        true => Reason::RightUnverified.remedy(),
-        false => RERUN,
+    let report = |code: Code, is_denied: bool| {
+        let matching = rights().filter(|(_, it)| matches!(it, Access::Denied(_)) == is_denied);
+        let problems = Vec::from_iter(matching.filter_map(|(right, it)| it.problem(*right)));
+        (!problems.is_empty()).then(|| code.found(format!("{} ({age})", problems.join("; "))))
     };
-    let advice = format!("{remedy}; see docs/guide/credentials.md");
-    match may_act {
-        true => about.fail(found, advice),
-        false => about.warn(found, advice),
-    }
+    let unverified = report(Code::rights_unverified, false)
+        .map(|it| it.advising(Reason::RightUnverified.remedy()));
+    report(Code::rights_denied, true)
+        .into_iter()
+        .chain(unverified)
+        .collect()
 }
 
-fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
+fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
     let mut gaps: BTreeMap<Reason, usize> = BTreeMap::new();
     for (reason, instances) in hosts.iter().flat_map(HostRow::reasons) {
         if instances > 0 && reason.effect() != Protection::Protected && !EXPECTED.contains(&reason)
@@ -84,24 +110,25 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Finding {
             *gaps.entry(reason).or_default() += instances;
         }
     }
-    let total: usize = Protection::ALL
-        .map(|it| summary.instances.get(it))
-        .iter()
-        .sum();
+    let total = instances(summary);
     let listed = gaps
         .iter()
         .map(|(reason, count)| format!("; {reason}: {count}"));
     let (protected, listed) = (summary.instances.protected, String::from_iter(listed));
     let found = format!("{protected} of {total} instances protected ({age}){listed}");
-    FailoverCheck::Coverage
-        .about()
-        .warn_if(!gaps.is_empty(), found, RERUN)
+    match gaps.is_empty() {
+        true => Code::coverage_ok.found(found),
+        false => Code::coverage_gaps.found(found),
+    }
 }
 
 /// Returns the cloud-wide warnings that no other finding reports.
-fn notes(summary: &Summary) -> impl Iterator<Item = Finding> {
+fn notes(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
     let findings = summary.findings.iter();
     let findings =
         findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
-    findings.map(|it| FailoverCheck::about_reason(it.reason).warn(&it.message, &it.remedy))
+    findings.map(|it| {
+        let (code, weight) = (it.reason.as_str(), (Check::Host, Severity::Warn));
+        Diagnosis::foreign(code, weight, &it.message, &it.remedy).about(code)
+    })
 }

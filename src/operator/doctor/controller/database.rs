@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use super::Controller;
 use crate::app::keys;
-use crate::config::{HistorySettings, RETENTION_CALM, TrustSettings};
+use crate::config::{HistorySettings, RETENTION_CALM};
 use crate::db::{Database, StoreError};
-use crate::operator::doctor::fleet::KEY_USAGE;
-use crate::operator::doctor::{Check, CheckResult, Finding, FleetContext, check_fleet};
+use crate::operator::doctor::fleet::diagnose;
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::skew::offset;
+use crate::operator::doctor::{Code, Diagnosis, FleetContext};
 use crate::status::FleetStatus;
 use crate::support::clock;
 use crate::support::log::Chain;
@@ -22,19 +24,18 @@ const FREE_IDS_WARN: f64 = 0.2;
 const FREE_IDS_FAIL: f64 = 0.01;
 
 /// Runs the database and fleet checks.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let checks = run_checks(controller, &mut findings);
-    if let Err(error) = controller.runtime.block_on(checks) {
-        findings.push(error_finding(&controller.settings.database.shown(), &error));
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    if let Err(error) = controller
+        .runtime
+        .block_on(run_checks(controller, findings))
+    {
+        findings.add(error_finding(&controller.settings.database.shown(), &error));
+        let why = "the hosts' state, clocks and keys, and the quarantine, are in the database";
+        findings.add(Code::hosts_unchecked.found(why));
     }
-    findings
 }
 
-async fn run_checks(
-    controller: &Controller,
-    findings: &mut Vec<Finding>,
-) -> Result<(), StoreError> {
+async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), StoreError> {
     let settings = &controller.settings;
     let database = Database::open_read_only(&settings.database.connection).await?;
     let started = clock::now();
@@ -43,105 +44,85 @@ async fn run_checks(
     if let Ok(info) = &info {
         let (engine, took_ms) = (&info.engine, took.as_secs_f64() * 1000.0);
         let found = format!("{engine} answered the status queries in {took_ms:.0} ms");
-        let name = settings.database.shown();
-        let about = Check::Database.about(&name);
-        let advice = "check the database's load and disk latency; each collector batch needs more queries \
-             than this check";
-        findings.push(about.warn_if(took >= SLOW, found, advice));
+        let code = if took >= SLOW {
+            Code::database_slow
+        } else {
+            Code::database_ok
+        };
+        findings.add(code.found(found).about(&settings.database.shown()));
         let version = info.schema;
         let found = format!("the schema is up to date (version {version})");
-        findings.push(Check::Schema.itself().pass(found));
-        findings.push(ids(info.sample_ids_free, info.has_wide_sample_ids));
-        findings.push(retention(settings.database.history(), info.is_taken_over));
+        findings.add(Code::schema_ok.found(found));
+        findings.add(ids(info.sample_ids_free, info.has_wide_sample_ids));
+        findings.add(retention(settings.database.history(), info.is_taken_over));
         let behind = info.now.seconds_since(clock::utc());
         let tolerance = settings.collector.trust.clock_tolerance;
-        let about = Check::Clock.about("this machine");
-        findings.push(about.clock(behind, "the database's clock", "an SQL query", tolerance));
-        let mut of_fleet = fleet(&settings.collector.trust, &database).await;
-        if settings.decider.has_auto() {
-            // A host without a key can be impersonated, and so be fenced while it is healthy.
-            for finding in of_fleet
-                .iter_mut()
-                .filter(|it| it.subject == KEY_USAGE && it.verdict == CheckResult::Warn)
-            {
-                finding.verdict = CheckResult::Fail;
-            }
-        }
-        findings.extend(of_fleet);
-        findings.push(quarantine(&database).await);
+
+        findings.add(offset(
+            behind,
+            "the database's clock",
+            "an SQL query",
+            tolerance,
+        ));
+        findings.extend(fleet(controller, &database).await);
+        findings.add(quarantine(&database).await);
     }
     database.close().await;
     info.map(drop)
 }
 
 /// Converts a database error into a finding. A schema version mismatch is reported under the schema check.
-fn error_finding(name: &str, error: &StoreError) -> Finding {
-    let (about, advice) = match error {
-        StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::NoDatabase(_) => (
-            Check::Schema.itself(),
-            "stop the collectors, run `ceilometer-collector-ha dbsync`, and start them again",
-        ),
-        StoreError::NewerSchema { .. } => (
-            Check::Schema.itself(),
-            "upgrade the package on this host; it does not support the newer schema",
-        ),
-        _ => (
-            Check::Database.about(name),
-            "check the database server, its log and disk, and the credentials in `[database] \
-             connection`",
-        ),
-    };
-    about.fail(Chain(error).to_string(), advice)
+fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
+    let found = Chain(error).to_string();
+    match error {
+        StoreError::NoSchema(_) | StoreError::OlderSchema { .. } | StoreError::NoDatabase(_) => {
+            Code::schema_outdated.found(found)
+        }
+        StoreError::NewerSchema { .. } => Code::schema_newer.found(found),
+        _ => Code::database_unavailable.found(found).about(name),
+    }
 }
 
-fn ids(free: f64, are_wide: bool) -> Finding {
-    let about = Check::Ids.itself();
+fn ids(free: f64, are_wide: bool) -> Diagnosis {
     if are_wide {
-        return about.pass("sample.id has 64 bits");
+        return Code::ids_ok.found("sample.id has 64 bits");
     }
     let found = format!(
         "sample.id is a 32-bit INT inherited from Ceilometer, with {:.1} % of its IDs left",
         free * 100.0
     );
-    let advice = "run `ceilometer-collector-ha dbsync --widen` before IDs run out and inserts \
-        fail; it copies the table and may take hours";
-    match free < FREE_IDS_FAIL {
-        true => about.fail(found, advice),
-        false => about.warn_if(free < FREE_IDS_WARN, found, advice),
+    match free {
+        ..FREE_IDS_FAIL => Code::ids_exhausted.found(found),
+        FREE_IDS_FAIL..FREE_IDS_WARN => Code::ids_low.found(found),
+        _ => Code::ids_ok.found(found),
     }
 }
 
-fn retention(history: HistorySettings, is_taken_over: bool) -> Finding {
-    let about = Check::Retention.itself();
+fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
     if is_taken_over && (history.interval.is_none() || history.keep.is_none()) {
-        return about.warn(
-            HistorySettings::OF_TAKEN_OVER,
-            "set both options; 0 keeps everything",
-        );
+        return Code::retention_unset.found(HistorySettings::OF_TAKEN_OVER);
     }
     let every = match history.interval(is_taken_over).as_secs() {
         0 => "every reading is kept".to_owned(),
         seconds => format!("one reading per {seconds} s is kept"),
     };
     let Some(kept) = history.keep(is_taken_over) else {
-        return about.pass(format!("{every} forever"));
+        return Code::retention_ok.found(format!("{every} forever"));
     };
     let found = format!("{every} for {} s", kept.as_secs());
     match kept < RETENTION_CALM {
-        true => about.warn(
-            format!("{found}, less than twice the 240 s window that fencing tools query"),
-            format!(
-                "set `[database] metering_time_to_live` to {} or more, or expired samples may \
-                 make a host look silent",
-                RETENTION_CALM.as_secs()
-            ),
-        ),
-        false => about.pass(found),
+        true => Code::retention_short
+            .found(format!(
+                "{found}, less than twice the 240 s window that fencing tools query"
+            ))
+            .filling("SECONDS", RETENTION_CALM.as_secs()),
+        false => Code::retention_ok.found(found),
     }
 }
 
 /// Runs the fleet checks on the status in the database.
-async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
+async fn fleet(controller: &Controller, database: &Database) -> Vec<Diagnosis> {
+    let trust = &controller.settings.collector.trust;
     let read = async {
         Ok((
             database.status().await?,
@@ -151,57 +132,45 @@ async fn fleet(trust: &TrustSettings, database: &Database) -> Vec<Finding> {
     let read: Result<_, StoreError> = read.await;
     let (status, clocks) = match read {
         Ok(read) => read,
-        Err(error) => {
-            let why = Chain(&error).to_string();
-            let advice = "check the database; the collector needs these tables too";
-            return vec![Check::Host.itself().unseen(why, advice)];
-        }
+        Err(error) => return vec![Code::hosts_unchecked.found(Chain(&error).to_string())],
     };
     let ring = trust.host_keys_file.as_deref();
     let ring = ring.and_then(|path| keys::ring(path).ok());
-    let mut findings = check_fleet(
+    let mut findings = diagnose(
         &status,
+        &status.problems,
         &FleetContext {
             clocks,
             tolerance: trust.clock_tolerance,
             has_keys: ring.is_some_and(|ring| !ring.is_empty()),
             require_proof: trust.require_proof,
         },
+        controller.settings.decider.has_auto(),
     );
     findings.extend(maintenance(&status));
     findings
 }
 
 /// Warns about hosts in maintenance, whose alerts are muted.
-fn maintenance(status: &FleetStatus) -> Option<Finding> {
+fn maintenance(status: &FleetStatus) -> Option<Diagnosis> {
     let hosts = status.host_details.iter();
     let hosts = hosts.filter(|(_, details)| details.maintenance.is_some());
     let hosts: Vec<String> = hosts.map(|(host, _)| host.clone()).collect();
     let found = format!("{} in maintenance", counted(hosts.len(), "host"));
-    let advice =
-        "list them with `compute-ha maintenance`, and pass `HOST --end` once the work is done";
-    (!hosts.is_empty()).then(|| Check::Host.itself().warn(found, advice).of_hosts(&hosts))
+    (!hosts.is_empty()).then(|| Code::hosts_in_maintenance.found(found).of_hosts(&hosts))
 }
 
-async fn quarantine(database: &Database) -> Finding {
-    let about = Check::Quarantine.itself();
+async fn quarantine(database: &Database) -> Diagnosis {
     let quarantined = match database.quarantined().await {
         Ok(quarantined) => quarantined,
-        Err(error) => {
-            return about.unseen(
-                Chain(&error).to_string(),
-                "check the database server's log and the user's privileges",
-            );
-        }
+        Err(error) => return Code::quarantine_unchecked.found(Chain(&error).to_string()),
     };
     let Some(newest) = quarantined.first() else {
-        return about.pass("no quarantined messages");
+        return Code::quarantine_empty.found("no quarantined messages");
     };
     let messages = counted(quarantined.len(), "message");
     let (ago, reason) = (age(newest.age_seconds), &newest.reason);
-    about.warn(
-        format!("{messages} could not be stored, the newest {ago} ago: {reason}"),
-        "inspect them with `compute-ha quarantine list`, fix the senders, then run `compute-ha \
-         quarantine purge`",
-    )
+    Code::quarantine_used.found(format!(
+        "{messages} could not be stored, the newest {ago} ago: {reason}"
+    ))
 }

@@ -4,10 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use super::failover_check::FailoverCheck;
 use crate::failover::core::HostRecord;
 use crate::model::UtcTime;
-use crate::operator::doctor::{Check, Finding, some_of};
+use crate::operator::doctor::{Code, Diagnosis, some_of};
 use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
@@ -20,7 +19,7 @@ pub(super) fn findings(
     records: &BTreeMap<String, HostRecord>,
     has_devices: bool,
     now: UtcTime,
-) -> Vec<Finding> {
+) -> Vec<Diagnosis> {
     // Ignore old results, because a record remains after its host or its entry in the fence devices file is removed.
     let is_current = |at: UtcTime| now.seconds_since(at) < STALE_SECONDS;
     let current = records
@@ -36,15 +35,10 @@ pub(super) fn findings(
             "the latest checks of {} passed",
             counted(current.len(), "host")
         );
-        findings.push(FailoverCheck::FenceDevices.about().pass(found));
+        findings.push(Code::device_checks_ok.found(found));
     }
     if current.is_empty() && has_devices {
-        let advice = "reload the deciders if the file is new; only healthy hosts are checked";
-        findings.push(
-            FailoverCheck::FenceDevices
-                .about()
-                .warn("none was checked in the last 3 hours", advice),
-        );
+        findings.push(Code::device_checks_stale.found("none was checked in the last 3 hours"));
     }
     findings.extend(verification(&current));
     findings
@@ -52,29 +46,25 @@ pub(super) fn findings(
 
 /// Reports the problems of a host's fence devices. A problem is a failure if the host cannot be fenced or if a device
 /// controls another machine. Any other problem is a warning.
-fn problems(host: &str, record: &HostRecord) -> Vec<Finding> {
+fn problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
     let has_fallback = record
         .verified
         .keys()
         .any(|level| !record.device_problems.contains_key(level));
     let findings = record.device_problems.iter().map(|(level, problem)| {
         let found = format!("{host}: {level}: {}", problem.message);
-        let advice = "check the device, its network and its credentials; the check is repeated every 5 minutes";
-        let finding = match (problem.is_wrong_device, has_fallback) {
-            (true, _) => Check::Identity.about("fence devices").fail(
-                found,
-                "correct the host's entry in the fence devices file, and reload the deciders",
-            ),
-            (false, true) => FailoverCheck::FenceDevices.about().warn(found, advice),
-            (false, false) => FailoverCheck::FenceDevices.about().fail(found, advice),
+        let finding = match problem.is_wrong_device {
+            true => Code::device_wrong.found(found),
+            false => Code::device_check_failed
+                .found(found)
+                .tolerated_if(has_fallback),
         };
         finding.of_hosts(&[host.to_owned()])
     });
     findings.collect()
 }
 
-fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
-    let about = Check::Identity.about("fence devices");
+fn verification(checked: &[(&String, &HostRecord)]) -> Option<Diagnosis> {
     let unverified = checked.iter().filter(|(_, record)| {
         // `checked` lists the fence level IDs, followed by the host's system UUID. Only the level IDs contain `#`.
         let mut levels = record.checked.iter().filter(|entry| entry.contains('#'));
@@ -86,12 +76,11 @@ fn verification(checked: &[(&String, &HostRecord)]) -> Option<Finding> {
             "all levels of {} are verified",
             counted(checked.len(), "host")
         );
-        return (!checked.is_empty()).then(|| about.pass(found));
+        return (!checked.is_empty()).then(|| Code::levels_verified.found(found));
     }
     let found = format!(
         "unverified levels, which are never used, on {}",
         some_of(&hosts, NAMED)
     );
-    let advice = "make sure that the devices belong to the host, then run `compute-ha confirm-identity HOST`";
-    Some(about.warn(found, advice).of_hosts(&hosts))
+    Some(Code::levels_unverified.found(found).of_hosts(&hosts))
 }

@@ -8,71 +8,72 @@ use std::time::Duration;
 use nix::unistd::User;
 
 use super::Controller;
-use super::failover_check::FailoverCheck;
 use crate::config::DeciderSettings;
-use crate::db::Database;
+
 use crate::failover::fence::{DECIDER, DevicesFile, Fencer, LoadError};
-use crate::operator::doctor::{Finding, some_of};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis, some_of};
 use crate::status::FleetStatus;
 use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
+pub(super) fn check(controller: &Controller, findings: &Findings) {
     let settings = &controller.settings.decider;
     let Some(path) = &settings.fence_devices_file else {
-        return Vec::new();
+        return;
     };
-    let (about, shown) = (FailoverCheck::FenceDevicesFile.about(), path.display());
-    let advice = "correct the file (docs/guide/fence-devices.md); until then the decider cannot start or reload";
+    let shown = path.display();
     match DevicesFile::load(path) {
         Ok(file) => {
             let hosts = counted(file.host_names().count(), "host");
-            let mut findings =
-                vec![about.pass(format!("{shown} is valid and private, and lists {hosts}"))];
+            findings.add(
+                Code::devices_file_ok
+                    .found(format!("{shown} is valid and private, and lists {hosts}")),
+            );
             findings.extend(
                 path.parent()
                     .and_then(|directory| access(directory, &settings.stop_file)),
             );
-            let advice = "correct or remove the level (docs/guide/fence-devices.md)";
             let defects = file.defects(settings.fence_timeout).into_iter();
-            findings.extend(defects.map(|it| about.fail(format!("{shown}: {it}"), advice)));
-            let advice = "watch the host go off in `compute-ha drill`";
-            findings.extend(
-                file.unknown_agents()
-                    .into_iter()
-                    .map(|it| about.warn(it, advice)),
-            );
-            findings.extend(controller.runtime.block_on(agents(&file)));
-            // If the database cannot be read, the database check reports why.
-            let fleet = controller.runtime.block_on(fleet(controller));
-            findings.extend(fleet.iter().flat_map(|fleet| coverage(&file, fleet)));
             findings
+                .extend(defects.map(|it| Code::level_defective.found(format!("{shown}: {it}"))));
+            let unknown = file.unknown_agents().into_iter();
+            findings.extend(unknown.map(|it| Code::fence_agent_unknown.found(it)));
+            findings.extend(controller.runtime.block_on(agents(&file)));
+            match controller.runtime.block_on(controller.fleet()) {
+                Some(fleet) => findings.extend(coverage(&file, fleet)),
+                None => {
+                    findings
+                        .add(Code::devices_hosts_unchecked.found("the hosts could not be read"));
+                }
+            }
         }
         Err(LoadError::Invalid { problems, .. }) => {
             let found = problems.iter().map(|problem| format!("{shown}: {problem}"));
-            found.map(|found| about.fail(found, advice)).collect()
+            findings.extend(found.map(|it| Code::devices_file_invalid.found(it)));
         }
         Err(LoadError::Unreadable { source, .. }) => {
-            let found = format!("cannot read {shown}: {source}");
             let is_set = controller
                 .texts
                 .is_set(&DeciderSettings::fence_devices_file);
-            Vec::from_iter(match source.kind() {
-                ErrorKind::PermissionDenied => Some(about.unseen(found, "run doctor as root to check this file")),
+            let code = match source.kind() {
+                ErrorKind::PermissionDenied => Some(Code::devices_file_unchecked),
                 // The configuration may be shared with controllers that run no decider.
-                ErrorKind::NotFound | ErrorKind::NotADirectory => (is_set || settings.may_act())
-                    .then(|| about.warn(found, "a decider on this host needs it to fence (docs/guide/fence-devices.md)")),
-                _ => Some(about.fail(found, advice)),
-            })
+                ErrorKind::NotFound | ErrorKind::NotADirectory => {
+                    (is_set || settings.may_act()).then_some(Code::devices_file_missing)
+                }
+                _ => Some(Code::devices_file_invalid),
+            };
+            findings.extend(code.map(|it| it.found(format!("cannot read {shown}: {source}"))));
         }
     }
 }
 
 /// Finds files that root can read but the decider's user cannot. Applies only to a directory that belongs to the
 /// decider's group, as in a package installation.
-fn access(directory: &Path, stop_file: &Path) -> Option<Finding> {
+fn access(directory: &Path, stop_file: &Path) -> Option<Diagnosis> {
     let user = User::from_name(DECIDER).ok()??;
     let (uid, gid) = (user.uid.as_raw(), user.gid.as_raw());
     if directory.metadata().ok()?.gid() != gid {
@@ -93,33 +94,27 @@ fn access(directory: &Path, stop_file: &Path) -> Option<Finding> {
     let mut hidden: Vec<_> = hidden.map(|path| path.display().to_string()).collect();
     hidden.sort();
     let found = format!("the user {DECIDER} cannot read {}", some_of(&hidden, NAMED));
-    let advice = format!("if the decider needs them, set the group {DECIDER} and mode 0640");
-    (!hidden.is_empty()).then(|| FailoverCheck::FenceDevicesFile.about().warn(found, advice))
+    (!hidden.is_empty()).then(|| {
+        Code::decider_file_unreadable
+            .found(found)
+            .filling("GROUP", DECIDER)
+    })
 }
 
-async fn agents(file: &DevicesFile) -> Vec<Finding> {
-    let about = FailoverCheck::FenceAgents.about();
+async fn agents(file: &DevicesFile) -> Vec<Diagnosis> {
     let problems = file.installation_problems().await;
     if problems.is_empty() {
-        return vec![about.pass("all are installed and know their options")];
+        return vec![Code::fence_agents_ok.found("all are installed and know their options")];
     }
-    let advice = "install the missing program, or correct the name in the fence devices file";
+
     problems
         .iter()
-        .map(|problem| about.fail(problem, advice))
+        .map(|problem| Code::fence_agent_unusable.found(problem))
         .collect()
 }
 
-async fn fleet(controller: &Controller) -> Option<FleetStatus> {
-    let connection = &controller.settings.database.connection;
-    let database = Database::open_read_only(connection).await.ok()?;
-    let status = database.status().await;
-    database.close().await;
-    status.ok()
-}
-
 /// Finds compute nodes that have no entry in the fence devices file, and entries that match no known host.
-fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
+fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Diagnosis> {
     let nodes = fleet.hosts.iter().filter(|host| host.heartbeat.is_some());
     let nodes: Vec<_> = nodes.map(|host| host.host.as_str()).collect();
     let observers = fleet.observers.iter().filter(|observer| !observer.is_host);
@@ -135,22 +130,19 @@ fn coverage(file: &DevicesFile, fleet: &FleetStatus) -> Vec<Finding> {
         (
             without_devices.collect(),
             "no entry for",
-            "add the hosts; without devices, each fence needs `compute-ha confirm-off`",
+            Code::devices_entry_missing,
         ),
         (
             fencer.unmatched(),
             "no single agent matches",
-            "use the names that `compute-ha status` shows, or remove the entries",
+            Code::devices_entry_unmatched,
         ),
     ];
     let findings = findings.into_iter().filter(|(names, ..)| !names.is_empty());
-    let findings = findings.map(|(names, found, advice)| {
+    let findings = findings.map(|(names, found, code)| {
         let names: Vec<_> = names.into_iter().map(str::to_owned).collect();
         let found = format!("{found} {}", some_of(&names, NAMED));
-        FailoverCheck::FenceDevicesFile
-            .about()
-            .warn(found, advice)
-            .of_hosts(&names)
+        code.found(found).of_hosts(&names)
     });
     findings.collect()
 }

@@ -5,51 +5,52 @@ use std::collections::BTreeMap;
 use super::Controller;
 use crate::app::keys;
 use crate::db::{Database, key_users};
-use crate::operator::doctor::{Check, Finding, secrets, some_of};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis, secrets, some_of};
 use crate::support::log::Chain;
 use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;
 
-pub(super) const ADD_KEYS: &str = "give every host a key: run the playbook with `ceilometer_ha_host_keys: true`, or \
-    use `compute-ha key rotate` and `key issue` as in docs/guide/security.md";
-
 /// Runs the secret and host key checks.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
-    let mut findings = vec![secret(controller)];
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    findings.add(secret(controller));
     findings.extend(secrets::check_files(&controller.options));
     let Some(path) = &controller.settings.collector.trust.host_keys_file else {
-        findings.push(without_keys(controller));
-        return findings;
+        return findings.add(without_keys(controller));
     };
     let name = path.display().to_string();
-    let about = Check::Key.about(&name);
+
     let ring = match keys::ring(path) {
         Ok(ring) => ring,
         Err(error) => {
-            let advice = "repair the file or copy it from another collector; until then this \
-                collector cannot start or reload";
-            findings.push(about.fail(Chain(&error).to_string(), advice));
-            return findings;
+            return findings.add(
+                Code::key_file_invalid
+                    .found(Chain(&error).to_string())
+                    .about(&name),
+            );
         }
     };
     let masters = ring.masters().filter(|(_, is_retired)| !is_retired);
     let masters: Vec<u32> = masters.map(|(number, _)| number).collect();
     let count = counted(masters.len(), "active master key");
-    findings.push(about.pass(format!(
-        "contains {count} and is readable only by its owner"
-    )));
+    let found = format!("contains {count} and is readable only by its owner");
+    findings.add(Code::key_file_ok.found(found).about(&name));
     if let Some((newest, older @ [_, ..])) = masters.split_last() {
-        // If the database cannot be read, skip this part. The database check reports the error.
-        if let Some(users) = controller.runtime.block_on(users(controller)) {
-            let older = older.iter();
-            let older =
-                older.map(|number| (*number, users.get(number).map_or(&[][..], Vec::as_slice)));
-            findings.extend(older.map(|(number, users)| old_key(number, *newest, users)));
-        }
+        let users = controller.runtime.block_on(users(controller));
+        findings.extend(older.iter().map(|number| {
+            let diagnosis = match &users {
+                Some(users) => old_key(
+                    *number,
+                    *newest,
+                    users.get(number).map_or(&[], Vec::as_slice),
+                ),
+                None => Code::old_key_unchecked.found("the keys in use could not be read"),
+            };
+            diagnosis.about(&format!("key {number}"))
+        }));
     }
-    findings
 }
 
 async fn users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
@@ -60,57 +61,36 @@ async fn users(controller: &Controller) -> Option<BTreeMap<u32, Vec<String>>> {
     uses.ok().map(key_users)
 }
 
-fn secret(controller: &Controller) -> Finding {
-    let about = Check::Secret.itself();
-    if controller.settings.publisher.telemetry_secret.is_some() {
-        return about.pass("[publisher] telemetry_secret is set");
+fn secret(controller: &Controller) -> Diagnosis {
+    match controller.settings.publisher.telemetry_secret {
+        Some(_) => Code::secret_set.found("[publisher] telemetry_secret is set"),
+        None => Code::secret_unset.found(
+            "[publisher] telemetry_secret is not set: only agents on this machine can be verified",
+        ),
     }
-    about.warn(
-        "[publisher] telemetry_secret is not set: only agents on this machine can be verified",
-        "set the same `[publisher] telemetry_secret` here and on every node",
-    )
 }
 
-fn without_keys(controller: &Controller) -> Finding {
-    let about = Check::Key.itself();
-    match controller.settings.collector.trust.require_proof {
-        true => about.fail(
-            "require_proof is set without host keys, so all agent readings are rejected",
-            "create the first key with `compute-ha key rotate` (docs/guide/security.md), or unset \
-             `[collector] require_proof`",
-        ),
-        false if controller.settings.decider.has_auto() => about.fail(
-            "auto mode is enabled without host keys, so any node can get other hosts fenced",
-            ADD_KEYS,
-        ),
-        false => {
-            about.pass("no host keys are configured: only the shared secret authenticates readings")
-        }
+fn without_keys(controller: &Controller) -> Diagnosis {
+    if controller.settings.collector.trust.require_proof {
+        let found = "require_proof is set without host keys, so all agent readings are rejected";
+        Code::proof_without_keys.found(found)
+    } else if controller.settings.decider.has_auto() {
+        let found =
+            "auto mode is enabled without host keys, so any node can get other hosts fenced";
+        Code::auto_without_keys.found(found)
+    } else {
+        let found = "no host keys are configured: only the shared secret authenticates readings";
+        Code::keys_unused.found(found)
     }
 }
 
 /// Reports a superseded key and the hosts that still use it.
-fn old_key(number: u32, newest: u32, users: &[String]) -> Finding {
-    let name = format!("key {number}");
-    let about = Check::Key.about(&name);
-    match users.len() {
-        0 => about.warn(
-            format!("unused, but still accepted alongside key {newest}"),
-            format!(
-                "run `compute-ha key retire {number}`, copy the key file to the other collectors \
-                 and reload them"
-            ),
-        ),
-        count => about
-            .warn(
-                format!(
-                    "still used by {} instead of key {newest}: {}",
-                    counted(count, "host"),
-                    some_of(users, NAMED)
-                ),
-                "run `compute-ha key issue HOST` for each host, install the key and reload its \
-                 agent",
-            )
-            .of_hosts(users),
+fn old_key(number: u32, newest: u32, users: &[String]) -> Diagnosis {
+    if users.is_empty() {
+        let found = format!("unused, but still accepted alongside key {newest}");
+        return Code::old_key_unused.found(found).filling("NUMBER", number);
     }
+    let (count, names) = (counted(users.len(), "host"), some_of(users, NAMED));
+    let found = format!("still used by {count} instead of key {newest}: {names}");
+    Code::old_key_in_use.found(found).of_hosts(users)
 }

@@ -1,45 +1,58 @@
 //! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
 //!
-//! The command is read-only and safe to run while a collector is running.
+//! The command changes nothing in the cloud. Its only write is a request to the leader for a new coverage report.
 
 mod accounts;
 mod before_auto;
 mod broker;
 mod ceph_locks;
+mod codes;
 mod collector;
+mod conclusion;
 mod coverage;
 mod database;
 mod decider;
-mod failover_check;
 mod fence_checks;
+mod fence_devices;
 mod fence_file;
 mod keys;
+mod openstack;
+mod refresh;
 mod server_logs;
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
 use tokio::runtime::Handle;
+use tokio::sync::OnceCell;
 
 use super::ntp::check_ntp;
 use super::runner::{Group, examine};
-use super::{Check, Subject};
+use super::{Code, Subject, report};
 use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
 use crate::config::AllSettings;
 use crate::config::{Draft, Scope, SetOption};
+use crate::db::Database;
+use crate::status::FleetStatus;
 use crate::support::clock;
 
-/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
+/// The groups of checks, which run in parallel. Findings with the same verdict are shown in this order, so the parts
+/// that others depend on come first.
 const GROUPS: &[Group<Controller>] = &[
-    (Check::Database, database::check),
-    (Check::Database, accounts::check),
-    (Check::Database, server_logs::check),
-    (Check::Collector, collector::check),
-    (Check::Broker, broker::check),
-    (Check::Secret, keys::check),
-    (Check::Host, decider::check),
-    (Check::Host, fence_file::check),
-    (Check::Host, ceph_locks::check),
-    (Check::Clock, |_| vec![check_ntp()]),
+    (Code::database_unchecked, database::check),
+    (Code::openstack_unchecked, openstack::check),
+    (Code::ceph_locks_unchecked, ceph_locks::check),
+    (Code::devices_unchecked, fence_devices::check),
+    (Code::collector_unchecked, collector::check),
+    (Code::broker_unchecked, broker::check),
+    (Code::decider_unchecked, decider::check),
+    (Code::fence_agents_unchecked, fence_file::check),
+    (Code::secrets_unchecked, keys::check),
+    (Code::accounts_unchecked, accounts::check),
+    (Code::binary_log_unchecked, server_logs::check),
+    (Code::ntp_unchecked, |_, findings| findings.add(check_ntp())),
 ];
 
 /// The context shared by the controller checks.
@@ -49,6 +62,10 @@ struct Controller {
     options: Vec<SetOption>,
     texts: Draft,
     runtime: Handle,
+    started: Instant,
+    /// Whether this configuration, or a running decider, has a mode other than `observe`.
+    is_failover_enabled: AtomicBool,
+    fleet: OnceCell<Option<FleetStatus>>,
 }
 
 impl Controller {
@@ -56,6 +73,19 @@ impl Controller {
     fn has_decider(&self) -> bool {
         let decider = &self.settings.decider;
         decider.may_act() || decider.clouds_file.as_deref().is_some_and(Path::exists)
+    }
+
+    /// Returns the fleet's status, which is read once. If it cannot be read, the database check reports why.
+    async fn fleet(&self) -> Option<&FleetStatus> {
+        let read = async || {
+            let database = Database::open_read_only(&self.settings.database.connection)
+                .await
+                .ok()?;
+            let status = database.status().await;
+            database.close().await;
+            status.ok()
+        };
+        self.fleet.get_or_init(read).await.as_ref()
     }
 }
 
@@ -67,21 +97,29 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     let started = clock::now();
     let runtime = signals::runtime()?;
     let host = loaded.settings.host.clone();
-    let controller = Controller {
+    let settings = AllSettings::new(loaded.settings, &loaded.texts);
+    let controller = Arc::new(Controller {
         args: args.clone(),
-        settings: AllSettings::new(loaded.settings, &loaded.texts),
+        is_failover_enabled: settings.decider.may_act().into(),
+        settings,
         options: loaded.options,
         texts: loaded.texts,
         runtime: runtime.handle().clone(),
-    };
-    let subject = (Subject::Controller, host.as_str());
-    let outcome = examine(
-        subject,
-        (GROUPS, before_auto::steps),
-        controller,
+        started,
+        fleet: OnceCell::new(),
+    });
+    let diagnoses = examine(GROUPS, &controller, started);
+    runtime.shutdown_background();
+    let diagnoses = conclusion::weigh(
+        diagnoses?,
+        controller.is_failover_enabled.load(Ordering::Relaxed),
+    );
+    let steps = before_auto::steps(&controller, &diagnoses);
+    report::print(
+        (Subject::Controller, &host),
+        &diagnoses,
+        Some(&steps),
         started,
         format,
-    );
-    runtime.shutdown_background();
-    outcome
+    )
 }

@@ -5,7 +5,8 @@ use futures_util::future::join_all;
 use super::Controller;
 use crate::config::{Connection, MysqlConnection};
 use crate::db::server_logs::{BinaryLog, examine};
-use crate::operator::doctor::{About, Check, Finding};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
 use crate::support::log::Chain;
 use crate::support::text::age;
 
@@ -14,10 +15,10 @@ use crate::support::text::age;
 const LARGE_BYTES: f64 = 50e9;
 
 /// Every server is examined, because by default a Galera node logs only the writes of its own clients.
-pub(super) fn check(controller: &Controller) -> Vec<Finding> {
+pub(super) fn check(controller: &Controller, findings: &Findings) {
     let url = &controller.settings.database.connection;
     let Ok(Connection::Mysql(login)) = Connection::parse(url.expose()) else {
-        return Vec::new();
+        return;
     };
     let servers = login.endpoints.iter().map(|it| {
         examine(MysqlConnection {
@@ -26,18 +27,17 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
         })
     });
     let results = controller.runtime.block_on(join_all(servers));
-    let about = Check::Database.about("binary log");
-    let (mut findings, mut unsynced) = (Vec::new(), Vec::new());
+    let mut unsynced = Vec::new();
     for (server, result) in login.endpoints.iter().map(ToString::to_string).zip(results) {
         match result {
             Ok(logs) => {
-                findings.push(binary_log(about, &server, logs.binary.as_ref()));
+                findings.add(binary_log(&server, logs.binary.as_ref()));
                 unsynced.extend((!logs.syncs_commits).then_some(server));
             }
-            Err(error) => findings.push(about.unseen(
-                Chain(&error).to_string(),
-                format!("check the server {server}"),
-            )),
+            Err(error) => {
+                let diagnosis = Code::binary_log_unchecked.found(Chain(&error).to_string());
+                findings.add(diagnosis.advising(format!("check the server {server}")));
+            }
         }
     }
     if controller.has_decider() && !unsynced.is_empty() {
@@ -45,15 +45,13 @@ pub(super) fn check(controller: &Controller) -> Vec<Finding> {
             "commits are not synced to disk on {}; if all servers crash, the decider may forget a request that it sent",
             unsynced.join(", ")
         );
-        let advice = "set `[mysqld] innodb_flush_log_at_trx_commit = 1` (kolla-ansible: in /etc/kolla/config/galera.cnf)";
-        findings.push(Check::Database.about("durability").warn(found, advice));
+        findings.add(Code::commits_unsynced.found(found));
     }
-    findings
 }
 
-fn binary_log(about: About<'_>, server: &str, log: Option<&BinaryLog>) -> Finding {
+fn binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
     let Some(log) = log else {
-        return about.pass(format!("{server} keeps none"));
+        return Code::binary_log_ok.found(format!("{server} keeps none"));
     };
     let expiring = log.retention_seconds.map(|it| it * log.bytes_per_second);
     let bytes = expiring.into_iter().chain(log.bytes_max).reduce(f64::min);
@@ -68,7 +66,8 @@ fn binary_log(about: About<'_>, server: &str, log: Option<&BinaryLog>) -> Findin
             it / 1e9
         )),
     );
-    let advice = "unless its disk has room for that, shorten `[mysqld] binlog_expire_logs_seconds` (kolla-ansible: in \
-        /etc/kolla/config/galera.cnf), or use a dedicated server; see docs/reference/database.md";
-    about.warn_if(bytes.is_none_or(|it| it >= LARGE_BYTES), found, advice)
+    match bytes.is_none_or(|it| it >= LARGE_BYTES) {
+        true => Code::binary_log_large.found(found),
+        false => Code::binary_log_ok.found(found),
+    }
 }

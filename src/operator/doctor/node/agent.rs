@@ -16,67 +16,66 @@ use crate::agent::pollsters::ping::socket::RECEIVE_BUFFER;
 use crate::agent::pollsters::storage::VERDICT;
 use crate::agent::self_fencing;
 use crate::model::FailReason;
-use crate::operator::doctor::{Check, Finding, ready};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Check, Code, Diagnosis, ready};
 
 /// Number of receive buffer bytes that the kernel accounts for one small packet.
 const REPLY_BYTES: usize = 768;
 
 /// Runs the agent checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
-    let mut findings = readiness(node);
+pub(super) fn check(node: &Node, findings: &Findings) {
+    findings.extend(readiness(node));
     let addresses = pinged(node);
     let families: BTreeSet<Family> = addresses.iter().copied().map(Family::of).collect();
     findings.extend(families.into_iter().map(|family| permission(node, family)));
     findings.extend(buffer(node, addresses.len()));
     if let Some(plan) = self_fencing::plan(&node.configuration.pipeline, node.settings()) {
-        let about = Check::SelfFencing.itself();
-        let advice = "see the requirements in docs/guide/self-fencing.md";
-        findings.push(match plan {
-            Ok(plan) => about.pass(plan),
-            Err(why_not) => about.fail(why_not, advice),
+        findings.add(match plan {
+            Ok(plan) => Code::self_fencing_ok.found(plan),
+            Err(why_not) => Code::self_fencing_unusable.found(why_not),
         });
     }
-    findings
 }
 
 /// Returns one finding per problem in the agent's `/readyz`. If there are no such problems, returns a single finding
 /// that reports whether the agent is running.
-fn readiness(node: &Node) -> Vec<Finding> {
-    let about = Check::Agent.itself();
+fn readiness(node: &Node) -> Vec<Diagnosis> {
     let listens = node.settings().agent.http_listen;
     let answer = listens.map(|address| (address, ready::readiness_problems(address)));
-    vec![match (answer, node.user(about)) {
+    vec![match (answer, node.user(Check::Agent)) {
         (Some((_, Ok(lines))), _) if !lines.is_empty() => {
-            let line = |line: &String| about.fail(line, advice_for_line(line));
-            return lines.iter().map(line).collect();
+            return lines.iter().map(|it| unready(it)).collect();
         }
-        (Some((address, Ok(_))), Ok(user)) if user.pid.is_none() => about.warn(
+        (Some((address, Ok(_))), Ok(user)) if user.pid.is_none() => Code::agent_elsewhere.found(
             format!("an agent is ready at {address}, but it does not use this state_path"),
-            "run the check with the same configuration files as the running agent",
         ),
-        (Some((_, Ok(_))), Ok(user)) => about.pass(format!("{user} is ready")),
-        (Some((address, Ok(_))), Err(_)) => about.pass(format!("an agent is ready at {address}")),
-        (_, Err(unseen)) => unseen,
-        (_, Ok(user)) if user.pid.is_none() => about.warn(
-            "no agent is running with this state_path",
-            "start ceilometer-polling-ha",
-        ),
-        (Some((address, Err(error))), Ok(user)) => about.unseen(
-            format!("{user} is running, but the readiness request to {address} failed: {error}"),
-            "check the agent's log: the port in `[agent] http_listen` may have been in use at startup",
-        ),
-        (None, Ok(user)) => about.pass(format!("{user} is running; /readyz is disabled")),
+        (Some((_, Ok(_))), Ok(user)) => Code::agent_ready.found(format!("{user} is ready")),
+        (Some((address, Ok(_))), Err(_)) => {
+            Code::agent_ready.found(format!("an agent is ready at {address}"))
+        }
+        (_, Err(unchecked)) => *unchecked,
+        (_, Ok(user)) if user.pid.is_none() => {
+            Code::agent_not_running.found("no agent is running with this state_path")
+        }
+        (Some((address, Err(error))), Ok(user)) => Code::agent_unchecked.found(format!(
+            "{user} is running, but the readiness request to {address} failed: {error}"
+        )),
+        (None, Ok(user)) => {
+            Code::agent_running.found(format!("{user} is running; /readyz is disabled"))
+        }
     }]
 }
 
-/// Returns the advice for a line of `/readyz`.
-fn advice_for_line(line: &str) -> &'static str {
-    let mut reasons = FailReason::ALL.iter();
-    let reason = reasons.find(|reason| line.contains(&format!(": {reason} for ")));
-    reason.map_or(
-        "see the /readyz messages in docs/guide/troubleshooting.md",
-        |reason| reason.advice(),
-    )
+/// Reports a line of `/readyz`. If the line has the documented field with a reason code, that code gives the advice.
+fn unready(line: &str) -> Diagnosis {
+    let diagnosis = Code::agent_unready.found(line);
+    let field = line
+        .split_once(": ")
+        .and_then(|(_, rest)| rest.split(' ').next());
+    match FailReason::ALL.iter().find(|it| Some(it.as_str()) == field) {
+        Some(reason) => diagnosis.advising(reason.advice()),
+        None => diagnosis,
+    }
 }
 
 /// Every address that the agent pings.
@@ -94,25 +93,28 @@ fn pinged(node: &Node) -> Vec<IpAddr> {
     addresses
 }
 
-fn permission(node: &Node, family: Family) -> Finding {
-    let about = Check::Icmp.about(match family {
-        Family::V4 => "IPv4",
-        Family::V6 => "IPv6",
-    });
-    let user = match node.user(about) {
-        Ok(user) => user,
-        Err(unseen) => return unseen,
-    };
-    match kind_for(user) {
-        Some(SocketKind::Datagram) => about.pass(format!(
+fn permission(node: &Node, family: Family) -> Diagnosis {
+    let diagnosis = match node.user(Check::Icmp).map(|user| (user, kind_for(user))) {
+        Err(unchecked) => *unchecked,
+        Ok((user, Some(SocketKind::Datagram))) => Code::icmp_permitted.found(format!(
             "net.ipv4.ping_group_range allows unprivileged ICMP for {user}"
         )),
-        Some(SocketKind::Raw) => about.pass(format!("CAP_NET_RAW allows ICMP for {user}")),
-        None => about.fail(
-            format!("ICMP is not permitted for {user}: neither a group within net.ipv4.ping_group_range nor CAP_NET_RAW"),
-            FailReason::NoPermission.advice(),
-        ),
-    }
+        Ok((user, Some(SocketKind::Raw))) => {
+            Code::icmp_permitted.found(format!("CAP_NET_RAW allows ICMP for {user}"))
+        }
+        Ok((user, None)) => {
+            let found = format!(
+                "ICMP is not permitted for {user}: neither a group within net.ipv4.ping_group_range nor CAP_NET_RAW"
+            );
+            Code::icmp_denied
+                .found(found)
+                .advising(FailReason::NoPermission.advice())
+        }
+    };
+    diagnosis.about(match family {
+        Family::V4 => "IPv4",
+        Family::V6 => "IPv6",
+    })
 }
 
 /// Returns the kind of ICMP socket that the agent may open. The rules are the same for IPv4 and IPv6.
@@ -128,32 +130,35 @@ fn kind_for(user: &AgentUser) -> Option<SocketKind> {
 
 /// Checks that the receive buffer can hold all replies of one poll, even if the agent reads none of them during the
 /// poll.
-fn buffer(node: &Node, addresses: usize) -> Option<Finding> {
+fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
     let replies = addresses * usize::from(node.settings().compute.ping_count);
-    let about = Check::Buffer.itself();
+
     if replies == 0 {
         return None;
     }
-    let user = match node.user(about) {
+    let user = match node.user(Check::Buffer) {
         Ok(user) => user,
-        Err(unseen) => return Some(unseen),
+        Err(unchecked) => return Some(*unchecked),
     };
     let granted = match user.has(NET_ADMIN) {
         true => Ok(RECEIVE_BUFFER * 2),
         false => granted(),
     };
     Some(match granted {
-        Err(error) => about.unseen(error.to_string(), FailReason::NoBuffers.advice()),
+        Err(error) => Code::icmp_buffer_unchecked
+            .found(error.to_string())
+            .advising(FailReason::NoBuffers.advice()),
         Ok(bytes) => {
             let capacity = bytes / REPLY_BYTES;
             let found = format!(
                 "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
             );
-            about.warn_if(
-                replies > capacity,
-                found,
-                FailReason::ReceiveOverflow.advice(),
-            )
+            match replies > capacity {
+                true => Code::icmp_buffer_small
+                    .found(found)
+                    .advising(FailReason::ReceiveOverflow.advice()),
+                false => Code::icmp_buffer_ok.found(found),
+            }
         }
     })
 }

@@ -10,9 +10,10 @@ use std::time::Duration;
 use super::Node;
 use crate::agent::pollsters::ping::remote_clock;
 use crate::config::pipeline::Publisher;
+use crate::operator::doctor::Code;
 use crate::operator::doctor::ntp::check_ntp;
-use crate::operator::doctor::runner::resolve;
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::runner::{Findings, resolve};
+use crate::operator::doctor::skew::offset;
 
 /// Timeout for an ICMP timestamp reply from a collector's host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -20,26 +21,25 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 const HOSTS_MAX: usize = 8;
 
 /// Runs the clock checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
-    let mut findings = vec![check_ntp()];
-    let about = Check::Clock.about("this machine");
+pub(super) fn check(node: &Node, findings: &Findings) {
+    findings.add(check_ntp());
     let tolerance = node.settings().collector.trust.clock_tolerance;
     let hosts = collectors(node);
+    let mut is_measured = false;
     for host in &hosts {
         if let Ok(Some(behind_ms)) = remote_clock::behind_ms(*host, RESPONSE_TIMEOUT) {
             // The offset is at most half a day, 43 million milliseconds, so it fits an `i32`.
             let behind = f64::from(i32::try_from(behind_ms).unwrap_or(i32::MAX)) / 1000.0;
             let reference = format!("the collector's at {host}");
-            findings.push(about.clock(behind, &reference, "ICMP timestamps", tolerance));
+            findings.add(offset(behind, &reference, "ICMP timestamps", tolerance));
+            is_measured = true;
         }
     }
-    if findings.len() == 1 && !hosts.is_empty() {
-        findings.push(about.unseen(
-            "no collector host answered an ICMP timestamp request (sending one needs CAP_NET_RAW)",
-            "run `compute-ha status` on a controller; it lists hosts whose clock is off by more than a second",
-        ));
+    if !is_measured && !hosts.is_empty() {
+        let why =
+            "no collector host answered an ICMP timestamp request (sending one needs CAP_NET_RAW)";
+        findings.add(Code::clock_unchecked.found(why));
     }
-    findings
 }
 
 /// Returns the IPv4 addresses of the UDP destinations, except loopback. ICMPv6 has no timestamp request.

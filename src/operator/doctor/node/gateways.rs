@@ -12,31 +12,33 @@ use crate::agent::pollsters::storage::{self, StoragePollster, VERDICT};
 use crate::agent::pollsters::storage_memory::Compared;
 use crate::config::Quorum;
 use crate::model::{FailReason, GatewayStatus};
-use crate::operator::doctor::{About, Check, Finding};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
 
 /// Maximum number of poll attempts. A poll is repeated if this process's timers fired too late to give a reliable
 /// verdict. That can happen on a busy machine, where an agent would just poll again a second later.
 const ROUNDS_MAX: usize = 3;
 
 /// Runs the gateway, route and storage checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
+pub(super) fn check(node: &Node, findings: &Findings) {
     let Some(source) = node.source_of(&[VERDICT]) else {
-        return Vec::new();
+        return;
     };
     let context = agent::context(&node.configuration, source, &node.memory, &node.stop);
     let mut pollster = StoragePollster::new(&context).thorough();
     let late = Err(FailReason::TimersLate);
     let mut rounds = (0..ROUNDS_MAX).map(|_| pollster.round());
     let round = rounds.find(|round| *round != late).unwrap_or(late);
-    let about = Check::Storage.itself();
+
     let ping_verdict = round.as_ref().map_err(|reason| *reason);
     let ping_verdict = ping_verdict.and_then(|verdicts| pollster.ping_verdict(verdicts));
     let verdicts = round.unwrap_or_default();
-    let reports = probes::run(node, &context);
+
     let gateways = || pollster.gateways().iter().zip(&verdicts);
-    let paths = gateways().filter_map(|(name, it)| path(node, name, it.address?));
-    let mut findings: Vec<Finding> = paths.collect();
-    findings.extend(gateways().map(|(name, it)| gateway(node, name, it)));
+    let paths = gateways().filter_map(|(name, it)| Some(path(node, it.address?).about(name)));
+    findings.extend(paths);
+    findings.extend(gateways().map(|(name, it)| gateway(node, name, it).about(name)));
+    let reports = probes::run(node, &context);
     findings.extend(reports.iter().map(probes::finding));
     let quorum = node.settings().compute.storage_quorum;
     let verdict = combine(ping_verdict, &reports, quorum);
@@ -45,40 +47,35 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         false => format!("by pings, services and paths (storage_quorum = {quorum})"),
     };
     let discovers = node.configuration.settings.storage_probes.storage_discovery;
-    findings.push(match verdict {
-        Err(FailReason::NotConfigured) if discovers => nothing_found(about, &node.discovery_misses),
-        _ => storage(about, &verdict, &rule),
+    findings.add(match verdict {
+        Err(FailReason::NotConfigured) if discovers => nothing_found(&node.discovery_misses),
+        _ => storage(&verdict, &rule),
     });
-    findings
 }
 
 /// Returns the finding for a node on which discovery has nothing to probe, such as an empty one.
-fn nothing_found(about: About<'_>, misses: &[String]) -> Finding {
+fn nothing_found(misses: &[String]) -> Diagnosis {
     let found = "discovery found no shared storage that responds in the instances' disks, Nova's instance \
                  directory or Ceph's configuration";
-    about.warn(
-[&[found.to_owned()], misses].concat().join("; "),
-"until it has storage, this node is no witness and no target of a drain; list the servers in \
-         `[compute] storage_server_address`, or see docs/guide/storage.md",
-)
+    Code::storage_undiscovered.found([&[found.to_owned()], misses].concat().join("; "))
 }
 
 /// Returns the finding for one gateway's ping result.
-fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Finding {
-    let about = Check::Gateway.about(name);
+fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Diagnosis {
     let result = match gateway_verdict.verdict {
         Ok(result) => result,
         Err(reason) => {
             let advice = pings::advice(reason).replace("GATEWAY", name);
-            return match reason {
+            let code = match reason {
                 FailReason::NameUnresolved
                 | FailReason::PathNeverSeen
                 | FailReason::NeverAnswered
                 | FailReason::PathChanged
                 | FailReason::OwnAddress
-                | FailReason::OutputBlocked => about.fail(reason.words(), advice),
-                _ => about.unseen(reason.words(), advice),
+                | FailReason::OutputBlocked => Code::gateway_unusable,
+                _ => Code::gateway_unchecked,
             };
+            return code.found(reason.words()).advising(advice);
         }
     };
     let mut found = match gateway_verdict.address {
@@ -92,11 +89,10 @@ fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Finding
         found += &format!(" in {:.2} ms", rtt.as_secs_f64() * 1000.0);
     }
     match result.status {
-        GatewayStatus::Answered if result.loss_ratio == 0.0 => about.pass(found),
-        GatewayStatus::Answered => about.warn(
-            format!("{found}: some packet loss, within the accepted threshold"),
-            "check the interface (`ip -s link`) and its switch port for errors and drops",
-        ),
+        GatewayStatus::Answered if result.loss_ratio == 0.0 => Code::gateway_ok.found(found),
+        GatewayStatus::Answered => Code::gateway_lossy.found(format!(
+            "{found}: some packet loss, within the accepted threshold"
+        )),
         other => {
             let path = gateway_verdict
                 .address
@@ -105,7 +101,9 @@ fn gateway(node: &Node, name: &str, gateway_verdict: &GatewayVerdict) -> Finding
             let interface = interface.unwrap_or("INTERFACE".to_owned());
             let advice = other.advice().replace("INTERFACE", &interface);
             let found = format!("{}: {found}", other.words());
-            about.fail(found, advice.replace("GATEWAY", name))
+            Code::gateway_down
+                .found(found)
+                .advising(advice.replace("GATEWAY", name))
         }
     }
 }
@@ -117,23 +115,30 @@ fn quorum_rule(gateways: &[GatewayVerdict], quorum: Quorum) -> String {
     format!("{needed} of {known} gateways must answer (storage_quorum = {quorum})")
 }
 
-fn storage(about: About<'_>, verdict: &Result<Storage, FailReason>, rule: &str) -> Finding {
+fn storage(verdict: &Result<Storage, FailReason>, rule: &str) -> Diagnosis {
     match verdict {
-        Ok(Storage::Reachable) => about.pass(format!("reachable: {rule}")),
-        Ok(Storage::Lost(_)) => about.fail(
-            format!("lost: {rule}"),
-            "this node is reported as having lost its storage; see the gateway checks",
-        ),
-        Err(reason @ FailReason::NotConfigured) => about.fail(reason.words(), reason.advice()),
-        Err(reason) => about.unseen(reason.words(), pings::advice(*reason)),
+        Ok(Storage::Reachable) => Code::storage_reachable.found(format!("reachable: {rule}")),
+        Ok(Storage::Lost(_)) => Code::storage_unreachable.found(format!("lost: {rule}")),
+        Err(reason @ FailReason::NotConfigured) => Code::storage_unconfigured
+            .found(reason.words())
+            .advising(reason.advice()),
+        Err(reason) => Code::storage_unchecked
+            .found(reason.words())
+            .advising(pings::advice(*reason)),
     }
 }
 
 /// Compares the route to a gateway with the best route seen so far.
-fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
-    let about = Check::Path.about(name);
+fn path(node: &Node, gateway: IpAddr) -> Diagnosis {
     let found = storage::check_route(gateway, &node.settings().compute, &node.memory);
-    let (path, best) = found.ok()?;
+    let (path, best) = match found {
+        Ok(found) => found,
+        Err(error) => {
+            return Code::route_unchecked
+                .found(error.to_string())
+                .filling("GATEWAY", gateway);
+        }
+    };
     let now = interface_name(path).unwrap_or("none".to_owned());
     let is_legacy = node.memory.legacy_interface(gateway).is_some();
     let before = match best {
@@ -151,7 +156,7 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
         .map(|(best, route)| best.compare(&route));
     let problem = match (path.state, compared) {
         (PathState::Usable, None | Some(Compared::Better | Compared::Same)) => {
-            return Some(about.pass(format!("via {now}, {how}")));
+            return Code::route_ok.found(format!("via {now}, {how}"));
         }
         (PathState::Usable | PathState::Elsewhere, _) => format!("via {now}, {how}"),
         (PathState::LinkDown, _) => format!("{now} has no link"),
@@ -161,14 +166,14 @@ fn path(node: &Node, name: &str, gateway: IpAddr) -> Option<Finding> {
             "storage_source_address is not assigned to this node".to_owned()
         }
     };
-    let advice = match (compared, best) {
-        (Some(Compared::Changed), _) => FailReason::PathChanged.advice(),
-        (Some(Compared::Around), _) => GatewayStatus::CameAround.advice(),
-        (_, None) if !is_legacy => FailReason::PathNeverSeen.advice(),
-        _ => GatewayStatus::LocalPathLost.advice(),
+    let (code, advice) = match (compared, best) {
+        (Some(Compared::Changed), _) => (Code::route_changed, FailReason::PathChanged.advice()),
+        (Some(Compared::Around), _) => (Code::route_indirect, GatewayStatus::CameAround.advice()),
+        (_, None) if !is_legacy => (Code::route_never_seen, FailReason::PathNeverSeen.advice()),
+        _ => (Code::route_lost, GatewayStatus::LocalPathLost.advice()),
     };
-    let advice = advice.replace("GATEWAY", &gateway.to_string());
-    Some(about.fail(format!("{problem}; {before}"), advice))
+    let diagnosis = code.found(format!("{problem}; {before}"));
+    diagnosis.advising(advice).filling("GATEWAY", gateway)
 }
 
 /// Looks up the route to a gateway.

@@ -4,6 +4,7 @@
 
 mod agent;
 mod clock;
+mod codes;
 mod gateways;
 mod libvirt;
 mod mtu;
@@ -17,28 +18,30 @@ mod state;
 mod suggestions;
 mod user;
 
+use std::sync::Arc;
+
 use tokio::runtime::Handle;
 
 use self::user::AgentUser;
 use super::runner::{Group, examine};
-use super::{About, Check, Finding, Subject};
+use super::{Check, Code, Diagnosis, Subject, report};
 use crate::agent::pollsters::storage_memory::SharedMemory;
 use crate::agent::{discovery, once, plan, wanted};
 use crate::app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
 use crate::config::Settings;
 use crate::config::pipeline::{Publisher, Source};
 
-/// The groups of checks, which run in parallel. Findings are shown in the order of [`Check`].
+/// The groups of checks, which run in parallel.
 const GROUPS: &[Group<Node>] = &[
-    (Check::Agent, agent::check),
-    (Check::Agent, panic_event::check),
-    (Check::Gateway, gateways::check),
-    (Check::Mtu, mtu::check),
-    (Check::Libvirt, libvirt::check),
-    (Check::Clock, clock::check),
-    (Check::Publisher, publishers::check),
-    (Check::Secret, secrets::check),
-    (Check::State, state::check),
+    (Code::agent_unchecked, agent::check),
+    (Code::panic_event_unchecked, panic_event::check),
+    (Code::gateway_unchecked, gateways::check),
+    (Code::mtu_unchecked, mtu::check),
+    (Code::libvirt_unchecked, libvirt::check),
+    (Code::clock_unchecked, clock::check),
+    (Code::publisher_unchecked, publishers::check),
+    (Code::secrets_unchecked, secrets::check),
+    (Code::state_unchecked, state::check),
 ];
 
 /// The context shared by the node checks.
@@ -76,9 +79,9 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         runtime: runtime.handle().clone(),
     };
     let subject = (Subject::Node, settings.host.as_str());
-    let outcome = examine(subject, (GROUPS, |_, _| None), node, started, format);
+    let diagnoses = examine(GROUPS, &Arc::new(node), started);
     runtime.shutdown_background();
-    outcome
+    report::print(subject, &diagnoses?, None, started, format)
 }
 
 impl Node {
@@ -86,10 +89,15 @@ impl Node {
         &self.configuration.settings
     }
 
-    /// Returns the agent's user. If the user is unknown, returns a "could not be checked" finding for `about`.
-    fn user(&self, about: About<'_>) -> Result<&AgentUser, Finding> {
-        let user = self.user.as_ref();
-        user.map_err(|why| about.unseen(why, "run the check as root"))
+    /// Returns the agent's user, or the finding that `check` could not run without it.
+    fn user(&self, check: Check) -> Result<&AgentUser, Box<Diagnosis>> {
+        let unchecked = Code {
+            check,
+            ..Code::user_unchecked
+        };
+        self.user
+            .as_ref()
+            .map_err(|why| Box::new(unchecked.found(why)))
     }
 
     /// Returns the pipeline source that runs one of these pollsters. If several do, returns the source with the

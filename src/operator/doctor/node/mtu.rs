@@ -12,8 +12,8 @@ use crate::agent::pollsters::ping::path::LocalPath;
 use crate::agent::pollsters::ping::round::ProbeTarget;
 use crate::agent::pollsters::ping::routes::{LOOPBACK, interface_name};
 use crate::config::pipeline::Publisher;
-use crate::operator::doctor::runner::resolve;
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::runner::{Findings, resolve};
+use crate::operator::doctor::{Code, Diagnosis};
 
 /// Packet sizes to try if the full MTU does not get through: common MTUs, with and without tunnel overhead.
 const COMMON_MTUS: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];
@@ -28,34 +28,40 @@ struct Target {
 }
 
 /// Checks the MTU of the routes to all remote gateways, collectors and brokers.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
+pub(super) fn check(node: &Node, findings: &Findings) {
     let targets = targets(node);
     let answering = match pings::answering(probe_targets(&targets)) {
         Ok(answering) => answering,
         Err(reason) => {
-            let about = Check::Mtu.itself();
-            return vec![about.unseen(reason.words(), pings::advice(reason))];
+            return findings.add(
+                Code::mtu_unchecked
+                    .found(reason.words())
+                    .advising(pings::advice(reason)),
+            );
         }
     };
-    let mut findings = Vec::new();
+
     let mut by_mtu: BTreeMap<u32, Vec<Target>> = BTreeMap::new();
     for target in targets {
         match answering.contains(&target.address) {
             true => by_mtu.entry(target.mtu).or_default().push(target),
-            false => findings.push(Check::Mtu.about(&target.name).unseen(
-                "the host does not answer pings",
-                "the MTU check needs ping replies; if the host is up, allow ICMP echo requests to it",
-            )),
+            false => findings.add(
+                Code::mtu_no_reply
+                    .found("the host does not answer pings")
+                    .about(&target.name),
+            ),
         }
     }
     for (mtu, targets) in &by_mtu {
         for some in targets.chunks(AT_ONCE) {
             let largest = largest(some, *mtu);
             let largest = |target: &Target| largest.get(&target.address).copied();
-            findings.extend(some.iter().map(|target| finding(target, largest(target))));
+            findings.extend(
+                some.iter()
+                    .map(|target| finding(target, largest(target)).about(&target.name)),
+            );
         }
     }
-    findings
 }
 
 /// Returns the largest packet size that reaches each target: `mtu`, or a common size below it.
@@ -78,37 +84,32 @@ fn largest(targets: &[Target], mtu: u32) -> BTreeMap<IpAddr, u32> {
     })
 }
 
-fn finding(target: &Target, largest: Option<u32>) -> Finding {
-    let about = Check::Mtu.about(&target.name);
+fn finding(target: &Target, largest: Option<u32>) -> Diagnosis {
     let (address, interface, mtu) = (target.address, &target.interface.1, target.mtu);
     let Some(largest) = largest else {
-        return about.unseen(
-            "the host answers small pings, but none of 576 bytes or more",
-            format!("check whether a firewall blocks large pings: `ping -M do -s 1472 {address}`"),
-        );
+        let why = "the host answers small pings, but none of 576 bytes or more";
+        return Code::mtu_only_small_pings
+            .found(why)
+            .filling("ADDRESS", address);
     };
     if largest == mtu {
-        return about.pass(format!(
+        return Code::mtu_ok.found(format!(
             "packets of {mtu} bytes get through via {interface}"
         ));
     }
     // If a router reported "packet too big", the kernel has lowered the path MTU and large packets are no longer lost.
     let learnt = path_to(address).and_then(|path| path.mtu);
     match learnt.filter(|learnt| *learnt < mtu && *learnt <= largest) {
-        Some(learnt) => about.pass(format!(
+        Some(learnt) => Code::mtu_lowered.found(format!(
             "packets of {mtu} bytes are too large via {interface}; path MTU discovery lowered the MTU to \
              {learnt}"
         )),
-        None => about.fail(
+        None => Code::mtu_mismatch.found(
             format!(
                 "MTU mismatch: packets of {mtu} bytes via {interface} are dropped, those of {largest} get \
                  through; large reads and writes will hang"
             ),
-            format!(
-                "set the same MTU on {interface}, every switch port on the path and the remote host; as a \
-                 workaround, run `ip link set dev {interface} mtu {largest}`"
-            ),
-        ),
+            ).filling("SIZE", largest).filling("INTERFACE", interface),
     }
 }
 

@@ -4,15 +4,15 @@ use std::fs;
 use std::path::Path;
 
 use super::Node;
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
 
-pub(super) fn check(_: &Node) -> Vec<Finding> {
-    Vec::from_iter(examine(Path::new("/sys")))
+pub(super) fn check(_: &Node, findings: &Findings) {
+    findings.extend(examine(Path::new("/sys")));
 }
 
 /// Returns None for a machine without an IPMI interface.
-fn examine(sys: &Path) -> Option<Finding> {
-    let about = Check::Agent.about("panic event");
+fn examine(sys: &Path) -> Option<Diagnosis> {
     let read = |name: &str| {
         fs::read_to_string(sys.join(name))
             .map(|it| it.trim().to_owned())
@@ -27,20 +27,20 @@ fn examine(sys: &Path) -> Option<Finding> {
         read("module/ipmi_msghandler/parameters/panic_op").is_some_and(|it| it != "none");
     let kdump_comes_first = read("kernel/kexec_crash_loaded").as_deref() == Some("1")
         && read("module/kernel/parameters/crash_kexec_post_notifiers").as_deref() != Some("Y");
-    let advice = if !has_driver {
-        "load the module ipmi_si, and add ipmi_msghandler.panic_op=event to the kernel command line"
+    let code = if !has_driver {
+        Code::ipmi_driver_missing
     } else if !is_enabled {
-        "write `event` to /sys/module/ipmi_msghandler/parameters/panic_op, and add ipmi_msghandler.panic_op=event to the kernel command line"
+        Code::panic_event_off
     } else if kdump_comes_first {
-        "kdump starts before the event is sent; add crash_kexec_post_notifiers=1 to the kernel command line"
+        Code::panic_event_preempted
     } else {
         // Linux sends event message revision 3, and OpenBMC's dbus-sdr handler accepts only 4.
-        return Some(about.pass("the kernel is set to send a panic event; whether it is logged depends on the BMC, and some \
-             OpenBMC builds discard it"));
+        let found = "the kernel is set to send a panic event; whether it is logged depends on the BMC, and some \
+                     OpenBMC builds discard it";
+        return Some(Code::panic_event_on.found(found));
     };
-    Some(about.warn(
+    Some(code.found(
         "the BMC will not learn of a kernel panic, so a failover waits for the grace period",
-        advice,
     ))
 }
 
@@ -58,7 +58,7 @@ mod tests {
         fs::create_dir_all(sys.path().join("bus/platform/devices/ipmi_bmc.0")).unwrap();
         let with = |operation| {
             fs::write(parameters.join("panic_op"), operation).unwrap();
-            examine(sys.path()).unwrap()
+            examine(sys.path()).unwrap().finding
         };
         assert_eq!(with("none\n").verdict, CheckResult::Warn);
         let finding = with("event\n");

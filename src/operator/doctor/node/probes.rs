@@ -7,7 +7,7 @@ use crate::agent::pollsters::storage::probes::Probes;
 use crate::agent::pollsters::storage::probes::verdict::ProbeReport;
 use crate::model::storage_probe::ProbeKind;
 use crate::model::{FailReason, GatewayStatus};
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::{Code, Diagnosis};
 
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {
@@ -33,54 +33,50 @@ pub(super) fn storage_of_paths(node: &Node) -> Vec<String> {
 }
 
 /// The finding for one service or path.
-pub(super) fn finding(probe: &ProbeReport) -> Finding {
-    let about = Check::Gateway.about(&probe.name);
+pub(super) fn finding(probe: &ProbeReport) -> Diagnosis {
+    judge(probe).about(&probe.name)
+}
+
+fn judge(probe: &ProbeReport) -> Diagnosis {
     let is_path = ProbeKind::of(&probe.name) == ProbeKind::Path;
     let error = probe.error.as_deref().unwrap_or_default();
-    let outage = match is_path {
-        true => "check the storage behind this path, and the kernel log",
-        false => "check that the service runs, and that firewalls allow its port from this node",
+    let outage = if is_path {
+        Code::path_down
+    } else {
+        Code::service_down
     };
     match probe.result.verdict {
         Ok(result) if result.is_up() => {
             let millis = result.rtt.unwrap_or_default().as_secs_f64() * 1000.0;
             let found = format!("responded in {millis:.2} ms");
             match probe.is_local && is_path {
-                true => about.warn(
-                    format!("{found}, but it is on a local disk"),
-                    "mount the shared storage, or name a file on it in `storage_paths`",
-                ),
-                false => about.pass(found),
+                true => Code::path_is_local.found(format!("{found}, but it is on a local disk")),
+                false => Code::probe_ok.found(found),
             }
         }
-verdict if probe.is_unused => {
-let reason = verdict.err().map(|reason| reason.words());
-let error = probe.error.as_deref().or(reason).unwrap_or_default();
-about.warn(
-format!("{error}; no instance on this node is known to use this cluster"),
-format!("if this node should run instances with volumes there, {outage}"),
-)}
-        Ok(result) if result.status == GatewayStatus::CameAround => {
-            about.fail(error, result.status.advice())
+        verdict if probe.is_unused => {
+            let reason = verdict.err().map(|reason| reason.words());
+            let error = probe.error.as_deref().or(reason).unwrap_or_default();
+            let found = format!("{error}; no instance on this node is known to use this cluster");
+            Code::unused_service_down.found(found)
         }
-        Ok(_) => about.fail(error, outage),
-        Err(FailReason::NeverAnswered) => about.fail(
-            format!("{error}; it has never responded to this node"),
-            format!("check the entry for a typing error, and {outage}"),
-        ),
-        Err(FailReason::NoQuorum) => about.unseen(error, outage),
-        Err(_) if is_path => about.fail(
-            error,
-            "name a block device or a non-empty file on mounted storage that the agent's user can \
-             read (docs/guide/storage.md)",
-        ),
-        Err(FailReason::OutputBlocked) => about.fail(
-            error,
-            "allow the agent's outgoing TCP connections in the node's cgroup, LSM and routing rules",
-        ),
-        Err(reason) => about.fail(
-            probe.error.as_deref().unwrap_or(reason.words()),
-            reason.advice(),
-        ),
+        Ok(result) if result.status == GatewayStatus::CameAround => {
+            outage.found(error).advising(result.status.advice())
+        }
+        Ok(_) => outage.found(error),
+        Err(FailReason::NeverAnswered) => {
+            let found = format!("{error}; it has never responded to this node");
+            let advice = format!("check the entry for a typing error, and {}", outage.remedy);
+            Code::probe_never_answered.found(found).advising(advice)
+        }
+        Err(FailReason::NoQuorum) => Code::probe_unchecked.found(error).advising(outage.remedy),
+        Err(_) if is_path => Code::path_unusable.found(error),
+        Err(FailReason::OutputBlocked) => Code::service_blocked.found(error),
+        Err(reason) => {
+            let found = probe.error.as_deref().unwrap_or(reason.words());
+            Code::gateway_unusable
+                .found(found)
+                .advising(reason.advice())
+        }
     }
 }

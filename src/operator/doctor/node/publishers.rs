@@ -14,8 +14,8 @@ use crate::agent::pollsters::ping::round::ProbeTarget;
 use crate::agent::pollsters::ping::routes::{Routes, interface_name};
 use crate::config::pipeline::{NotifierTarget, Publisher, UdpTarget};
 use crate::model::FailReason;
-use crate::operator::doctor::runner::resolve;
-use crate::operator::doctor::{About, Check, CheckResult, Finding, broker};
+use crate::operator::doctor::runner::{Findings, resolve};
+use crate::operator::doctor::{Code, Diagnosis, broker};
 use crate::support::clock;
 use crate::transport::broker::Link as BrokerLink;
 use crate::transport::publisher::udp::connected;
@@ -31,14 +31,16 @@ const ICMP_ERROR_TIMEOUT_AFTER_PING: Duration = Duration::from_millis(200);
 /// such as a VLAN on a bridge on a VLAN on a bond.
 const DEVICE_DEPTH_MAX: usize = 8;
 /// Runs the publisher, broker and path redundancy checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
+pub(super) fn check(node: &Node, findings: &Findings) {
     let publishers = node.publishers();
-    let (mut findings, mut link) = (Vec::new(), None);
+    let mut link = None;
     let is_notifier = |publisher: &&Publisher| matches!(publisher, Publisher::Notifier(_));
     if publishers.iter().any(is_notifier) {
         let name = format!("{} --check", node.settings().host);
         let pending = broker::check_members(&node.settings().broker, &name);
-        (findings, link) = node.runtime.block_on(pending);
+        let (members, working) = node.runtime.block_on(pending);
+        findings.extend(members);
+        link = working;
     }
     let routes: Vec<PublisherRoute> = std::thread::scope(|scope| {
         let pending = publishers.iter().map(|publisher| {
@@ -67,77 +69,57 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
         &storage,
         &physical_devices(&routes),
     ));
-    findings
 }
 
 /// The outgoing interfaces for a destination, and the findings about it.
-type DestinationResult = (BTreeSet<String>, Vec<Finding>);
+type DestinationResult = (BTreeSet<String>, Vec<Diagnosis>);
 
 /// Checks a UDP destination.
 fn udp(target: &UdpTarget) -> DestinationResult {
-    let about = Check::Publisher.about(target.without_options());
-    let unreached =
-        |found: String, advice: String| (BTreeSet::new(), vec![about.fail(found, advice)]);
-    let resolver = "check the host name and DNS, or preferably configure an IP address".to_owned();
+    let name = target.without_options();
+    let unreached = |diagnosis: Diagnosis| (BTreeSet::new(), vec![diagnosis.about(name)]);
+    let unresolved = |found: &str| unreached(Code::publisher_unresolved.found(found));
     let addresses = match resolve(&target.host, target.port) {
         Ok(addresses) => addresses,
-        Err(error) => {
-            return unreached(
-                format!("failed to resolve the host name: {error}"),
-                resolver,
-            );
-        }
+        Err(error) => return unresolved(&format!("failed to resolve the host name: {error}")),
     };
     let Some(to) = addresses.first().copied() else {
-        return unreached("the host name resolves to no address".to_owned(), resolver);
+        return unresolved("the host name resolves to no address");
     };
     let path = path_to(to.ip());
     let Some((path, by)) = path.and_then(|path| Some((path, interface_name(path)?))) else {
-        let advice = format!(
-            "add a route to the destination; verify it with `ip route get {}`",
-            to.ip()
-        );
-        return unreached("no route to the destination".to_owned(), advice);
+        let diagnosis = Code::publisher_no_route.found("no route to the destination");
+        return unreached(diagnosis.filling("ADDRESS", to.ip()));
     };
-    let finding = match send_test_datagram(to, path) {
-        Ok(Ok(true)) => about.pass(format!(
+    let sent = format!("a test datagram sent via {by} was not rejected");
+    let diagnosis = match send_test_datagram(to, path) {
+        Ok(Ok(true)) => Code::publisher_ok.found(format!(
             "via {by}; the host answers pings and did not reject a test datagram"
         )),
-        Ok(Ok(false)) => about.unseen(
-            format!(
-                "a test datagram sent via {by} was not rejected, but the host does not answer pings"
-            ),
-            "run `compute-ha status` on a controller to see whether this publisher's readings arrive",
-        ),
-        Ok(Err(reason)) => about.unseen(
-            format!(
-                "a test datagram sent via {by} was not rejected; {}",
-                reason.words()
-            ),
-            pings::advice(reason),
-        ),
-        Err(error) => refused(about, to, &by, &error),
+        Ok(Ok(false)) => {
+            Code::publisher_unchecked.found(format!("{sent}, but the host does not answer pings"))
+        }
+        Ok(Err(reason)) => Code::publisher_unchecked
+            .found(format!("{sent}; {}", reason.words()))
+            .advising(pings::advice(reason)),
+        Err(error) => refused(to, &by, &error),
     };
-    ([by].into(), vec![finding])
+    ([by].into(), vec![diagnosis.about(name)])
 }
 
-fn refused(about: About<'_>, to: SocketAddr, by: &str, error: &io::Error) -> Finding {
+fn refused(to: SocketAddr, by: &str, error: &io::Error) -> Diagnosis {
     match error.kind() {
-        ErrorKind::PermissionDenied => about.fail(
-            "the local firewall blocks this destination",
-            format!("allow outgoing UDP to {to}: check the node's OUTPUT chain for DROP or REJECT rules"),
-        ),
-        ErrorKind::ConnectionRefused => about.fail(
-            format!("via {by}; port unreachable: no collector is listening there"),
-            "start the collector on that host, or check its `[collector] udp_address` and `udp_port`",
-        ),
-        _ => about.fail(
-            format!("via {by}; failed to deliver a test datagram: {error}"),
-            format!(
-                "check the destination host, the network path and `ip route get {}`",
-                to.ip()
-            ),
-        ),
+        ErrorKind::PermissionDenied => Code::publisher_blocked
+            .found("the local firewall blocks this destination")
+            .filling("ADDRESS", to),
+        ErrorKind::ConnectionRefused => Code::publisher_refused.found(format!(
+            "via {by}; port unreachable: no collector is listening there"
+        )),
+        _ => Code::publisher_failed
+            .found(format!(
+                "via {by}; failed to deliver a test datagram: {error}"
+            ))
+            .filling("ADDRESS", to.ip()),
     }
 }
 
@@ -184,19 +166,22 @@ fn notifier(node: &Node, target: &NotifierTarget, link: Option<&BrokerLink>) -> 
     let interfaces: BTreeSet<String> = addresses
         .filter_map(|address| interface_name(path_to(address.ip())?))
         .collect();
-    let about = Check::Publisher.about(&target.path);
+
     let Some(link) = link else {
         let words = "no message broker node accepts this publisher's messages";
-        let finding = about.fail(words, "see the broker checks");
+        let finding = Code::publisher_no_broker.found(words).about(&target.path);
         return (interfaces, vec![finding]);
     };
     let names = Vec::from_iter(interfaces.iter().cloned()).join(", ");
     let by = format!("via {names} to {}", link.member());
     let pending = broker::check_queue(link, &target.topic);
-    let mut queue = node.runtime.block_on(pending);
+
     // A queue problem is not this node's fault, so it is at most a warning.
-    queue.verdict = queue.verdict.min(CheckResult::Warn);
-    (interfaces, vec![about.pass(by), queue])
+    let queue = node.runtime.block_on(pending).tolerated_if(true);
+    (
+        interfaces,
+        vec![Code::publisher_ok.found(by).about(&target.path), queue],
+    )
 }
 
 /// Looks up the route to an address.

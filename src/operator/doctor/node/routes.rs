@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::operator::doctor::{Check, Finding, some_of};
+use crate::operator::doctor::{Code, Diagnosis, some_of};
 
 /// The loopback interface, whose traffic never leaves this machine.
 const LOOPBACK: &str = "lo";
@@ -27,8 +27,7 @@ pub(super) fn check_redundancy(
     routes: &[PublisherRoute],
     storage: &BTreeSet<String>,
     physical_devices: &BTreeMap<String, BTreeSet<String>>,
-) -> Option<Finding> {
-    let about = Check::Ways.itself();
+) -> Option<Diagnosis> {
     let routable = routes.iter().filter(|route| !route.interfaces.is_empty());
     let paths: Vec<String> = routable.map(|route| route.path.clone()).collect();
     if paths.is_empty() {
@@ -51,8 +50,7 @@ pub(super) fn check_redundancy(
             let found = format!(
                 "readings are only sent to the local host ({paths}), so they are unavailable if it fails"
             );
-            let advice = "list the controllers' addresses in `[publisher] collectors`";
-            return Some(about.warn(found, advice));
+            return Some(Code::links_local_only.found(found));
         }
         ([only], _) => {
             let too = match storage.contains(*only) {
@@ -68,11 +66,11 @@ pub(super) fn check_redundancy(
                 "{names} share the physical link {device}: if it fails, this node cannot report"
             )
         }
-        (_, None) => return Some(about.pass(format!("readings are sent via {names}"))),
+        (_, None) => {
+            return Some(Code::links_redundant.found(format!("readings are sent via {names}")));
+        }
     };
-    let advice = "add a controller address on another network to `[publisher] collectors`; duplicate readings \
-                  are stored once";
-    Some(about.warn(found, advice))
+    Some(Code::links_single.found(found))
 }
 
 /// If all these interfaces depend on a single physical device, returns that device.
@@ -114,7 +112,8 @@ mod tests {
         let physical_devices = physical_devices
             .iter()
             .map(|(name, below)| ((*name).to_owned(), set(below)));
-        let finding = check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?;
+        let finding =
+            check_redundancy(&routes, &set(&["st0"]), &physical_devices.collect())?.finding;
         Some((finding.verdict, finding.found))
     }
 

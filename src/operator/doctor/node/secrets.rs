@@ -8,33 +8,29 @@ use super::publishers::path_to;
 use super::user::READ;
 use crate::agent::pollsters::ping::routes::LOOPBACK;
 use crate::config::pipeline::Publisher;
-use crate::operator::doctor::runner::resolve;
-use crate::operator::doctor::{Check, Finding, secrets};
+use crate::operator::doctor::runner::{Findings, resolve};
+use crate::operator::doctor::{Check, Code, Diagnosis, secrets};
 
 /// Runs the secret and host key checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
-    let mut findings = vec![secret(node)];
+pub(super) fn check(node: &Node, findings: &Findings) {
+    findings.add(secret(node));
     findings.extend(secrets::check_files(&node.configuration.options));
-    findings.push(key(node));
-    findings
+    findings.add(key(node));
 }
 
 /// Checks that the collectors can verify the secret that this node signs with.
-fn secret(node: &Node) -> Finding {
-    let about = Check::Secret.itself();
+fn secret(node: &Node) -> Diagnosis {
     if node.settings().publisher.telemetry_secret.is_some() {
-        return about.pass("[publisher] telemetry_secret is set");
+        return Code::secret_set.found("[publisher] telemetry_secret is set");
     }
     let mut publishers = node.publishers().into_iter();
     let remote = publishers.find(|publisher| !is_local(publisher));
     let own =
         "[publisher] telemetry_secret is not set: this host signs with a locally generated secret";
     match remote {
-        None => about.pass(format!("{own} and publishes only to itself")),
-        Some(publisher) => about.fail(
-            format!("{own}, which {} cannot verify", publisher.path()),
-            "set `[publisher] telemetry_secret` to the collector's value",
-        ),
+        None => Code::secret_local.found(format!("{own} and publishes only to itself")),
+        Some(publisher) => Code::secret_unverifiable
+            .found(format!("{own}, which {} cannot verify", publisher.path())),
     }
 }
 
@@ -50,27 +46,25 @@ fn is_local(publisher: &Publisher) -> bool {
 
 /// Checks that the agent's user can read the host key. Loading the configuration has already verified that the key is
 /// this host's.
-fn key(node: &Node) -> Finding {
-    let about = Check::Key.itself();
+fn key(node: &Node) -> Diagnosis {
     let (Some(path), Some(key)) = (
         &node.settings().publisher.host_key_file,
         &node.configuration.keys.own,
     ) else {
-        return about.pass(
+        return Code::keys_unused.found(
             "no host key is configured; readings are authenticated only by the shared secret",
         );
     };
     let file = path.display();
     let found = format!("key {} of {}, in {file}", key.number(), key.host());
-    match (node.user(about), fs::metadata(path)) {
-        (Err(unseen), _) => unseen,
-        (Ok(user), Ok(metadata)) if !user.may(READ, &metadata) => about.fail(
-            format!(
-                "{found}, is owned by user {} and not readable by {user}",
-                metadata.uid()
-            ),
-            format!("`chown` {file} to the agent's user, or the agent will fail at its next start"),
-        ),
-        _ => about.pass(found),
+    match (node.user(Check::Key), fs::metadata(path)) {
+        (Err(unchecked), _) => *unchecked,
+        (_, Err(error)) => Code::secrets_unchecked.found(format!("{file}: {error}")),
+        (Ok(user), Ok(metadata)) if !user.may(READ, &metadata) => {
+            let owner = metadata.uid();
+            let found = format!("{found}, is owned by user {owner} and not readable by {user}");
+            Code::host_key_unreadable.found(found).filling("FILE", file)
+        }
+        _ => Code::host_key_ok.found(found),
     }
 }

@@ -13,7 +13,8 @@ use crate::agent::pollsters::mounts::Mount;
 use crate::agent::state;
 use crate::app::workers::within;
 use crate::config::pipeline::{DeliveryPolicy, Publisher};
-use crate::operator::doctor::{About, Check, Finding};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Check, Code, Diagnosis};
 use crate::transport::publisher::spool::disk::{Used, folder_of, used};
 
 /// Timeout for the file system operations of one check.
@@ -25,12 +26,8 @@ const FREE_BYTES_WARN: u64 = 64 << 20;
 
 const MIB: u64 = 1 << 20;
 
-/// The advice for a hung disk.
-const HUNG_DISK_ADVICE: &str =
-    "check the disk and the kernel log (`dmesg`); polling continues, but state is not saved";
-
 /// Runs the state directory and spool checks.
-pub(super) fn check(node: &Node) -> Vec<Finding> {
+pub(super) fn check(node: &Node, findings: &Findings) {
     let directory = node.settings().state_path.clone();
     let name = directory.display().to_string();
     let user = node.user.as_ref().ok().cloned();
@@ -38,106 +35,93 @@ pub(super) fn check(node: &Node) -> Vec<Finding> {
     let checked = within("state", DISK_TIMEOUT, move || {
         check_directory(&directory, user.as_ref())
     });
-    let Ok(mut findings) = checked else {
-        let seconds = DISK_TIMEOUT.as_secs();
-        let about = Check::State.about(&name);
-        return vec![about.fail(
-            format!("the disk did not respond within {seconds} s"),
-            HUNG_DISK_ADVICE,
-        )];
+    let Ok(mut diagnoses) = checked else {
+        let found = format!(
+            "the disk did not respond within {} s",
+            DISK_TIMEOUT.as_secs()
+        );
+        return findings.add(Code::state_disk_hung.found(found).about(&name));
     };
+    diagnoses.extend(node.user(Check::State).err().map(|it| *it));
+    findings.extend(diagnoses.into_iter().map(|it| it.about(&name)));
     findings.extend(spools(node));
-    findings
 }
 
-fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Finding> {
-    let name = directory.display().to_string();
-    let about = Check::State.about(&name);
+fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis> {
     let found = match fs::metadata(directory) {
         Ok(found) => found,
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let make = "create it for the agent's user: `install -d -m 750 -o USER DIRECTORY`";
-            return vec![about.warn("the directory does not exist yet", make)];
+            let missing = Code::state_missing.found("the directory does not exist yet");
+            return vec![missing.filling("DIRECTORY", directory.display())];
         }
-        Err(error) => return vec![about.unseen(error.to_string(), "run the check as root")],
+        Err(error) => return vec![Code::state_unchecked.found(error.to_string())],
     };
     let mut findings = Vec::new();
     let system = statvfs(directory);
     let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
         findings.push(match user.may(MAKE_FILES, &found) && !is_read_only {
-            true => about.pass(format!("writable by {user}")),
-            false => about.fail(
-                format!("not writable by {user}"),
-                "`chown` it to the agent's user and check that it is not mounted read-only; otherwise a \
-                 storage outage that spans a restart is reported as unknown",
-            ),
+            true => Code::state_writable.found(format!("writable by {user}")),
+            false => Code::state_read_only.found(format!("not writable by {user}")),
         });
     }
-    findings.extend(system.ok().map(|system| free_space(about, &system)));
-    findings.extend(network(about, directory));
-    findings.push(file(about, directory, user));
+    findings.push(match system {
+        Ok(system) => free_space(&system),
+        Err(error) => Code::state_unchecked.found(format!("the free space is unknown: {error}")),
+    });
+    findings.extend(network(directory));
+    findings.push(file(directory, user));
     findings
 }
 
 /// Checks that the agent can read and parse its state file.
-fn file(about: About<'_>, directory: &Path, user: Option<&AgentUser>) -> Finding {
+fn file(directory: &Path, user: Option<&AgentUser>) -> Diagnosis {
     let (path, saved) = state::check(directory);
     let found = fs::metadata(&path);
     if let (Ok(found), Some(user)) = (&found, user)
         && !user.may(READ, found)
     {
-        return about.fail(
-            format!("{} is not readable by {user}", path.display()),
-            "`chown` it to the agent's user; it may be left over from a test run as root",
-        );
+        let found = format!("{} is not readable by {user}", path.display());
+        return Code::state_file_unreadable.found(found);
     }
-    match saved {
-        Ok(words) => about.pass(words),
-        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-            about.unseen(error.to_string(), "run the check as root")
-        }
-        Err(error) if error.kind() == io::ErrorKind::Unsupported => about.fail(
-            error.to_string(),
-            "install the release that wrote it; or, while storage is healthy, move the file away and restart the agent",
-        ),
-        Err(error) => about.fail(
-            error.to_string(),
-            "restart the agent; it renames a corrupt `agent.json` and records the gateways again as they \
-             answer",
-        ),
-    }
+    let error = match saved {
+        Ok(words) => return Code::state_file_ok.found(words),
+        Err(error) => error,
+    };
+    let code = match error.kind() {
+        io::ErrorKind::PermissionDenied => Code::state_unchecked,
+        io::ErrorKind::Unsupported => Code::state_file_newer,
+        _ => Code::state_file_corrupt,
+    };
+    code.found(error.to_string())
 }
 
-fn free_space(about: About<'_>, system: &Statvfs) -> Finding {
+fn free_space(system: &Statvfs) -> Diagnosis {
     let free = system.blocks_available() * system.fragment_size();
     let found = match free {
         ..MIB => "less than 1 MiB is free".to_owned(),
         _ => format!("{} MiB are free", free / MIB),
     };
-    let advice = "free up space on that file system so that the agent can save its state";
-    match free < FREE_BYTES_FAIL {
-        true => about.fail(found, advice),
-        false => about.warn_if(free < FREE_BYTES_WARN, found, advice),
+    match free {
+        ..FREE_BYTES_FAIL => Code::state_disk_full.found(found),
+        FREE_BYTES_FAIL..FREE_BYTES_WARN => Code::state_space_low.found(found),
+        _ => Code::state_space_ok.found(found),
     }
 }
 
 /// Warns if the state directory is on a network file system.
-fn network(about: About<'_>, directory: &Path) -> Option<Finding> {
+fn network(directory: &Path) -> Option<Diagnosis> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
     let directory = fs::canonicalize(directory).ok()?;
     let mount = Mount::of(&directory, &mounts).filter(Mount::is_over_a_network)?;
-    Some(about.warn(
-        format!(
-            "is on the network file system {} from {}, which a storage outage may make unavailable",
-            mount.kind, mount.source
-        ),
-        "move `state_path` to a local disk",
-    ))
+    Some(Code::state_on_network.found(format!(
+        "is on the network file system {} from {}, which a storage outage may make unavailable",
+        mount.kind, mount.source
+    )))
 }
 
 /// Checks the disk spool of each RabbitMQ publisher that has the `queue` delivery policy.
-fn spools(node: &Node) -> Vec<Finding> {
+fn spools(node: &Node) -> Vec<Diagnosis> {
     let capacity = node.settings().publisher_notifier.spool_bytes();
     let publishers = node.publishers().into_iter().filter(|_| capacity > 0);
     let spooled = publishers.filter_map(|publisher| match publisher {
@@ -148,30 +132,29 @@ fn spools(node: &Node) -> Vec<Finding> {
     });
     let state_path = &node.settings().state_path;
     spooled
-        .map(|path| spool(path, folder_of(state_path, path), capacity))
+        .map(|path| spool(folder_of(state_path, path), capacity).about(path))
         .collect()
 }
 
-fn spool(path: &str, directory: PathBuf, capacity: u64) -> Finding {
-    let about = Check::Spool.about(path);
+fn spool(directory: PathBuf, capacity: u64) -> Diagnosis {
     let Used { bytes, damaged } = match within("spool", DISK_TIMEOUT, move || used(&directory)) {
         Ok(Ok(used)) => used,
         Ok(Err(error)) if error.kind() == io::ErrorKind::Unsupported => {
-            let advice = "install the release that wrote the spool; until then, undelivered readings are kept in memory only";
-            return about.fail(error.to_string(), advice);
+            return Code::spool_newer.found(error.to_string());
         }
-        Ok(Err(error)) => return about.unseen(error.to_string(), "run the check as root"),
-        Err(_) => return about.fail("the disk is not responding", HUNG_DISK_ADVICE),
+        Ok(Err(error)) => return Code::spool_unchecked.found(error.to_string()),
+        Err(_) => return Code::spool_disk_hung.found("the disk is not responding"),
     };
     let (waiting, capacity_mib) = (bytes.div_ceil(MIB), capacity / MIB);
     let found =
         format!("{waiting} of {capacity_mib} MiB used by readings waiting for the message broker");
     if damaged > 0 {
-        return about.warn(
-            format!("{found}; {damaged} corrupt segments were quarantined"),
-            "check the disk, then delete the `.damaged` files; they cannot be sent",
-        );
+        return Code::spool_damaged.found(format!(
+            "{found}; {damaged} corrupt segments were quarantined"
+        ));
     }
-    let advice = "restore the connection to the broker; when the spool is full, the oldest readings are dropped";
-    about.warn_if(bytes > capacity / 2, found, advice)
+    match bytes > capacity / 2 {
+        true => Code::spool_filling.found(found),
+        false => Code::spool_ok.found(found),
+    }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
-use crate::operator::doctor::{Check, Finding};
+use crate::operator::doctor::{Code, Diagnosis};
 
 /// Placeholders for disks whose backing storage could not be identified. No probe can be suggested for them.
 const UNTRACED: [&str; 3] = ["unknown:file", "unknown:block", "unknown:truncated"];
@@ -17,12 +17,17 @@ pub(super) fn suggest(
     disks: &BTreeMap<String, BTreeSet<String>>,
     configured: &[String],
     on_paths: &[String],
-) -> Vec<Finding> {
+) -> Vec<Diagnosis> {
     let uncovered = disks.iter().filter(|(disk, _)| !on_paths.contains(disk));
     let findings = uncovered.filter_map(|(disk, servers)| {
         let advice = advice(disk, servers, configured)?;
         let found = "instances use this storage, but no service or path probe would detect a hang";
-        Some(Check::Storage.about(disk).warn(found, advice))
+        Some(
+            Code::storage_unprobed
+                .found(found)
+                .about(disk)
+                .advising(advice),
+        )
     });
     findings.collect()
 }

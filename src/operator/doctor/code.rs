@@ -1,0 +1,62 @@
+//! Defines the code of a finding: an entry of the catalogue, with its released check, its severity and its remedy.
+//!
+//! The entries are in `codes.rs`, `node/codes.rs` and `controller/codes.rs`.
+//!
+//! Pure: no I/O and no clock.
+
+use super::Check;
+
+/// What a finding means for the verdict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Severity {
+    Pass,
+    Warn,
+    Fail,
+    /// A fault that stops a failover. It fails if failover is enabled, and warns otherwise.
+    Blocks,
+    /// The check could not run. It warns.
+    Unchecked,
+    /// The check could not run, so failover cannot be confirmed to work. It fails if failover is enabled.
+    Unconfirmed,
+}
+
+/// One entry of the catalogue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Code {
+    /// The stable name in JSON output.
+    pub(super) name: &'static str,
+    /// The released check under which the finding is also reported.
+    pub(super) check: Check,
+    /// The released subject, unless the finding names an item.
+    pub(super) subject: &'static str,
+    pub(super) severity: Severity,
+    /// What to do. Words in capitals are placeholders. Empty for a pass.
+    pub(super) remedy: &'static str,
+}
+
+/// Declares codes as constants of [`Code`], grouped by their released check and subject. The doc comment of each is its
+/// meaning in the manual. They are constants so that a program contains only the texts that it uses.
+macro_rules! catalogue {
+    ($list:ident: $($check:ident $subject:literal {
+        $(#[doc = $meaning:literal] $name:ident: $severity:ident $(, $remedy:literal)?;)+
+    })+) => {
+        #[allow(non_upper_case_globals)] // A code has the same spelling in Rust and in JSON.
+        impl Code {
+            $($(
+                #[doc = $meaning]
+                pub(crate) const $name: Code = Code {
+                    name: stringify!($name),
+                    check: Check::$check,
+                    subject: $subject,
+                    severity: Severity::$severity,
+                    remedy: concat!("" $(, $remedy)?),
+                };
+            )+)+
+
+            /// These codes with their meanings.
+            #[cfg(test)]
+            pub(crate) const $list: &[(Code, &str)] = &[$($((Code::$name, $meaning),)+)+];
+        }
+    };
+}
+pub(super) use catalogue;

@@ -1,0 +1,61 @@
+//! Weighs the findings of all checks against each other and against the decider's mode.
+//!
+//! Pure: no I/O and no clock.
+
+use crate::operator::doctor::{Code, Diagnosis};
+
+/// The services that the decider needs only through Nova, and only for some instances. This host may have no route to
+/// them.
+const TESTED_THROUGH_NOVA: [Code; 3] = [
+    Code::neutron_unavailable,
+    Code::cinder_unavailable,
+    Code::glance_unavailable,
+];
+
+/// Returns the findings with their final verdicts.
+pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec<Diagnosis> {
+    let has = |code| diagnoses.iter().any(|it| it.is(code));
+    let are_rights_confirmed = has(Code::rights_ok) && !has(Code::coverage_slow);
+    let was_openstack_asked = has(Code::openstack_ok);
+    let weigh = |diagnosis: Diagnosis| {
+        let is_tolerable = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed
+            || diagnosis.is(Code::coverage_slow) && was_openstack_asked;
+        let diagnosis = diagnosis.tolerated_if(is_tolerable);
+        match is_failover_enabled {
+            true => diagnosis.with_failover_enabled(),
+            false => diagnosis,
+        }
+    };
+    diagnoses.into_iter().map(weigh).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::operator::doctor::CheckResult::{Fail, Warn};
+
+    #[test]
+    fn a_finding_is_tolerated_only_if_another_confirms_what_it_leaves_open() {
+        for (first, others, verdict) in [
+            (Code::cinder_unavailable, &[Code::rights_ok][..], Warn),
+            (
+                Code::cinder_unavailable,
+                &[Code::rights_ok, Code::coverage_slow],
+                Fail,
+            ),
+            (Code::cinder_unavailable, &[Code::coverage_late], Fail),
+            (Code::placement_unavailable, &[Code::rights_ok], Fail),
+            (Code::coverage_slow, &[Code::openstack_ok], Warn),
+            (Code::coverage_slow, &[Code::clouds_file_unchecked], Fail),
+            (Code::coverage_late, &[Code::openstack_ok], Fail),
+        ] {
+            let all = Vec::from_iter([&first].into_iter().chain(others).map(|it| it.found("")));
+            assert_eq!(
+                weigh(all.clone(), true)[0].finding.verdict,
+                verdict,
+                "{all:#?}"
+            );
+            assert_eq!(weigh(all, false)[0].finding.verdict, Warn);
+        }
+    }
+}

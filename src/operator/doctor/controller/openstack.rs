@@ -1,0 +1,129 @@
+//! Asks the OpenStack services that an evacuation needs whether they are up.
+//!
+//! The leader's report cannot name a hung service in time: its requests may take `api_timeout`, and it reaches Neutron,
+//! Cinder and Glance only through Nova.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+
+use super::Controller;
+use crate::openstack::{Call, Client, Error, clouds};
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis};
+use crate::support::log::Chain;
+
+/// Timeout for one request, of which its login may take half. A login and then a request fit into the overall timeout.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);
+
+/// A service that Nova calls during an evacuation.
+struct Service {
+    name: &'static str,
+    /// Its types in Keystone's catalog, in order of preference.
+    types: &'static [&'static str],
+    version: &'static str,
+    unavailable: Code,
+}
+
+#[rustfmt::skip]
+const BEHIND_NOVA: [Service; 4] = [
+    Service { name: "Placement", types: &["placement"], version: "", unavailable: Code::placement_unavailable },
+    Service { name: "Neutron", types: &["network"], version: "v2.0", unavailable: Code::neutron_unavailable },
+    Service { name: "Cinder", types: &["volumev3", "block-storage"], version: "v3", unavailable: Code::cinder_unavailable },
+    Service { name: "Glance", types: &["image"], version: "v2", unavailable: Code::glance_unavailable },
+];
+
+/// An installation whose decider has no credential gets no finding.
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    let settings = &controller.settings.decider;
+    let Some(path) = settings
+        .clouds_file
+        .as_deref()
+        .filter(|_| controller.has_decider())
+    else {
+        return;
+    };
+    match clouds::load(path, settings.cloud.as_deref()) {
+        Ok((cloud, _)) => {
+            let nova = Client::new(cloud, REQUEST_TIMEOUT.min(settings.api_timeout));
+            findings.extend(controller.runtime.block_on(services(&nova)));
+        }
+        Err(error) => findings.add(Code::clouds_file_unchecked.found(Chain(&error).to_string())),
+    }
+}
+
+async fn services(nova: &Client) -> Vec<Diagnosis> {
+    let catalog = match nova.service_types(nova.deadline()).await {
+        Ok(catalog) => catalog,
+        Err(error) => {
+            let why =
+                "without a token and a catalog, Nova and the services behind it cannot be asked";
+            return vec![
+                failure("Nova", Code::nova_unavailable, &error),
+                Code::openstack_unchecked.found(why),
+            ];
+        }
+    };
+    // Unlike a version document, this listing needs Nova's databases.
+    let listing = Call::get(&["os-services"], &[("binary", "nova-compute")]);
+    let others = BEHIND_NOVA.iter().map(|it| ask_root(nova, &catalog, it));
+    let (of_nova, others) = tokio::join!(
+        ask(nova, &listing, "Nova", Code::nova_unavailable),
+        join_all(others)
+    );
+    let (mut answering, mut diagnoses) = (vec!["Keystone"], Vec::new());
+    for result in [of_nova].into_iter().chain(others.into_iter().flatten()) {
+        match result {
+            Ok(name) => answering.push(name),
+            Err(diagnosis) => diagnoses.push(*diagnosis),
+        }
+    }
+    // Each service has its own login, so Keystone may have failed several times.
+    diagnoses.dedup();
+    if diagnoses.iter().any(|it| it.is(Code::keystone_unavailable)) {
+        answering.remove(0);
+    }
+    let found = format!("answers from {}", answering.join(", "));
+    diagnoses.extend((!answering.is_empty()).then(|| Code::openstack_ok.found(found)));
+    diagnoses
+}
+
+/// The name of a service that answers, or the finding that it does not.
+type Answer = Result<&'static str, Box<Diagnosis>>;
+
+/// Returns None if the cloud does not have the service.
+async fn ask_root(nova: &Client, catalog: &BTreeSet<String>, service: &Service) -> Option<Answer> {
+    let kind = service.types.iter().find(|it| catalog.contains(**it))?;
+    let client = nova.for_service(kind, service.version);
+    Some(
+        ask(
+            &client,
+            &Call::get(&[], &[]),
+            service.name,
+            service.unavailable,
+        )
+        .await,
+    )
+}
+
+/// A refusal counts as an answer. The credential may be restricted to other requests, and the leader tests its rights.
+async fn ask(client: &Client, call: &Call<'_>, name: &'static str, unavailable: Code) -> Answer {
+    match client.call_raw(call, client.deadline()).await {
+        Err(error) if error.status().is_none_or(|it| it.is_server_error()) => {
+            Err(Box::new(failure(name, unavailable, &error)))
+        }
+        _ => Ok(name),
+    }
+}
+
+/// Attributes a failed request to its service, unless it failed at the login.
+fn failure(name: &str, unavailable: Code, error: &Error) -> Diagnosis {
+    let why = Chain(error).to_string();
+    match error {
+        Error::Login(_) | Error::Tls { .. } | Error::Url(_) => {
+            Code::keystone_unavailable.found(why)
+        }
+        _ => unavailable.found(format!("{name} cannot be used: {why}")),
+    }
+}

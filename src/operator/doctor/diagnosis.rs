@@ -1,0 +1,175 @@
+//! Defines a finding with its exact code, and builds it from the catalogue.
+//!
+//! Pure: no I/O and no clock.
+
+use std::borrow::Cow;
+
+use serde::Serialize;
+
+use super::code::{Code, Severity};
+use super::finding::{CheckResult, Finding};
+use crate::support::text::sanitize;
+
+/// One line of the report: the released finding, and its code. The JSON field names are a stable interface.
+#[must_use]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub(super) struct Diagnosis {
+    /// The name of a [`Code`], or a code that the decider reported.
+    pub(super) code: Cow<'static, str>,
+    #[serde(skip)]
+    pub(super) severity: Severity,
+    #[serde(flatten)]
+    pub(super) finding: Finding,
+}
+
+impl Code {
+    /// Returns a diagnosis with this observation. For a check that could not run, `found` is the reason.
+    pub(super) fn found(self, found: impl AsRef<str>) -> Diagnosis {
+        let (verdict, prefix) = match self.severity {
+            Severity::Pass => (CheckResult::Pass, ""),
+            Severity::Warn | Severity::Blocks => (CheckResult::Warn, ""),
+            Severity::Fail => (CheckResult::Fail, ""),
+            Severity::Unchecked | Severity::Unconfirmed => {
+                (CheckResult::Warn, "could not be checked: ")
+            }
+        };
+        Diagnosis {
+            code: self.name.into(),
+            severity: self.severity,
+            finding: Finding {
+                check: self.check,
+                subject: self.subject.to_owned(),
+                verdict,
+                found: sanitize(&format!("{prefix}{}", found.as_ref())),
+                advice: (verdict != CheckResult::Pass).then(|| self.remedy.to_owned()),
+                hosts: None,
+            },
+        }
+    }
+}
+
+impl Diagnosis {
+    /// Names the examined item, such as an address or a path.
+    pub(super) fn about(mut self, subject: &str) -> Self {
+        self.finding.subject = sanitize(subject);
+        self
+    }
+
+    /// Replaces a placeholder in the remedy.
+    pub(super) fn filling(self, placeholder: &str, value: impl std::fmt::Display) -> Self {
+        let advice = self.finding.advice.as_deref().unwrap_or_default();
+        let advice = advice.replace(placeholder, &value.to_string());
+        self.advising(advice)
+    }
+
+    /// Replaces the remedy with one for the exact cause, such as that of a reason code. A pass keeps none.
+    pub(super) fn advising(mut self, advice: impl AsRef<str>) -> Self {
+        self.finding.advice = self.finding.advice.map(|_| sanitize(advice.as_ref()));
+        self
+    }
+
+    /// Lowers a failure to a warning if `is_tolerable`. The code's meaning must state that condition.
+    pub(super) fn tolerated_if(mut self, is_tolerable: bool) -> Self {
+        if is_tolerable {
+            self.severity = match self.severity {
+                Severity::Pass => Severity::Pass,
+                Severity::Warn | Severity::Fail | Severity::Blocks => Severity::Warn,
+                Severity::Unchecked | Severity::Unconfirmed => Severity::Unchecked,
+            };
+            self.finding.verdict = self.finding.verdict.min(CheckResult::Warn);
+        }
+        self
+    }
+
+    /// Whether the check could not run.
+    pub(super) fn is_unchecked(&self) -> bool {
+        matches!(self.severity, Severity::Unchecked | Severity::Unconfirmed)
+    }
+}
+
+#[cfg(feature = "decider")]
+impl Diagnosis {
+    /// Returns a diagnosis whose code and remedy come from the catalogue of problems, or from the decider.
+    pub(super) fn foreign(
+        code: &str,
+        (check, severity): (super::Check, Severity),
+        found: &str,
+        remedy: &str,
+    ) -> Self {
+        let entry = Code {
+            name: "",
+            check,
+            subject: "",
+            severity,
+            remedy: "",
+        };
+        Diagnosis {
+            code: sanitize(code).into(),
+            ..entry.found(found).advising(remedy)
+        }
+    }
+
+    /// Attaches the affected hosts, which should be ordered most urgent first.
+    pub(super) fn of_hosts(mut self, hosts: &[String]) -> Self {
+        self.finding = self.finding.of_hosts(hosts);
+        self
+    }
+
+    /// Fails if this stops a failover, or leaves it unconfirmed.
+    pub(super) fn with_failover_enabled(mut self) -> Self {
+        if matches!(self.severity, Severity::Blocks | Severity::Unconfirmed) {
+            self.finding.verdict = CheckResult::Fail;
+        }
+        self
+    }
+
+    pub(super) fn is(&self, code: Code) -> bool {
+        self.code == code.name
+    }
+
+    pub(super) fn is_any(&self, codes: &[Code]) -> bool {
+        codes.iter().any(|code| self.is(*code))
+    }
+}
+
+#[cfg(all(test, feature = "decider"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn enabled_failover_fails_whatever_blocks_it_or_leaves_it_unconfirmed() {
+        use CheckResult::{Fail, Pass, Warn};
+        for (code, observing, enabled, tolerated) in [
+            (Code::decider_ok, Pass, Pass, Pass),
+            (Code::coverage_gaps, Warn, Warn, Warn),
+            (Code::ntp_unchecked, Warn, Warn, Warn),
+            (Code::nova_unavailable, Warn, Fail, Warn),
+            (Code::decider_unchecked, Warn, Fail, Warn),
+            (Code::database_unavailable, Fail, Fail, Warn),
+        ] {
+            let found = || code.found("x");
+            let all = [
+                found(),
+                found().with_failover_enabled(),
+                found().tolerated_if(true).with_failover_enabled(),
+            ];
+            assert_eq!(
+                all.map(|it| it.finding.verdict),
+                [observing, enabled, tolerated],
+                "{}",
+                code.name
+            );
+        }
+    }
+
+    #[test]
+    fn control_characters_in_a_diagnosis_are_replaced() {
+        let diagnosis = Code::secret_file_exposed.found("a\nb").about("c\u{1b}");
+        let finding = diagnosis.filling("FILE", "d\u{202e}").finding;
+        assert_eq!(
+            [finding.found, finding.subject],
+            ["a\u{fffd}b", "c\u{fffd}"]
+        );
+        assert!(finding.advice.unwrap().contains("`chmod o-r d\u{fffd}`"));
+    }
+}
