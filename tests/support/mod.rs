@@ -14,6 +14,7 @@ pub mod ceph;
 pub mod cloud;
 pub mod diagnostics;
 pub mod disk;
+pub mod doctor_table;
 pub mod fence_devices;
 pub mod gnocchi;
 pub mod guest;

@@ -3,6 +3,7 @@
 mod access;
 mod credentials;
 mod disks;
+mod doctor;
 mod drain;
 mod kolla;
 mod operations;

@@ -109,7 +109,7 @@ impl Api {
 }
 
 impl Contents {
-    fn answer(&self, request: &Request) -> Response {
+    pub(crate) fn answer(&self, request: &Request) -> Response {
         let target = request.head.split(' ').nth(1).unwrap();
         if let Some((_, status)) = self.fault.filter(|(text, _)| target.contains(text)) {
             return Response::json(status, "", &json!({"fault": {"message": "planted"}}));

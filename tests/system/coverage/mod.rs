@@ -1,6 +1,6 @@
 //! Tests `compute-ha coverage` with a real decider and database.
 
-mod fleet;
+pub(crate) mod fleet;
 
 use std::fs;
 use std::process::Command;
