@@ -14,7 +14,7 @@ templates:
     agent: fence_apc_snmp
     community: change-me
 
-# Ceph clusters, if `compute-ha setup --ceph-conf` has not written ceph_login.conf. They release the locks of a host
+# Ceph clusters, if `compute-ha setup` with --ceph-conf has not written ceph_login.conf. They release the locks of a host
 # that is off, and can blocklist one whose power levels fail. This needs the ceph program.
 #ceph_clusters:
 #  main:

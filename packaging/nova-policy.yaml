@@ -58,7 +58,7 @@
 "os_compute_api:os-instance-actions:events:details": "role:admin or role:evacuator"
 
 # Only to drain hosts. The last three move stopped instances. The rules that end in ":host" exist only in recent
-# releases, and let the decider name a host that has the instance's storage. `compute-ha drain --dry-run` notices if
+# releases, and let the decider name a host that has the instance's storage. `compute-ha drain HOST --dry-run` notices if
 # one is missing, except migrate_live:host. Nova replaces that with migrate_live, which must therefore not refer to it.
 "os_compute_api:os-migrate-server:migrate_live": >-
   role:admin or rule:project_manager_or_admin or (role:evacuator and rule:os_compute_api:os-migrate-server:migrate

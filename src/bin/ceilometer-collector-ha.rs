@@ -12,7 +12,7 @@ use clap::{Parser, Subcommand};
 /// configuration. Exit codes: 0 success, 1 failure, 2 usage or configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-collector-ha", version)]
-struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 

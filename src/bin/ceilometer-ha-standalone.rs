@@ -18,7 +18,7 @@ use clap::Parser;
 /// configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-ha-standalone", version)]
-struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 

@@ -13,7 +13,7 @@ use clap::Parser;
 /// On SIGTERM it sends queued readings and exits. Exit codes: 0 success, 1 failure, 2 usage or configuration error.
 #[derive(Parser)]
 #[command(name = "ceilometer-polling-ha", version)]
-struct Args {
+pub(crate) struct Args {
     #[command(flatten)]
     config: ConfigArgs,
 

@@ -17,6 +17,7 @@ mod releases;
 #[path = "../targets/mod.rs"]
 mod targets;
 
+mod commands;
 mod config;
 mod config_oslo;
 mod config_sources;

@@ -129,7 +129,7 @@ pub(crate) fn make_state_path(settings: &Settings) {
 pub fn read_error(path: &Path, mut source: io::Error) -> DaemonError {
     if path == Path::new(SYSTEM_CONFIG) && source.kind() == io::ErrorKind::NotFound {
         let hint = "create it with `compute-ha init` or pass --config-file; \
-                    to query ceilometer-ha-standalone on its defaults, use `compute-ha --standalone`";
+                    to query ceilometer-ha-standalone on its defaults, use `compute-ha status --standalone`";
         source = io::Error::new(source.kind(), format!("{source}; {hint}"));
     }
     DaemonError::Read {

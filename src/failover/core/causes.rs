@@ -117,7 +117,7 @@ impl Cause {
             Cause::NoFenceDevice => (Configuration, "an entry in the fence devices file"),
             Cause::OwnHost => (Operator, "a decider on another host"),
             Cause::WrongFenceDevice => (Operator, "a corrected entry in the fence devices file"),
-            Cause::IdentityUnverified => (Operator, "a matching system UUID, or compute-ha confirm-identity"),
+            Cause::IdentityUnverified => (Operator, "a matching system UUID, or compute-ha confirm-identity HOST"),
             Cause::NoNovaService => (Operator, "the same host name in the agent and in Nova, and a working database in its cell"),
             Cause::PowerOffLimit => (Operator, "a higher power_offs_per_hour"),
             Cause::StopFile => (Operator, "removing the stop file"),

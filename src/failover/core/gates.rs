@@ -76,10 +76,7 @@ pub(super) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
 
 fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
     match (cause.remedy(), &case.incident) {
-        (Some((opener, how)), _) if cause == Cause::IdentityUnverified => {
-            (opener, format!("{how} {}", case.name))
-        }
-        (Some((opener, how)), _) => (opener, how.to_owned()),
+        (Some((opener, how)), _) => (opener, how.replace("HOST", &case.name)),
         (None, Some(incident)) => (
             Opener::Approval,
             format!("compute-ha approve {}", incident.id),

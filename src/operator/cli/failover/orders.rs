@@ -165,7 +165,7 @@ pub fn confirm_identity(
     run(config, &what, command, printer(args.options.format))
 }
 
-/// Runs `compute-ha drain --end`.
+/// Runs `compute-ha drain HOST --end`.
 pub(super) fn end_drain(
     config: &ConfigArgs,
     host: &str,

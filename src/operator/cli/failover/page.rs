@@ -3,6 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use crate::model::UtcTime;
+use crate::status::printer::tie_code;
 use crate::support::text::{age, columns, pad_right, sanitize, wrap};
 
 /// Minimum width of the text beside a label, however narrow the terminal is.
@@ -75,9 +76,10 @@ pub(super) fn with_detail(text: &str, detail: &str) -> String {
     }
 }
 
-/// Keeps each `compute-ha COMMAND ARGUMENT` on one line, so that it can be copied.
+/// Keeps each command on one line, so that it can be copied. Without backticks, a command has one argument.
 fn make_commands_unbreakable(text: &str) -> String {
     let tied = |rest: &str| rest.replacen(' ', &NO_BREAK_SPACE.to_string(), 1);
+    let text = tie_code(text);
     let mut parts = text.split("compute-ha ");
     let first = parts.next().unwrap_or_default().to_owned();
     parts.fold(first, |text, rest| {

@@ -74,7 +74,7 @@ async fn rights(settings: Settings) -> Result<(), DaemonError> {
             }
             Some(access) => problems.extend(access.problem(right)),
             None if right.is_for_drains() => {
-                print_line!("  not tested: {verb}; `compute-ha drain` tests it")?;
+                print_line!("  not tested: {verb}; `compute-ha drain HOST --dry-run` tests it")?;
             }
             None => print_line!(
                 "  not tested: {verb}; `compute-ha coverage` tests it where an instance needs it"
