@@ -105,6 +105,7 @@ fn workload(host: &str, id: String) -> Workload {
 
 fn guest(host: &str, instance: String) -> Guest {
     Guest {
+        has_crashed: false,
         instance,
         host: host.to_owned(),
         state: GuestState::Running,

@@ -6,20 +6,23 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::actions::Request;
-use super::case::Case;
-use super::commands::{Command, Order, Response};
-use super::context::Context;
-use super::eligibility::{Fences, Surroundings};
-use super::explanation::{HostReport, Preview};
-use super::records::{Incident, Need, Phase, Verdict, Write};
+use super::data::actions::Request;
+use super::data::commands::{Command, Order, Response};
+use super::data::explanation::{HostReport, Preview};
+use super::data::records::{Incident, Need, Phase, Verdict, Write};
+use super::data::timer::seconds;
+use super::drain::{degradation, drain_order};
+use super::guests::crashes;
+use super::host::{boots, observing, wanted};
+use super::incident::{drill, failed, orders, phases};
+use super::judge::case::Case;
+use super::judge::context::Context;
+use super::judge::verdict;
+use super::memory::clock_jump;
+use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
-use super::state::State;
-use super::timer::seconds;
+use super::survey::tenancy::{Fences, Surroundings};
 use super::turn::{Pace, Turn};
-use super::{
-    crashes, degradation, drain_order, drill, incident, observing, orders, resuming, verdict,
-};
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
 const EXPLAIN_WAIT: Duration = seconds(6);
@@ -40,8 +43,15 @@ pub(super) fn run(
 ) {
     let before = state.stored.incidents.remove(name);
     let mut incident = before.clone();
+    if let Some(incident) = &mut incident {
+        clock_jump::clamp(incident, context.timer.now);
+    }
     let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
     let (watch, mut case) = context.prepare(state, name, incident.as_ref());
+    clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
+    if let Some(drain) = incident.as_mut().and_then(|it| it.drain.as_mut()) {
+        case.record.has_maintenance |= std::mem::take(&mut drain.has_set_maintenance);
+    }
     (case.decider.powered_off).extend(output.report.powered_off.iter().cloned());
     let is_inherited = (incident.as_ref()).is_some_and(|it| context.is_inherited(state, it));
     let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
@@ -77,10 +87,10 @@ pub(super) fn run(
     let next_id = turn.fleet.last_incident + 1;
     if incident.is_none() {
         incident =
-            incident::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
+            phases::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
     }
-    if let Some(stopped) = resuming::stopped_guests(&mut turn) {
-        incident::resume(&mut turn, (&mut incident, next_id), stopped);
+    if let Some(stopped) = boots::stopped_guests(&mut turn) {
+        phases::resume(&mut turn, (&mut incident, next_id), stopped);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
         let response = apply_command(&mut turn, (&mut incident, next_id), command);
@@ -89,11 +99,13 @@ pub(super) fn run(
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
-    let has_crashes = !crashes.is_empty()
-        && incident.as_ref().is_none_or(Incident::is_draining)
-        && turn.finding.verdict == Verdict::Healthy;
-    if has_crashes {
-        crashes::handle(&mut turn, &crashes);
+    // After a reboot, libvirt may report the guests of the old boot as crashed.
+    if turn.finding.verdict == Verdict::Healthy && !turn.has_new_boot() {
+        crashes::advance(
+            &mut turn,
+            incident.as_ref().filter(|it| it.closed.is_none()),
+            &crashes,
+        );
     }
     explain(
         &mut turn,
@@ -101,12 +113,7 @@ pub(super) fn run(
         commands,
         &mut output.responses,
     );
-    let is_watched = summarize(
-        &mut turn,
-        incident.as_ref(),
-        has_crashes,
-        &mut output.report,
-    );
+    let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
 
     let Turn {
         case,
@@ -132,12 +139,7 @@ pub(super) fn run(
 }
 
 /// Adds the host to the report. Returns whether the host's `Watch` must be kept for the next step.
-fn summarize(
-    turn: &mut Turn<'_>,
-    incident: Option<&Incident>,
-    has_crashes: bool,
-    report: &mut Report,
-) -> bool {
+fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
     let (name, verdict, timer) = (&turn.case.name, turn.finding.verdict, turn.timer);
     let is_open = incident.is_some_and(|one| one.closed.is_none());
     let is_troubled = is_open || verdict != Verdict::Healthy;
@@ -147,7 +149,7 @@ fn summarize(
     for checks in [&mut turn.watch.drill_since, &mut turn.watch.planning_since] {
         checks.take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
     }
-    let is_waiting = has_crashes
+    let is_waiting = turn.case.record.has_work()
         || turn.case.record.is_abandoned
         || turn
             .watch
@@ -166,19 +168,24 @@ fn summarize(
             .extend(incident.and_then(|one| preview(turn, one)));
     }
     // The watch is dropped when its incident closes.
-    (is_troubled || is_waiting || !turn.watch.faulty_paths.is_empty())
+    (is_troubled
+        || is_waiting
+        || !turn.watch.faulty_paths.is_empty()
+        || turn.watch.service_down_at.is_some())
         && (is_open || incident.is_none())
 }
 
 fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     let Some(incident) = incident else {
-        return observing::gather(turn, None);
+        wanted::set_maintenance(turn, None, false);
+        observing::gather(turn, None);
+        return;
     };
     if incident.closed.is_none() {
         if incident.phase == Phase::Failed {
-            observing::gather(turn, Some(incident));
+            failed::gather(turn, incident);
         }
-        incident::advance(turn, incident);
+        phases::advance(turn, incident);
     }
     let needs = std::mem::take(&mut turn.needs);
     let needs = if incident.closed.is_some() {

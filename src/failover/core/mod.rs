@@ -3,119 +3,60 @@
 //! Pure: no I/O and no clock.
 //!
 //! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and passes their
-//! replies to a later step. To follow one host through a step, read:
+//! replies to a later step. Each module uses only those below it:
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `step`, `notable`, `host_step` | which hosts need attention, and what happens for each |
-//! | `context`, `case` | everything that is known about the host |
-//! | `census`, `outages`, `storage_loss` | its lost storage, hosts that failed with it, and hosts that still reach that storage |
-//! | `verdict`, `bmc_log`, `crash_proof`, `grace`, `gates`, `causes` | whether it has failed, and whether it may be fenced |
-//! | `selection`, `eligibility`, `preflight`, `disks`, `targets` | what an evacuation needs: a state, rights, and a host with the disks |
-//! | `incident` | the phases: `failed`, `fencing`, `evacuating` with `instances`, `recovering` and `releasing` |
-//! | `justification` | whether the reason for a fence still holds |
-//! | `resuming` | which guests a reboot has stopped |
-//! | `storage_fence`, `blocklist`, `unblocking` | the fallback to a Ceph blocklist |
-//! | `ceph_clients` | how an evacuated guest gets its Ceph locks early |
-//! | `reserves` | spare hosts that a failover enables |
-//! | `faulty_paths`, `degradation`, `drain_order`, `drain_plan` | when a running host is drained, and what can move |
-//! | `draining`, `migrating` | the phases of a drain, and its migrations |
-//! | `drill`, `crashes` | rehearsals, and restarts of crashed guests |
-//! | `turn` | how a phase reads and acts; every effect passes through `Turn::act_for` |
+//! | `coverage` | what a failure of each host would lead to |
+//! | `step`, `host_step` | which hosts need attention, and what happens for each |
+//! | `incident` | the phases of an incident, its watchdog, and the operator's commands |
+//! | `drain` | emptying a running host |
+//! | `guests` | the ledger of what should run, the loop that makes it so, and evacuations |
+//! | `fence` | powering a host off or blocklisting it |
+//! | `host` | a host's wanted state, its evidence and its reboots |
+//! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::act_for` |
+//! | `judge` | verdicts, grace periods and gates |
+//! | `survey` | what Nova and the agents report about a host's instances |
+//! | `memory` | what the leader remembers between steps |
+//! | `data` | facts, actions, commands and stored records |
 
-mod actions;
-mod assessment;
-mod blocklist;
-mod bmc_log;
-mod case;
-mod causes;
-mod census;
-mod ceph_clients;
-mod cloud;
-mod codes;
-mod commands;
-mod context;
 pub mod coverage;
-mod crash_proof;
-mod crashes;
-mod degradation;
-mod disks;
-mod dispatch;
-mod drain_order;
-mod drain_plan;
-mod draining;
-mod drill;
-mod eligibility;
-mod evacuating;
-mod explanation;
-mod facts;
-mod failed;
-mod faulty_paths;
-mod fencing;
-mod gates;
-mod grace;
+mod data;
+mod drain;
+mod fence;
+mod guests;
+mod host;
 mod host_step;
-mod identity;
 mod incident;
-mod instance_needs;
-mod instances;
-mod justification;
-mod legacy;
-mod migrating;
-mod migrations;
-mod moved;
-mod notable;
-mod observing;
-mod obstacle;
-mod orders;
-mod outages;
-mod policy;
-mod preflight;
-mod records;
-mod recovering;
-mod releasing;
+mod judge;
+mod memory;
 mod report;
-mod requests;
-mod reserves;
-mod resuming;
-mod sampling;
-mod selection;
-mod services;
-mod sorted;
-mod state;
 mod step;
-mod storage_fence;
-mod storage_loss;
-mod targets;
-mod timer;
+mod survey;
 mod turn;
-mod unblocking;
-mod verdict;
-mod waits;
-mod watch;
 
 use std::time::Duration;
 
-pub use self::actions::*;
-pub use self::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
-pub use self::case::{Case, IncidentView, KdumpWait, NovaView};
-pub use self::causes::{Cause, Opener};
-pub use self::census::{Peers, Witness};
-pub use self::cloud::*;
-pub use self::commands::*;
-pub use self::eligibility::Stakes;
-pub use self::explanation::*;
-pub use self::facts::*;
-pub(crate) use self::identity::is_same_uuid;
-pub use self::policy::{Mode, Policy};
-pub use self::preflight::{Access, Group, Preflight, Right, Sample, Samples};
-pub use self::records::*;
+pub use self::data::actions::*;
+pub use self::data::bmc_log::{BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
+pub use self::data::causes::{Cause, Opener};
+pub use self::data::cloud::*;
+pub use self::data::commands::*;
+pub use self::data::explanation::*;
+pub use self::data::facts::*;
+pub use self::data::policy::{Mode, Policy};
+pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
+pub use self::data::records::*;
+pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
+pub use self::judge::census::{Peers, Witness};
+pub(crate) use self::judge::identity::is_same_uuid;
+pub use self::memory::services::{History, Listing, ServiceReport};
+pub use self::memory::state::State;
 pub use self::report::*;
-pub(crate) use self::sampling::all_samples;
-pub use self::selection::MARK_KEY;
-pub use self::services::{History, Listing, ServiceReport};
-pub use self::state::State;
 pub use self::step::{Decision, step};
+pub(crate) use self::survey::sampling::all_samples;
+pub use self::survey::selection::MARK_KEY;
+pub use self::survey::tenancy::Stakes;
 
 /// Maximum age of the crashes that [`Action::ListCrashes`] returns.
 pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);

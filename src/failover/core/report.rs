@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::case::Case;
-use super::codes::codes;
-use super::commands::Answer;
-use super::explanation::{Assessment, Preview};
-use super::records::{Verdict, Write};
+use super::data::codes::codes;
+use super::data::commands::Answer;
+use super::data::explanation::{Assessment, Preview};
+use super::data::records::{Verdict, Write};
+use super::judge::case::Case;
 use crate::model::UtcTime;
 
 /// The findings and decisions of one step. `events`, `writes` and `answers` must be committed in one transaction, under
@@ -79,7 +79,7 @@ codes! {
         /// A fence device was verified, or its check failed or passed again.
         Device = "device",
         Kdump = "kdump",
-        /// A crashed guest was not restarted.
+        /// A crashed guest runs again, or was not restarted.
         Crash = "crash",
         Closed = "closed",
         /// An incident has been waiting for a few seconds. The message names the condition that it is waiting for.

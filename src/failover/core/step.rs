@@ -6,23 +6,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
-use super::actions::{Action, LevelCheck, Outcome, Request};
-use super::census::Census;
-use super::commands::{Answer, Command, Response};
-use super::context::Context;
-use super::facts::{Facts, Host};
-use super::host_step::{self, Output};
-use super::notable::Notable;
-use super::orders;
-use super::policy::{Mode, Policy};
-use super::records::Write;
+use super::data::actions::{Action, LevelCheck, Outcome, Request};
+use super::data::commands::{Answer, Command, Response};
+use super::data::facts::{Facts, Host};
+use super::data::policy::{Mode, Policy};
+use super::data::records::Write;
+use super::data::sorted::seek;
+use super::data::timer::{Timer, seconds};
+use super::host::boots;
+use super::host_step;
+use super::host_step::Output;
+use super::incident::orders;
+use super::judge::census::Census;
+use super::judge::context::Context;
+use super::memory::notable::Notable;
+use super::memory::requests::Finished;
+use super::memory::state::State;
+use super::memory::watch::Watch;
 use super::report::{Event, EventKind, Report};
-use super::requests::Finished;
-use super::resuming;
-use super::sorted::seek;
-use super::state::State;
-use super::timer::{Timer, seconds};
-use super::watch::Watch;
 use crate::model::UtcTime;
 
 /// The interval between listings of Nova's services, unless a host requests a shorter interval.
@@ -82,7 +83,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         );
     }
     state.returns.expire(policy.domain_grace, timer);
-    let boots = resuming::track_boots(
+    let boots = boots::track_boots(
         policy,
         &mut state.stored,
         (facts, &notable.hosts),
@@ -92,6 +93,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         state.read_at = Some(facts.decider.read_at);
     }
     let mut agenda = agenda(policy, &state, (facts, &notable.hosts), now, &mut output);
+    state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
     for name in boots.rebooted {
         agenda.entry(name).or_default();
@@ -167,6 +169,14 @@ fn receive(
             finished.at,
             EventKind::ActionFailed,
             message,
+        ));
+    }
+    if let Ok(Outcome::Skipped(why)) = &finished.result {
+        report.events.push(event(
+            &request,
+            finished.at,
+            EventKind::Instance,
+            why.clone(),
         ));
     }
     match request.action {
@@ -247,6 +257,9 @@ fn agenda<'a>(
     let names = names
         .chain(state.watches.keys())
         .chain(state.stored.incidents.keys());
+    let names = names
+        .chain(&state.services.evacuable)
+        .chain(&state.unfinished);
     let names = names.chain(state.new_crashes().map(|crash| &crash.host));
     let mut agenda = BTreeMap::from_iter(names.map(|name| (name.clone(), Vec::new())));
     for command in &facts.commands {

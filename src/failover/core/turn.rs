@@ -7,22 +7,22 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::actions::{Action, GuestList, Power, Request, Survey};
-use super::case::{Case, IncidentView};
-use super::causes::Cause;
-use super::cloud::Service;
-use super::eligibility::{Surroundings, Tenancy};
-use super::facts::Facts;
-use super::policy::Mode;
-use super::preflight::Access;
-use super::records::{Closure, Ending, FleetRecord, Incident, Need, NeedCode, Phase};
+use super::data::actions::{Action, GuestList, Power, Request, Survey};
+use super::data::causes::Cause;
+use super::data::cloud::Service;
+use super::data::facts::Facts;
+use super::data::policy::Mode;
+use super::data::preflight::Access;
+use super::data::records::{Closure, Ending, FleetRecord, Incident, Need, NeedCode, Phase};
+use super::data::timer::{POWER_AGE_MAX, Timer, seconds, service_retry};
+use super::judge::case::{Case, IncidentView};
+use super::judge::verdict::Finding;
+use super::memory::requests::{Finished, Requests};
+use super::memory::services::Services;
+use super::memory::waits::Waits;
+use super::memory::watch::{Attempt, FenceRound, Watch};
 use super::report::EventKind;
-use super::requests::{Finished, Requests};
-use super::services::Services;
-use super::timer::{POWER_AGE_MAX, Timer, seconds, service_retry};
-use super::verdict::Finding;
-use super::waits::Waits;
-use super::watch::{Attempt, FenceRound, Watch};
+use super::survey::tenancy::{Surroundings, Tenancy};
 use crate::model::UtcTime;
 
 /// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
@@ -192,25 +192,23 @@ impl<'a> Turn<'a> {
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
+    /// Like [`Turn::act_for`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
     /// last attempt ended.
-    pub(super) fn ensure(
+    pub(super) fn ensure_for(
         &mut self,
-        incident: &Incident,
+        incident: Option<u64>,
         action: Action,
         retry: Duration,
         what: String,
     ) -> bool {
-        let is_due = self
-            .ended(&action)
-            .is_none_or(|ended| self.timer.age(ended.at) >= retry);
-        is_due && self.act(incident, action, what)
+        let is_due = (self.ended(&action)).is_none_or(|ended| self.timer.age(ended.at) >= retry);
+        is_due && self.act_for(incident, action, what)
     }
 
-    /// Calls [`Turn::ensure`] for a change in Nova. The retry interval grows with the time spent in the current phase.
+    /// Calls [`Turn::ensure_for`] for a change in Nova. The retry interval grows with the time spent in the current phase.
     pub(super) fn change(&mut self, incident: &Incident, action: Action, what: String) -> bool {
         let retry = service_retry(self.timer.held(incident.phase_since));
-        self.ensure(incident, action, retry, what)
+        self.ensure_for(Some(incident.id), action, retry, what)
     }
 
     pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
@@ -309,15 +307,6 @@ impl<'a> Turn<'a> {
                 pace,
             );
         }
-    }
-
-    /// Requests a survey that shows who stopped each instance in `running` that Nova lists as stopped or stopping.
-    pub(super) fn poll_stops(&mut self, pace: Pace, running: &BTreeSet<String>) {
-        let known = self.watch.survey().and_then(|it| it.nova.as_ref());
-        let stopped = (known.iter().flat_map(|it| &it.servers))
-            .filter(|it| it.is_stopped_or_stopping() && running.contains(&it.id));
-        let traced = stopped.map(|it| it.id.clone()).collect();
-        self.poll_survey(pace, Vec::new(), traced);
     }
 
     pub(super) fn poll_guests(&mut self) {

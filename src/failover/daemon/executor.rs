@@ -121,9 +121,7 @@ impl Executor {
             Action::ConfirmMigration { instance } => {
                 self.nova()?.confirm_migration(instance).await.map(done)
             }
-            Action::RemoveLeftovers { instance } => {
-                self.nova()?.remove_leftovers(instance).await.map(done)
-            }
+            Action::RemoveLeftovers { instance } => self.nova()?.remove_leftovers(instance).await,
             Action::MeasureRoom => self.nova()?.room().await.map(Outcome::Room),
             Action::SetMaintenance { is_on } => self
                 .query(self.set_maintenance(request, *is_on))
@@ -159,7 +157,7 @@ impl Executor {
         let ids = Vec::from_iter(servers.map(|server| server.id.clone()));
         // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
         let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
-        let rows = rows.filter(|row| traced.contains(&row.instance));
+        let rows = rows.filter(|row| !row.has_succeeded() && ids.contains(&row.instance));
         let polled_at = self
             .polled_at(rows.flat_map(|row| &row.destination).collect())
             .await?;

@@ -97,7 +97,7 @@ impl DeciderFiles {
         }
         if file.is_none() && settings.may_act() {
             let message =
-                "no fence devices are configured, so every fence needs `compute-ha confirm-off`";
+                "no fence devices are configured, so an operator has to confirm every fence";
             warn(devices_option, message.to_owned());
         }
         Ok(Arc::new(DeciderFiles {

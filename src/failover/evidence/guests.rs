@@ -21,13 +21,20 @@ const COMPLETE_POLLS: &str = "SELECT poll.observer, poll.age FROM ha_present AS 
      WHERE poll.meter = 'instance.round' AND poll.reason IS NULL AND instance_round.missing = 0 \
      AND poll.observer IN (*)";
 
-/// Selects the guests that have stopped since the agent's previous run ended. That end is the time at which the
-/// previous run was last seen, minus a tolerance. The first heartbeat of the current run records the last-seen time.
-const INTERRUPTED: &str = "SELECT DISTINCT resource_id FROM ha_change WHERE observer = ? \
-     AND meter = 'instance.state' AND volume IN (5, 6) AND before_volume NOT IN (5, 6) \
-     AND since + ? >= (SELECT min(coalesce(heartbeat.before_until, heartbeat.since)) FROM ha_change AS heartbeat \
-     JOIN ha_observer AS agent ON agent.observer = heartbeat.observer AND agent.epoch = heartbeat.epoch \
-     WHERE heartbeat.observer = ? AND heartbeat.meter = 'compute.heartbeat')";
+/// Selects the guests that the agent's current run has not seen active, and that were active when its previous run ended
+/// or just before. The first heartbeat of the current run records that end. No time is compared with one from the other
+/// run, because the clock may have been set between them.
+const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS halt \
+     JOIN ha_observer AS agent ON agent.observer = halt.observer WHERE halt.observer = ? \
+     AND halt.meter = 'instance.state' AND halt.volume IN (5, 6) AND halt.before_volume NOT IN (5, 6) \
+     AND (halt.epoch = agent.epoch OR halt.since + ? >= (SELECT min(coalesce(heartbeat.before_until, heartbeat.since)) \
+     FROM ha_change AS heartbeat WHERE heartbeat.observer = agent.observer AND heartbeat.meter = 'compute.heartbeat' \
+     AND heartbeat.epoch = agent.epoch)) \
+     AND NOT EXISTS (SELECT 1 FROM ha_change AS run WHERE run.observer = agent.observer AND run.meter = 'instance.state' \
+     AND run.resource_id = halt.resource_id AND run.epoch = agent.epoch AND run.volume NOT IN (5, 6))";
+
+/// The state reasons that libvirt reports when a QEMU process dies and when a guest kernel panics.
+pub(super) const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -83,7 +90,7 @@ async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, Sto
     let slack = i64::try_from(SHUTDOWN_SLACK.as_micros()).unwrap_or(0);
     let operation = "failed to read which guests have stopped";
     let stopped: Vec<String> = session
-        .fetch_all(operation, INTERRUPTED, values![host, slack, host])
+        .fetch_all(operation, INTERRUPTED, values![host, slack])
         .await?;
     Ok(GuestList {
         guests,
@@ -133,10 +140,13 @@ impl FromRow for Guest {
         let since = UtcTime::from_unix_micros(row.read()?);
         let is_current = row.read::<Option<String>>()?.is_none();
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
+        let state = state(value, &metadata);
         Ok(Guest {
+            has_crashed: state == GuestState::Stopped
+                && CRASH_REASONS.contains(&metadata.reason.as_str()),
             instance: instance.to_ascii_lowercase(),
             host,
-            state: state(value, &metadata),
+            state,
             is_current,
             since,
             disks: metadata.disks,

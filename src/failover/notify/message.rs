@@ -17,7 +17,7 @@ const NAME_CHARS_MAX: usize = 100;
 /// characters and the advice that comes after them.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
-/// The type of an event: a change in an incident, or in the decider's ability to act.
+/// The type of an event: a change in an incident or in the decider's ability to act, or the outcome of a guest's crash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -28,6 +28,7 @@ pub(crate) enum Kind {
     Closed,
     Blocked,
     Unblocked,
+    Crash,
 }
 
 /// One journal entry, together with its incident's state at the time of sending. These fields are sent to the webhook
@@ -140,7 +141,7 @@ impl Notification {
 
 impl Event {
     fn has_incident(&self) -> bool {
-        ![Kind::Blocked, Kind::Unblocked].contains(&self.kind)
+        ![Kind::Blocked, Kind::Unblocked, Kind::Crash].contains(&self.kind)
     }
 
     fn headline(&self) -> String {
@@ -155,6 +156,7 @@ impl Event {
             Kind::Evacuated => "has been evacuated",
             Kind::Drained => "has been drained",
             Kind::Closed => "is closed",
+            Kind::Crash => return format!("A guest on {host} has crashed"),
             Kind::Blocked => return "Failover is blocked".to_owned(),
             Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),
         };
@@ -180,6 +182,7 @@ impl Event {
         }
         lines.push(match self.has_incident() {
             true => format!("Details: compute-ha incidents {}", self.incident),
+            false if self.kind == Kind::Crash => "Details: compute-ha events".to_owned(),
             false => "Details: compute-ha doctor".to_owned(),
         });
         lines.join("\n  ")

@@ -211,12 +211,25 @@ impl Nova {
     }
 
     /// Requests a live or cold migration. `target` is used as in [`Nova::evacuate`].
+    ///
+    /// Nova would stop a running guest for a cold migration, so the instance is read again first.
     pub(crate) async fn migrate(
         &self,
         instance: &str,
         target: Option<&str>,
         is_live: bool,
     ) -> Result<(), Failure> {
+        if !is_live {
+            let kind = FailureKind::NotSent;
+            let server = self
+                .server(checked(instance)?, self.client.deadline())
+                .await;
+            let server = server.map_err(|failure| Failure { kind, ..failure })?;
+            if !server.is_some_and(|it| it.vm_state == "stopped" && it.task_state.is_none()) {
+                let message = "the instance is no longer stopped".to_owned();
+                return Err(Failure { kind, message });
+            }
+        }
         let action = match is_live {
             true => json!({"os-migrateLive": {"host": target, "block_migration": "auto"}}),
             false => json!({"migrate": {"host": target}}),
@@ -320,7 +333,9 @@ impl Nova {
             let named = actions.iter().filter(|it| it.name == name);
             named.max_by_key(|it| it.started_at)
         };
-        server.is_stopped_by_user = Some(newest("stop").is_some_and(|it| it.has_user));
+        let orders = ["stop", "start", "reboot"].into_iter().filter_map(newest);
+        let order = orders.max_by_key(|it| it.started_at);
+        server.is_stopped_by_user = Some(order.is_some_and(|it| it.name == "stop" && it.has_user));
         let newest = newest("evacuate");
         server.evacuation_started_at = newest.map(|it| it.started_at);
         if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {

@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::compute::{Nova, checked, is_not_found};
 use super::records::items;
-use crate::failover::core::{Access, Failure};
+use crate::failover::core::{Access, Failure, FailureKind, Outcome};
 use crate::openstack::Error;
 use crate::openstack::client::{Call, Client};
 
@@ -24,14 +24,24 @@ const ATTACHMENTS_MICROVERSION: &str = "volume 3.27";
 
 impl Nova {
     /// Deletes the instance's volume attachments that Nova does not use, and its inactive port bindings. The instance
-    /// must not be migrating.
-    pub(crate) async fn remove_leftovers(&self, instance: &str) -> Result<(), Failure> {
+    /// must not be migrating. A refusal is expected without the role `service`, and is then no failure.
+    pub(crate) async fn remove_leftovers(&self, instance: &str) -> Result<Outcome, Failure> {
         let (instance, deadline) = (checked(instance)?, self.client.deadline());
         let (volumes, ports) = tokio::join!(
             self.remove_attachments(instance, deadline),
             self.remove_bindings(instance, deadline)
         );
-        volumes.and(ports)
+        match volumes.and(ports) {
+            Err(failure)
+                if failure.kind == FailureKind::Refused
+                    && !self.client.has_service_role(deadline).await? =>
+            {
+                Ok(Outcome::Skipped(format!(
+                    "the clean-up of {instance} is skipped, since the credential lacks the role service"
+                )))
+            }
+            result => result.map(|()| Outcome::Done),
+        }
     }
 
     /// Checks what [`Nova::remove_leftovers`] needs. Nova comes first, so that no operator grants the role in vain.
@@ -41,8 +51,7 @@ impl Nova {
         deadline: Instant,
     ) -> Result<Access, Error> {
         self.used_attachments(instance, deadline).await?;
-        let cause =
-            "its credential lacks the role service, which `compute-ha setup --service-role` grants";
+        let cause = "its credential lacks the role service, which `compute-ha setup ADMIN_FILE --service-role` grants";
         Ok(match self.client.has_service_role(deadline).await? {
             true => Access::Granted,
             false => Access::Denied(cause.to_owned()),
@@ -98,13 +107,14 @@ impl Nova {
 }
 
 /// The IDs of a volume's attachments to the instance, except the one that Nova uses. Other instances may share the
-/// volume.
+/// volume. If Cinder lacks the attachment that Nova named, an evacuation has replaced it since, and none is returned.
 fn unused_attachments<'a>(all: &'a [Value], instance: &str, current: &str) -> Vec<&'a str> {
     let own = all
         .iter()
         .filter(|it| text(it, "server_id") == Some(instance));
     let ids = own.filter_map(|it| text(it, "attachment_id"));
-    ids.filter(|id| *id != current).collect()
+    let is_listed = ids.clone().any(|id| id == current);
+    ids.filter(|id| is_listed && *id != current).collect()
 }
 
 fn text<'a>(record: &'a Value, key: &str) -> Option<&'a str> {
@@ -136,5 +146,11 @@ mod tests {
         let all = [("web", "source"), ("web", "target"), ("db", "shared")]
             .map(|(server, id)| json!({"server_id": server, "attachment_id": id}));
         assert_eq!(unused_attachments(&all, "web", "target"), ["source"]);
+    }
+
+    #[test]
+    fn nothing_is_removed_once_the_attachment_in_use_has_been_replaced() {
+        let all = [json!({"server_id": "web", "attachment_id": "evacuated"})];
+        assert_eq!(unused_attachments(&all, "web", "source"), [""; 0]);
     }
 }

@@ -282,6 +282,12 @@ fn a_guest_that_needed_a_second_migration_survives_the_loss_of_its_new_host() {
         &format!("virsh migrate-setspeed {web} 10000"),
     );
     lab.act(&web, &json!({"os-resetState": {"state": "active"}}));
+    // The failed migration has halted the drain.
+    shell(
+        &lab,
+        "ctl-1",
+        "compute-ha drain node-1 > /var/log/drain.log 2>&1 &",
+    );
     lab.wait_for_state("drained");
     lab.query("drain node-1 --end");
     lab.wait_for_state("recovered");

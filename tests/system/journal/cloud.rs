@@ -246,6 +246,7 @@ impl World {
             ..Server::default()
         };
         let guest = Guest {
+            has_crashed: false,
             instance: id,
             host: host.to_owned(),
             state: GuestState::Running,

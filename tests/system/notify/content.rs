@@ -94,7 +94,7 @@ async fn notifications_include_remedy_commands_and_omit_short_observed_outages()
     append(&scratch, &entries).await;
 
     let body = &http.accepted(1)[0];
-    let confirm = "compute-ha confirm-off 3 --reason TEXT";
+    let confirm = "compute-ha confirm-off 3 --reason 'powered off by hand'";
     let expected = json!([
         [2, 2, "opened", "approve", null],
         [5, 2, "needs_operator", "approve", "compute-ha approve 2"],

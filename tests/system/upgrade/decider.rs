@@ -5,6 +5,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
+use std::time::Duration;
 
 use ceilometer_ha::db::Database;
 use ceilometer_ha::model::meters;
@@ -17,7 +18,7 @@ use crate::support::process::Process;
 use crate::support::releases::{field_lines, fixture, metric_lines, released_lines, releases_with};
 use crate::support::site::{Daemon, Site, signed};
 use crate::support::store::{Scratch, on_each_engine};
-use crate::support::{program, run, run_unchecked, wait_until, write_private};
+use crate::support::{program, run, run_unchecked, wait_until, wait_within, write_private};
 
 const FENCED: &str = "compute-4";
 const HOSTS: [&str; 4] = [FENCED, "compute-1", "compute-2", "compute-3"];
@@ -191,7 +192,9 @@ async fn resume_and_recover(scratch: &Scratch, release: &str) {
     assert_eq!(resumed["state"], "evacuated", "{release}: {resumed}");
 
     run(&mut compute_ha(&controller.site, "recover 1"));
-    let report = wait_until(&format!("the incident of {release} to end"), || {
+    // The guest that stayed on the host has to run for 30 s.
+    let limit = Duration::from_secs(90);
+    let report = wait_within(limit, &format!("the incident of {release} to end"), || {
         controller.report();
         let report = controller.json("incidents 1");
         let is_over = report["incident"]["state"] == "recovered";

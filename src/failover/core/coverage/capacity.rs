@@ -9,9 +9,10 @@ use super::headroom::Member;
 use super::input::Cloud;
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
-use crate::failover::core::eligibility::ranks;
-use crate::failover::core::instance_needs::name_list;
-use crate::failover::core::{Host, Policy, Resources, Service, reserves};
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::memory::targets::matching_reserves;
+use crate::failover::core::survey::tenancy::ranks;
+use crate::failover::core::{Host, Policy, Resources, Service};
 use crate::model::{HostNames, Resolved};
 
 /// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
@@ -105,7 +106,7 @@ impl<'a> Spare<'a> {
         let others = self.emptiest.iter().filter(|(name, _)| *name != host);
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));
         if let Some(failed) = self.agents.get(host).zip(self.services.get(host)) {
-            let reserved = reserves::matching(self.reserved.iter().copied(), self.agents, failed);
+            let reserved = matching_reserves(self.reserved.iter().copied(), self.agents, failed);
             free.extend(
                 reserved
                     .iter()

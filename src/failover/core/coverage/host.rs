@@ -6,8 +6,10 @@
 
 use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
+use crate::failover::core::judge::gates;
+use crate::failover::core::judge::verdict;
 use crate::failover::core::{
-    Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict, gates, verdict,
+    Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict,
 };
 
 pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {

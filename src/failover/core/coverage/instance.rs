@@ -10,12 +10,13 @@ use std::slice;
 
 use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
-use crate::failover::core::eligibility::{Exclusion, Fences, Tenancy};
-use crate::failover::core::instances::blocker;
-use crate::failover::core::obstacle::Obstacle;
-use crate::failover::core::storage_loss::LostDisks;
-use crate::failover::core::targets::{Fit, Targets};
-use crate::failover::core::{Access, Guest, Migration, Policy, Server, Stakes, disks};
+use crate::failover::core::guests::guard::blocker;
+use crate::failover::core::memory::storage_loss::LostDisks;
+use crate::failover::core::memory::targets::{Fit, Targets};
+use crate::failover::core::survey::disks;
+use crate::failover::core::survey::obstacle::Obstacle;
+use crate::failover::core::survey::tenancy::{Exclusion, Fences, Tenancy};
+use crate::failover::core::{Access, Guest, Migration, Policy, Server, Stakes};
 
 /// An instance and the findings about it.
 pub(super) struct Resident<'a> {
@@ -115,7 +116,7 @@ impl<'a> Reports<'a> {
             None => self.risks(server, tenancy),
         };
         let blocked =
-            blocker(server, tenancy, 0, None).map(|why| Reason::InstanceBlocked.because(why));
+            blocker(server, tenancy, None).map(|why| Reason::InstanceBlocked.because(why));
         let (fleet, now) = (
             &self.input.state.stored.fleet,
             self.input.facts.decider.read_at,
@@ -213,6 +214,7 @@ fn add(total: &mut Stakes, part: Stakes) {
         stopped,
         // The host failure is only simulated, so no external evacuation counts as approval.
         duplicates: _,
+        second_copies: _,
         // This matters only for a host that is off.
         incoming: _,
     } = part;

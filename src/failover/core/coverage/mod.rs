@@ -38,8 +38,9 @@ pub use self::reasons::{Finding, Protection, Reason};
 use self::rehearsal::Rehearsal;
 pub use self::rows::*;
 pub use super::Resources;
-use super::targets::Targets;
-use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services, sampling};
+use super::memory::targets::Targets;
+use super::survey::sampling;
+use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services};
 use crate::model::{HostNames, Resolved};
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::codes::codes;
+use crate::failover::core::data::codes::codes;
 
 codes! {
     /// The predicted outcome for an instance if its host died now, from best to worst.

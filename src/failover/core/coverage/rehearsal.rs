@@ -8,13 +8,14 @@
 use std::collections::BTreeMap;
 
 use super::input::Input;
-use crate::failover::core::census::Census;
-use crate::failover::core::notable::Notable;
-use crate::failover::core::targets::Targets;
-use crate::failover::core::timer::Timer;
+use crate::failover::core::data::timer::Timer;
+use crate::failover::core::judge::census::Census;
+use crate::failover::core::memory::notable::Notable;
+use crate::failover::core::memory::targets::Targets;
+use crate::failover::core::memory::targets::matching_reserves;
 use crate::failover::core::{
     Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
-    ProbeResult, Service, Stakes, reserves,
+    ProbeResult, Service, Stakes,
 };
 use crate::model::{UtcTime, is_same_host};
 
@@ -134,7 +135,7 @@ impl<'a> Rehearsal<'a> {
             targets: self.targets.count(&host.hosting, service),
             reserves: service.map_or(0, |service| {
                 let hosts = &self.input.facts.hosts;
-                reserves::matching(self.reserved.iter().copied(), hosts, (host, service)).len()
+                matching_reserves(self.reserved.iter().copied(), hosts, (host, service)).len()
             }),
         }
     }

@@ -32,6 +32,9 @@ impl Cursor {
     /// that the grace period has ended.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
+        if kind_of(entry)? == EventKind::Crash {
+            return Some(Kind::Crash);
+        }
         let Some(incident) = entry.incident else {
             return match kind_of(entry)? {
                 EventKind::Blocked => Some(Kind::Blocked),
@@ -75,4 +78,26 @@ pub(super) fn kind_of(entry: &Entry) -> Option<EventKind> {
 /// Returns the phase or `NeedCode` prefix of an entry's message.
 pub(super) fn code_of(entry: &Entry) -> &str {
     entry.message.split(':').next().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::UtcTime;
+
+    #[test]
+    fn a_crash_is_sent_with_or_without_an_incident() {
+        for incident in [None, Some(7)] {
+            let entry = Entry {
+                id: 1,
+                at: UtcTime::from_unix_micros(0),
+                host: "n1".to_owned(),
+                incident,
+                kind: EventKind::Crash.as_str().to_owned(),
+                message: "web crashed and runs again".to_owned(),
+            };
+            let kind = Cursor::default().advance(&entry, Mode::Auto);
+            assert_eq!(kind, Some(Kind::Crash));
+        }
+    }
 }

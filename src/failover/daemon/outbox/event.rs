@@ -57,7 +57,7 @@ fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
             NeedCode::Approval => ("to power the host off and evacuate it", approve),
             NeedCode::Identity | NeedCode::FenceFailed => (
                 "only after you have seen that the host is off",
-                format!("confirm-off {id} --reason TEXT"),
+                format!("confirm-off {id} --reason 'powered off by hand'"),
             ),
             NeedCode::NoCapacity => ("once there is capacity", approve),
             NeedCode::NovaRefuses if is_refused => ("once the cause is fixed", approve),

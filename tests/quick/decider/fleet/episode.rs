@@ -6,10 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use ceilometer_ha::failover::core::{Incident, Phase};
 use fastrand::Rng;
 
+use super::super::world::faults::HostFault;
+use super::super::world::machine::Machine;
 use super::super::world::trace::Trace;
 use super::super::world::{Seconds, World, seconds};
 use super::mix::Fault;
 use super::operator::{self, Operator};
+use super::oracle::Oracle;
 use super::tally::Tally;
 
 /// Time limit after the last fault has ended. By then, every guest must be running or an operator must have been
@@ -25,6 +28,7 @@ pub(super) struct Episode<'a> {
     trace: Trace,
     faults: Vec<(Seconds, Fault)>,
     operator: Operator,
+    oracle: Oracle,
     /// The start and end of each host's latest outage. An outage is a period in which the host's guests could not work.
     outages: BTreeMap<String, (Seconds, Seconds)>,
     /// The instances of each host that really failed. An entry is removed once all its instances run again.
@@ -54,6 +58,7 @@ impl<'a> Episode<'a> {
             trace: Trace::default(),
             faults,
             operator: Operator::default(),
+            oracle: Oracle::default(),
             outages: BTreeMap::new(),
             victims,
             fenced: BTreeSet::new(),
@@ -64,13 +69,14 @@ impl<'a> Episode<'a> {
     /// Runs the episode. Returns whether the cloud was fully repaired and no problem was found.
     pub(super) fn run(mut self, rng: &mut Rng, tally: &mut Tally) -> bool {
         self.known_problems = tally.problems.len();
+        self.oracle.observe(self.world);
         self.await_recovery(tally);
         tally.outages_referred += u64::from(
             !self.operator.called.is_empty() && self.faults.iter().all(|it| it.1.failed.is_empty()),
         );
         self.operator.repair(self.world, rng);
         let mut is_repaired = self.await_repair(tally);
-        if is_repaired && self.operator.restore(self.world) {
+        if is_repaired && Operator::restore(self.world) {
             tally.restores += 1;
             is_repaired = self.await_repair(tally);
         }
@@ -78,12 +84,14 @@ impl<'a> Episode<'a> {
             tally.problem(format!("{rule:?}: {problem}"), &self.trace);
         }
         self.world.auditor.duplicated.clear();
+        Operator::settle(self.world);
         is_repaired && tally.problems.len() == self.known_problems
     }
 
     fn tick(&mut self, tally: &mut Tally) {
         self.world.tick(&mut self.trace);
         tally.steps += 1;
+        self.oracle.observe(self.world);
         self.observe_outages();
         self.judge_fences(tally);
         self.count_recoveries(tally);
@@ -102,20 +110,17 @@ impl<'a> Episode<'a> {
             let incidents = &self.world.database.stored.incidents;
             let is_busy = |it: &Incident| it.phase == Phase::Evacuating && it.needs.is_empty();
             if !self.is_disturbed()
-                && self.down().next().is_none()
+                && self.are_guests_as_wanted()
                 && !incidents.values().any(is_busy)
             {
                 return;
             }
         }
-        let strays = &self.world.auditor.strays;
-        let called = &self.operator.called;
-        let is_unnoticed = |id: &&String| {
-            !called.contains_key(self.world.cloud.nova.instances[*id].host())
-                && !strays.contains(*id)
-        };
-        if let Some(id) = self.down().find(is_unnoticed) {
-            let problem = format!("Unnoticed: {id} is down, and no operator was called");
+        self.judge_guests(tally);
+    }
+
+    fn judge_guests(&self, tally: &mut Tally) {
+        if let Some(problem) = self.oracle.problem(self.world, &self.trace) {
             tally.problem(problem, &self.trace);
         }
     }
@@ -131,6 +136,7 @@ impl<'a> Episode<'a> {
                 return false;
             }
             if age >= REPAIR_DEADLINE {
+                self.judge_guests(tally);
                 let mut incidents = self.world.database.stored.incidents.values();
                 match incidents.any(|it| !it.needs.is_empty()) {
                     true => tally.left_with_operator += 1,
@@ -142,7 +148,9 @@ impl<'a> Episode<'a> {
                 return false;
             }
             if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
-                Operator::bring_back(self.world);
+                let is_known = |id: &str| self.oracle.is_known(self.world, &self.trace, id);
+                let lines = operator::correct_guests(self.world, is_known);
+                Operator::bring_back(self.world, lines);
             }
             self.tick(tally);
         }
@@ -155,22 +163,17 @@ impl<'a> Episode<'a> {
     }
 
     fn works(&self, id: &str) -> bool {
-        let cloud = &self.world.cloud;
-        let machine = &cloud.machines[cloud.nova.instances[id].host()];
-        machine.is_working() && machine.may_run(id)
+        Oracle::down(self.world).all(|it| it != id)
     }
 
-    fn down(&self) -> impl Iterator<Item = &String> {
-        let cloud = &self.world.cloud;
-        let is_down = |(id, host): &(&String, &str)| {
-            let machine = &cloud.machines[*host];
-            !(machine.is_working() && machine.may_run(id))
-        };
-        let instances = cloud.nova.instances.iter().map(|(id, it)| (id, it.host()));
-        instances.filter(is_down).map(|(id, _)| id)
+    fn are_guests_as_wanted(&self) -> bool {
+        Oracle::down(self.world)
+            .chain(Oracle::unwanted(self.world))
+            .next()
+            .is_none()
     }
 
-    /// Whether every host is in service, every instance runs once, and the decider is idle.
+    /// Whether every host is in service, every wanted instance runs once, and the decider is idle.
     fn is_fully_repaired(&self) -> bool {
         let World {
             cloud,
@@ -179,9 +182,19 @@ impl<'a> Episode<'a> {
             calls,
             ..
         } = &*self.world;
-        let guests = || {
-            let machines = cloud.machines.values();
-            machines.flat_map(|it| it.guests.keys().filter(|id| it.may_run(id)))
+        let is_tidy = |(host, machine): (&String, &Machine)| {
+            let is_at_home = |id: &String| {
+                cloud
+                    .nova
+                    .instances
+                    .get(id)
+                    .is_some_and(|it| it.host() == host)
+            };
+            !machine.faults.has(HostFault::Maintenance)
+                && machine
+                    .guests
+                    .keys()
+                    .all(|id| !machine.may_run(id) || is_at_home(id))
         };
         !self.is_disturbed()
             && calls.is_empty()
@@ -195,8 +208,9 @@ impl<'a> Episode<'a> {
                 .services
                 .keys()
                 .all(|host| cloud.is_in_service(host))
-            && self.down().next().is_none()
-            && guests().count() == cloud.nova.instances.len()
+            && cloud.nova.is_idle()
+            && self.are_guests_as_wanted()
+            && cloud.machines.iter().all(is_tidy)
     }
 
     /// Returns the real failure that has hit a host so far, and its time.

@@ -1,5 +1,7 @@
 //! Generates random outages and failures. The rates are assumptions, not measurements.
 
+use std::ops::RangeInclusive;
+
 use fastrand::Rng;
 
 use super::super::world::Seconds;
@@ -23,6 +25,8 @@ pub(crate) struct Mix {
     pub failure_factor: f64,
     /// The chance that another fault begins within a minute of each fault.
     pub coincidence: f64,
+    /// The chance of an act around a fault, and of each further one.
+    pub activity: f64,
 }
 
 impl Mix {
@@ -31,12 +35,14 @@ impl Mix {
         mean_outage: 1.0,
         failure_factor: 1.0,
         coincidence: 0.05,
+        activity: 0.1,
     };
     pub(crate) const HOSTILE: Mix = Mix {
         name: "hostile",
         mean_outage: 10.0,
         failure_factor: 30.0,
         coincidence: 0.5,
+        activity: 0.5,
     };
 }
 
@@ -120,7 +126,42 @@ pub(super) const KINDS: &[Kind] = &[
     kind("power loss after a failed live migration", Rate::Failure(2), &["+10 HOST power-loss", "GUEST strays-to OTHER"]),
     kind("the same, then a restart of the destination's agent", Rate::Failure(1),
         &["+10 HOST power-loss", "GUEST strays-to OTHER", "+120 OTHER agent-stopped for 40"]),
+    kind("power loss after a migration that no agent saw fail", Rate::Failure(1),
+        &["+20 HOST power-loss", "OTHER agent-crashed for 400", "HOST libvirt-hung", "+5 GUEST strays-to OTHER"]),
+    kind("power loss under a stray guest", Rate::Failure(1), &["+10 OTHER power-loss", "GUEST strays-to OTHER"]),
+    kind("reboot after a failed live migration", Rate::Cloud(1),
+        &["+20 HOST reboots BOOT", "OTHER agent-crashed for 600", "+5 GUEST strays-to OTHER"]),
+    kind("evacuation of a healthy host by hand", Rate::Cloud(1), &["HOST nova-compute-stopped for 400", "+100 HOST admin-evacuates"]),
+    kind("reboot with an incomplete listing", Rate::Cloud(2), &["HOST reboots BOOT", "cloud nova-lists-nothing for 300"]),
+    kind("reboot without the agent", Rate::Cloud(1), &["HOST reboots BOOT", "+1 HOST agent-crashed for 2000"]),
+    kind("broken live migration", Rate::Cloud(2), &["operator drain HOST", "GUEST migration-breaks for 300"]),
+    kind("drain with stopped instances", Rate::Cloud(4), &["operator drain HOST stopped", "+BOOT operator end-drain HOST"]),
+    kind("crashed guest", Rate::Cloud(12), &["HOST bmc-log fan", "GUEST is-killed"]),
 ];
+
+/// What tenants and administrators do around a fault, and what else goes wrong with the host's guests.
+const ACTS: &[&str] = &[
+    "GUEST owner-stops",
+    "GUEST owner-stops",
+    "GUEST owner-starts",
+    "GUEST owner-starts",
+    "GUEST owner-resizes",
+    "GUEST halts",
+    "GUEST is-killed",
+    "GUEST launch-fails for 300",
+    "GUEST unlisted for 200",
+    "GUEST admin-migrates",
+    "HOST maintenance for 400",
+    "operator abandon-on HOST",
+    "operator explain HOST",
+    "cloud backup",
+];
+
+/// Deleted instances are not replaced, so this act is rare.
+const DELETION: (&str, f64) = ("GUEST owner-deletes", 0.01);
+
+/// When an act happens, relative to its fault.
+const ACT_DELAY: RangeInclusive<Seconds> = -3..=150;
 
 /// One randomly generated fault.
 pub(super) struct Fault {
@@ -155,8 +196,10 @@ impl Mix {
         let host = rng.usize(..hosts.len());
         let group = |size: usize| hosts.chunks(size).nth(host / size).unwrap().join(",");
         let sign = if rng.bool() { 1 } else { -1 };
-        let mut guests = cloud.nova.instances.iter();
-        let guest = guests.find(|(_, it)| it.host() == hosts[host] && it.is_on_ceph());
+        let guests = cloud.nova.instances.iter();
+        let guest = rng.choice(Vec::from_iter(
+            guests.filter(|(_, it)| it.host() == hosts[host] && it.is_on_ceph()),
+        ));
         let long = duration(rng, self.mean_outage * 30.0);
         let values = [
             ("HOST", group(1)),
@@ -172,16 +215,30 @@ impl Mix {
             ("BOOT", rng.i64(20..=240).to_string()),
             ("JUMP", (sign * duration(rng, 100.0)).to_string()),
         ];
-        let fill = |line: &&str| {
+        let mut acts = Vec::new();
+        while rng.f64() < self.activity {
+            let act = if rng.f64() < DELETION.1 {
+                DELETION.0
+            } else {
+                ACTS[rng.usize(..ACTS.len())]
+            };
+            let latest = rng.i64(ACT_DELAY);
+            acts.push(format!("+{} {act}", rng.i64(*ACT_DELAY.start()..=latest)));
+        }
+        let fill = |line: &str| {
+            let line = (values.iter()).fold(line.to_owned(), |line, (key, value)| {
+                line.replace(key, value)
+            });
             let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));
-            let (delay, line) = delayed.unwrap_or(("0", line));
-            let fill = |line: String, (key, value): &(&str, String)| line.replace(key, value);
-            (
-                delay.parse().unwrap(),
-                values.iter().fold(line.to_owned(), fill),
-            )
+            let (delay, line) = delayed.unwrap_or(("0", &line));
+            (delay.parse().unwrap(), line.to_owned())
         };
-        let mut lines = Vec::from_iter(kind.lines.iter().map(fill));
+        let all = kind
+            .lines
+            .iter()
+            .copied()
+            .chain(acts.iter().map(String::as_str));
+        let mut lines: Vec<(Seconds, String)> = all.map(fill).collect();
         lines.retain(|(_, line)| !line.starts_with("GUEST"));
         let subjects = lines[0].1.split(' ').next().unwrap().split(',');
         let failed = subjects.filter(|_| matches!(kind.rate, Rate::Failure(_)));

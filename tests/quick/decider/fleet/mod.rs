@@ -7,6 +7,7 @@
 mod episode;
 mod mix;
 mod operator;
+mod oracle;
 mod tally;
 
 use std::ops::RangeInclusive;
@@ -64,10 +65,10 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
 }
 
 /// Builds a cloud without host tags. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
-/// Every fourth probes two storage paths.
+/// Every fourth probes two storage paths. Some instances are stopped, and some have long been in error.
 fn new_cloud(hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
-    lines.push("policy drain_mode auto".to_owned());
+    lines.extend(["policy drain_mode auto", "policy crash_restarts_per_hour 2"].map(str::to_owned));
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
         lines.push(format!("{host} levels bmc,pdu"));
@@ -80,6 +81,14 @@ fn new_cloud(hosts: &[String]) -> World {
         );
         lines.push(format!("vm-{host}-a,vm-{host}-b on {host}"));
         lines.extend((index % 5 == 0).then(|| format!("vm-{host}-b disks local:sda")));
+        for (every, state) in [(6, "stopped"), (13, "error")]
+            .into_iter()
+            .filter(|it| index % it.0 == 2)
+        {
+            let guest = format!("vm-{host}-{}", if every == 6 { "a" } else { "b" });
+            let words = ["unwanted", "guest stopped", &format!("vm-state {state}")];
+            lines.extend(words.map(|it| format!("{guest} {it}")));
+        }
         lines.extend((index % 7 == 0).then(|| format!("{host} bmc-slow")));
     }
     let mut trace = Trace::default();

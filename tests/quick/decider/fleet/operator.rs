@@ -8,7 +8,10 @@ use fastrand::Rng;
 
 use super::super::world::faults::HostFault;
 use super::super::world::machine::Run;
+use super::super::world::nova::Instance;
+use super::super::world::tenant::Intent;
 use super::super::world::{Seconds, World};
+use super::oracle::Oracle;
 
 /// The operator's delay before responding to an alert, and between repeated attempts.
 pub(super) const DELAY: Seconds = 600;
@@ -26,8 +29,6 @@ pub(super) struct Operator {
     calls: BTreeMap<(u64, NeedCode), Seconds>,
     /// The first alert about each host.
     pub called: BTreeMap<String, NeedCode>,
-    /// Whether a backup is waiting to be restored.
-    has_backup: bool,
 }
 
 impl Operator {
@@ -64,7 +65,6 @@ impl Operator {
         }
         match is_evacuated.then(|| rng.u8(..5)) {
             Some(0) => {
-                self.has_backup = true;
                 lines.push((1, "cloud backup".to_owned()));
             }
             Some(1) => {
@@ -82,8 +82,7 @@ impl Operator {
     }
 
     /// Returns the repaired hosts to service.
-    pub(super) fn bring_back(world: &mut World) {
-        let mut lines = Vec::new();
+    pub(super) fn bring_back(world: &mut World, mut lines: Vec<String>) {
         for (host, machine) in &world.cloud.machines {
             let defects = DEFECTS
                 .iter()
@@ -107,6 +106,11 @@ impl Operator {
                 _ if !machine.runs_daemons() && matches!(machine.run, Run::Up { .. }) => {
                     lines.push(format!("{host} resets 60"));
                 }
+                // The incident was abandoned.
+                None if machine.is_compute && !world.cloud.is_in_service(host) => {
+                    lines.push(format!("{host} nova-compute-restarts"));
+                    lines.push(format!("{host} admin-returns"));
+                }
                 _ => {}
             }
         }
@@ -117,19 +121,56 @@ impl Operator {
     }
 
     /// Restores the backup, if one was taken, and returns whether it did.
-    pub(super) fn restore(&mut self, world: &mut World) -> bool {
-        if self.has_backup {
+    pub(super) fn restore(world: &mut World) -> bool {
+        let has_backup = world.database.backup.is_some();
+        if has_backup {
             world.schedule(world.now() + 120, "cloud restore");
         }
-        std::mem::take(&mut self.has_backup)
+        has_backup
     }
+
+    /// Lets each owner whose wish could not be known accept what has become of the guest.
+    pub(super) fn settle(world: &mut World) {
+        let cloud = &mut world.cloud;
+        for (id, instance) in &mut cloud.nova.instances {
+            if instance.owner.intent == Intent::Either {
+                let is_running = cloud.machines[instance.host()].may_run(id);
+                instance.owner.intent = if is_running {
+                    Intent::Runs
+                } else {
+                    Intent::Off
+                };
+            }
+        }
+    }
+}
+
+/// Starts or stops the guests that the operator knows to be wrong, on hosts that work and have no incident.
+pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> Vec<String> {
+    let cloud = &world.cloud;
+    let is_due = |id: &&String| {
+        let host = cloud.nova.instances[*id].host();
+        is_known(id)
+            && cloud.is_in_service(host)
+            && !world.database.stored.incidents.contains_key(host)
+            && !cloud.nova.is_moving(id)
+    };
+    let down = Oracle::down(world)
+        .filter(is_due)
+        .filter(|id| cloud.hosts_running(id).is_empty());
+    let stops = Oracle::unwanted(world)
+        .filter(is_due)
+        .map(|id| format!("{id} owner-stops"));
+    down.map(|id| format!("{id} admin-reboots"))
+        .chain(stops)
+        .collect()
 }
 
 /// Corrects Nova's record of the instances that a failed migration has left on another host.
 fn strays(world: &World, source: Option<&String>) -> Vec<String> {
     let cloud = &world.cloud;
     let stray = |id: &String| {
-        let instance = &cloud.nova.instances[id];
+        let instance = cloud.nova.instances.get(id)?;
         let mut others = cloud
             .machines
             .iter()
@@ -178,10 +219,15 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
         }
         NeedCode::NotRunning => {
             let cloud = &world.cloud;
-            let ids = incident.running.iter().chain(incident.instances.keys());
-            let down =
-                ids.filter(|id| cloud.hosts_running(id).is_empty() && !cloud.nova.is_moving(id));
-            at_once(down.map(|id| format!("{id} admin-reboots")).collect())
+            let is_down = |(id, it): &(&String, &Instance)| {
+                incident.ledger.contains_key(*id)
+                    && it.owner.intent != Intent::Off
+                    && cloud.hosts_running(id).is_empty()
+                    && !cloud.nova.is_moving(id)
+                    && cloud.nova.services[it.host()].is_up(cloud.now)
+            };
+            let down = cloud.nova.instances.iter().filter(is_down);
+            at_once(down.map(|(id, _)| format!("{id} admin-reboots")).collect())
         }
         _ => at_once(vec![format!("operator approve {id}")]),
     }

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ceilometer_ha::failover::core::{
-    Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, KDUMP_WAIT, LevelCheck,
-    LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right, Samples, Survey,
+    Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, Guest, KDUMP_WAIT,
+    LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right, Samples,
+    Survey,
 };
 
 use super::collector::Collector;
@@ -26,8 +27,6 @@ pub(crate) struct Cloud {
     pub nova: Nova,
     pub collector: Collector,
     pub faults: Faults<CloudFault>,
-    /// The crashes of guests that agents have reported.
-    pub crashes: Vec<Crash>,
     pub blocklist: BTreeSet<IpAddr>,
     /// Whether the blocklist has ever had an entry. If so, a blocked guest can regain write access at any time, so
     /// duplicate writers are checked every second.
@@ -42,6 +41,7 @@ impl Cloud {
     pub(crate) fn advance(&mut self, by: Seconds) -> Vec<String> {
         let before = self.now;
         self.now += by;
+        self.nova.now = self.now;
         let mut booted = Vec::new();
         for (name, machine) in &mut self.machines {
             if machine.tick(self.now) {
@@ -95,7 +95,10 @@ impl Cloud {
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
             Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
             Action::SetMaintenance { is_on } => {
-                let faults = &mut self.machines.get_mut(host).unwrap().faults;
+                let Machine {
+                    faults, is_drained, ..
+                } = self.machines.get_mut(host).unwrap();
+                *is_drained = *is_on;
                 faults.clear(&[HostFault::Maintenance]);
                 faults.set(HostFault::Maintenance, *is_on);
                 (Ok(Outcome::Done), 0)
@@ -133,9 +136,26 @@ impl Cloud {
 
     fn recent_crashes(&self) -> Vec<Crash> {
         let oldest = utc(self.now + self.collector.clock_offset - seconds(CRASH_AGE_MAX));
-        let is_down = |crash: &&Crash| !self.machines[&crash.host].may_run(&crash.instance);
-        let recent = self.crashes.iter().filter(|crash| crash.at >= oldest);
-        recent.filter(is_down).cloned().collect()
+        let hosts = self
+            .machines
+            .iter()
+            .filter(|(_, it)| !it.crashed.is_empty());
+        let guests = hosts.flat_map(|(host, _)| self.collector.guests(host, &[]));
+        let is_recent = |it: &Guest| {
+            let crashed_at = self.machines[&it.host].crashed.get(&it.instance);
+            it.is_current
+                && it.has_crashed
+                && it.since >= oldest
+                && crashed_at.is_some_and(|at| self.now - at <= seconds(CRASH_AGE_MAX))
+        };
+        guests
+            .filter(is_recent)
+            .map(|it| Crash {
+                instance: it.instance,
+                host: it.host,
+                at: it.since,
+            })
+            .collect()
     }
 
     fn switch(&mut self, policy: &Policy, host: &str, level: &str, power: Power) -> Performed {
@@ -196,14 +216,16 @@ impl Cloud {
             } => {
                 let request = (instance.as_str(), target.clone(), *is_live);
                 self.move_instance(policy, instance, |cloud| {
-                    cloud.nova.migrate(request, &cloud.machines, cloud.now)
+                    cloud.nova.migrate(request, &cloud.machines)
                 })
             }
             Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
-            Action::RemoveLeftovers { .. } if has(CloudFault::NoServiceRole) => fail(
-                FailureKind::Refused,
-                "403 rule:delete_port_binding is disallowed by policy",
-            ),
+            Action::RemoveLeftovers { instance } if has(CloudFault::NoServiceRole) => {
+                let why = format!(
+                    "the clean-up of {instance} is skipped, since the credential lacks the role service"
+                );
+                (Ok(Outcome::Skipped(why)), 0)
+            }
             Action::RemoveLeftovers { instance } => done(self.nova.remove_leftovers(instance)),
             Action::MeasureRoom if has(CloudFault::PlacementDown) => {
                 fail(FailureKind::NotSent, "Placement: connection refused")
@@ -316,6 +338,9 @@ impl Cloud {
         for guest in &mut guests {
             let instance = self.nova.instances.get(&guest.instance);
             guest.disks = instance.and_then(|it| it.disks.clone());
+            guest.starts_on_boot = self.machines[&guest.host]
+                .faults
+                .has(HostFault::GuestsStartOnBoot);
             if instance.is_some_and(|it| it.rebuilt_on.as_ref() == Some(&guest.host)) {
                 guest.disks = Some(self.machines[&guest.host].hosting.nova_storage.clone());
             }

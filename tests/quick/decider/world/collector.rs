@@ -1,7 +1,7 @@
 //! Derives the evidence in the database from the simulation's true state, with the delays described in
 //! `docs/reference/evidence.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ceilometer_ha::failover::core::{
     Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host, Hosting, Probe,
@@ -11,11 +11,13 @@ use ceilometer_ha::model::UtcTime;
 
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
-use super::{Machines, Seconds, utc};
+use super::{Machines, Seconds, seconds, utc};
 
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
 const DETECTION: Seconds = 3;
+/// How long a guest's state stays valid: three polls.
+const GUEST_VALIDITY: Seconds = 90;
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -41,8 +43,12 @@ pub(crate) struct Record {
     missed: Vec<Seconds>,
     guests: BTreeMap<String, (GuestState, UtcTime)>,
     are_guests_current: bool,
-    /// When the agent was last seen before the current boot.
-    previous_run_ended: UtcTime,
+    listed_at: Seconds,
+    crashed: BTreeSet<String>,
+    /// The guests that were active at the end of the previous boot, and have not been seen active since.
+    interrupted: BTreeSet<String>,
+    /// When each guest's state last changed.
+    stopped_at: BTreeMap<String, Seconds>,
 }
 
 /// The collector's inputs for one simulated second.
@@ -102,6 +108,7 @@ impl Collector {
                         starts_on_boot: false,
                         nova_storage: None,
                         devices: GuestDevices::default(),
+                        has_crashed: record.crashed.contains(instance),
                     });
                 }
             }
@@ -111,14 +118,9 @@ impl Collector {
 
     pub(crate) fn guest_list(&self, host: &str) -> GuestList {
         let (record, guests) = (&self.hosts[host], self.guests(host, &[]));
-        let earliest = record
-            .previous_run_ended
-            .before(SHUTDOWN_SLACK.as_secs_f64());
-        let stopped =
-            (guests.iter()).filter(|it| it.state == GuestState::Stopped && it.since >= earliest);
         GuestList {
             is_complete: record.are_guests_current,
-            interrupted: stopped.map(|it| it.instance.clone()).collect(),
+            interrupted: record.interrupted.clone(),
             guests,
         }
     }
@@ -158,7 +160,10 @@ impl Record {
             missed: vec![0; probes.len()],
             guests: BTreeMap::new(),
             are_guests_current: false,
-            previous_run_ended: moment.clock,
+            listed_at: moment.now,
+            crashed: BTreeSet::new(),
+            interrupted: BTreeSet::new(),
+            stopped_at: BTreeMap::new(),
             evidence: Host {
                 read_at: utc(0),
                 cluster: machine.cluster.clone(),
@@ -227,7 +232,12 @@ impl Record {
 
     fn receive(&mut self, machine: &Machine, moment: &Moment) {
         if self.boots != machine.boots {
-            self.previous_run_ended = moment.clock.before((moment.now - self.received_at) as f64);
+            let earliest = self.received_at - seconds(SHUTDOWN_SLACK);
+            let was_active = |id: &&String| {
+                self.guests[*id].0 != GuestState::Stopped
+                    || self.stopped_at.get(*id) >= Some(&earliest)
+            };
+            self.interrupted = self.guests.keys().filter(was_active).cloned().collect();
         }
         (self.received_at, self.quiet_since) = (moment.now, moment.now);
         (self.evidence.heartbeat, self.announced) = (Heartbeat::Alive, None);
@@ -244,14 +254,35 @@ impl Record {
             return;
         }
         self.measure_storage(machine, moment);
-        self.are_guests_current = !machine.faults.has(HostFault::LibvirtHung);
+        let is_current = !machine.faults.has(HostFault::LibvirtHung);
+        // A state's `since` restarts after a gap that has outlasted its validity.
+        let has_expired = moment.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
+        self.are_guests_current = is_current;
+        if is_current {
+            self.list_guests(machine, moment, has_expired);
+        }
+    }
+
+    fn list_guests(&mut self, machine: &Machine, moment: &Moment, has_expired: bool) {
+        self.listed_at = moment.now;
+        self.interrupted
+            .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));
+        if !self.crashed.iter().eq(machine.crashed.keys()) {
+            self.crashed = machine.crashed.keys().cloned().collect();
+        }
         let reported = self.guests.iter().map(|(id, (state, _))| (id, state));
-        if self.are_guests_current && !reported.eq(&machine.guests) {
-            let report = |(id, state): (&String, &GuestState)| {
-                let unchanged = self.guests.get(id).filter(|(old, _)| old == state);
-                (id.clone(), *unchanged.unwrap_or(&(*state, moment.clock)))
-            };
-            self.guests = machine.guests.iter().map(report).collect();
+        if !has_expired && reported.eq(&machine.guests) {
+            return;
+        }
+        let old = std::mem::take(&mut self.guests);
+        for (id, state) in &machine.guests {
+            let unchanged = old.get(id).filter(|(old, _)| old == state);
+            if unchanged.is_none() && old.contains_key(id) {
+                self.stopped_at.insert(id.clone(), moment.now);
+            }
+            let report = unchanged.filter(|_| !has_expired).copied();
+            self.guests
+                .insert(id.clone(), report.unwrap_or((*state, moment.clock)));
         }
     }
 

@@ -131,6 +131,12 @@ faults! {
         Unrecognised = "migration-unrecognised",
         /// The guest pauses with an I/O error on its target.
         TargetIoError = "target-io-error",
+        /// QEMU exits as soon as it is started.
+        LaunchFails = "launch-fails",
+        /// A live migration fails and leaves the running instance in error.
+        MigrationBreaks = "migration-breaks",
+        /// A queued migration is aborted, and Nova leaves its task state, as it did before Yoga.
+        MigrationAborted = "migration-aborted",
         /// A listing by host omits the instance.
         Unlisted = "unlisted",
     }

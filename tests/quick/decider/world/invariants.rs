@@ -178,9 +178,15 @@ impl Auditor {
         let settled_at = UtcTime::from_unix_micros(now.unix_micros() + 1);
         let mut cases = [(); 4].map(|()| (policy.clone(), facts.clone()));
         cases[0].1.decider.lease = None;
-        cases[1].1.decider.lease = facts.decider.lease.map(|lease| Lease {
-            settled_at,
-            ..lease
+        // The core waits for a previous leader only for a limited time, in case the clock was set back.
+        let has_waited =
+            |it: &Lease| now.seconds_since(it.settled_at) > policy.longest_effect().as_secs_f64();
+        cases[1].1.decider.lease = (facts.decider.lease).map(|lease| match has_waited(&lease) {
+            true => lease,
+            false => Lease {
+                settled_at,
+                ..lease
+            },
         });
         cases[2].1.decider.is_stopped = true;
         (cases[3].0.mode, cases[3].0.cluster_modes) = (Mode::Observe, BTreeMap::new());
@@ -198,7 +204,21 @@ impl Auditor {
         stored: &Stored,
         request: &Request,
     ) {
-        if let (Action::Reboot { instance }, None) = (&request.action, request.incident) {
+        if let Action::SetMaintenance { is_on } = request.action {
+            let is_recorded = stored
+                .hosts
+                .get(&request.host)
+                .is_some_and(|it| it.has_maintenance);
+            self.require(is_recorded, Rule::Journal, || {
+                format!("{request:?} is not in the host's record")
+            });
+            if !is_on {
+                return;
+            }
+        }
+        if let (Action::Reboot { instance } | Action::Start { instance }, None) =
+            (&request.action, request.incident)
+        {
             let mut crashes = stored
                 .hosts
                 .get(&request.host)
@@ -228,10 +248,6 @@ impl Auditor {
                 incident.reserves.iter().any(|it| it.host == *service)
             }
             Action::Disable { .. } => incident.has_disabled,
-            Action::SetMaintenance { .. } => incident
-                .drain
-                .as_ref()
-                .is_some_and(|it| it.has_set_maintenance),
             Action::ForceDown { is_down: true, .. } => incident.has_forced_down,
             Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => {
                 let instance = incident.instances.get(instance);

@@ -58,6 +58,10 @@ pub(crate) struct Machine {
     pub guests: BTreeMap<String, GuestState>,
     /// The guests that are being migrated to this host. They cannot write, and do not outlive a reboot.
     pub incoming: BTreeSet<String>,
+    /// When each guest that is down because of a crash went down.
+    pub crashed: BTreeMap<String, Seconds>,
+    /// Whether the host's maintenance is the decider's.
+    pub is_drained: bool,
     /// Whether nova-compute has yet to run its start-up code.
     pub is_nova_compute_starting: bool,
     is_outlet_off: bool,
@@ -94,6 +98,8 @@ impl Machine {
             announced: None,
             guests: BTreeMap::new(),
             incoming: BTreeSet::new(),
+            crashed: BTreeMap::new(),
+            is_drained: false,
             is_nova_compute_starting: false,
             is_outlet_off: false,
             was_switched_off: false,
@@ -179,6 +185,7 @@ impl Machine {
     /// Stops the running kernel, which also stops all guests and clears all software faults.
     pub(crate) fn halt(&mut self, next: Run) {
         self.run = next;
+        self.crashed.clear();
         for id in std::mem::take(&mut self.incoming) {
             self.guests.remove(&id);
         }
@@ -201,6 +208,7 @@ impl Machine {
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
+        (self.crashed).retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
         match self.run {
             Run::Off => self.was_off_at = Some(now),
             Run::Dumping { until, .. } if now >= until => {

@@ -21,6 +21,8 @@ pub(super) struct Transfer {
     connected_at: Seconds,
     /// The boot counter of the source when the migration was requested.
     boots: u32,
+    /// Whether the requester confirms a cold migration at once.
+    confirms_itself: bool,
 }
 
 impl Nova {
@@ -28,10 +30,8 @@ impl Nova {
         &mut self,
         (id, target, is_live): (&str, Option<String>, bool),
         machines: &Machines,
-        now: Seconds,
     ) -> Result<(), Failure> {
-        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
-        let (server, boots) = (&instance.server, machines[instance.host()].boots);
+        let server = &self.instances.get(id).ok_or_else(|| not_found(id))?.server;
         let states: &[&str] = if is_live {
             &["active", "paused"]
         } else {
@@ -42,6 +42,18 @@ impl Nova {
                 "409 Cannot migrate instance {id} in its state"
             )));
         }
+        self.begin_migration((id, target, is_live), machines, false);
+        Ok(())
+    }
+
+    pub(super) fn begin_migration(
+        &mut self,
+        (id, target, is_live): (&str, Option<String>, bool),
+        machines: &Machines,
+        confirms_itself: bool,
+    ) {
+        let (now, instance) = (self.now, self.instances.get_mut(id).unwrap());
+        let boots = machines[instance.host()].boots;
         (instance.server.task_state, instance.target) = (Some("migrating".to_owned()), target);
         self.add_migration(
             id,
@@ -57,8 +69,8 @@ impl Nova {
             began_at: now,
             connected_at: now,
             boots,
+            confirms_itself,
         });
-        Ok(())
     }
 
     pub(crate) fn confirm(&mut self, id: &str) -> Result<(), Failure> {
@@ -94,6 +106,16 @@ impl Nova {
         let has_source =
             machines[source].reaches_nova() && machines[source].boots == transfer.boots;
         let is_live = row.kind == "live-migration";
+        let has = |fault| {
+            self.instances
+                .get(id)
+                .is_some_and(|it| it.faults.has(fault))
+        };
+        let is_broken = is_live && has(InstanceFault::MigrationBreaks);
+        if has(InstanceFault::MigrationAborted) {
+            self.migrations[transfer.row].status = "cancelled".to_owned();
+            return false;
+        }
         let Some(target) = &row.destination else {
             let target = self.schedule(&row, machines, now);
             let Some(target) =
@@ -113,7 +135,8 @@ impl Nova {
         let has_target =
             machines[target].reaches_nova() && (!is_live || machines[target].incoming.contains(id));
         let instance = self.instances.get(id);
-        let is_failing = instance.is_none_or(|it| it.faults.has(InstanceFault::FailsEarly));
+        let is_failing =
+            is_broken || instance.is_none_or(|it| it.faults.has(InstanceFault::FailsEarly));
         if has_source && has_target && !is_failing {
             transfer.connected_at = now;
             if now - transfer.began_at < COPY_TIME {
@@ -126,6 +149,7 @@ impl Nova {
             self.instances.get_mut(id).unwrap().server.host = Some(target.clone());
             return match is_live {
                 true => self.end_transfer(transfer, "completed", None),
+                false if transfer.confirms_itself => self.end_transfer(transfer, "confirmed", None),
                 false => self.end_transfer(transfer, "finished", Some("resized")),
             };
         }
@@ -140,6 +164,7 @@ impl Nova {
             instance.has_leftovers |= is_live && !(has_source && has_target);
         }
         match (has_source, has_target) {
+            (true, true) if is_broken => self.end_transfer(transfer, "error", Some("error")),
             (true, true) => self.end_transfer(transfer, "failed", None),
             // The rollback calls the dead target, and leaves the running instance in error.
             (true, false) => self.end_transfer(transfer, "error", Some("error")),

@@ -12,9 +12,10 @@ pub(crate) mod faults;
 pub(crate) mod invariants;
 pub(crate) mod machine;
 mod migration;
-mod nova;
+pub(crate) mod nova;
 pub(crate) mod script;
 mod storage_probes;
+pub(crate) mod tenant;
 pub(crate) mod trace;
 
 use std::collections::BTreeMap;

@@ -9,6 +9,7 @@ use ceilometer_ha::failover::core::{
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::migration::Transfer;
+use super::tenant::Owner;
 use super::{Machines, Seconds, failure, utc};
 
 const REPORT_INTERVAL: Seconds = 10;
@@ -24,6 +25,8 @@ const RECENT_MIGRATIONS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Nova {
+    pub now: Seconds,
+    pub deleted: BTreeSet<String>,
     pub services: BTreeMap<String, ComputeService>,
     pub instances: BTreeMap<String, Instance>,
     pub migrations: Vec<Migration>,
@@ -47,6 +50,7 @@ pub(crate) struct ComputeService {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Instance {
     pub server: Server,
+    pub owner: Owner,
     pub disks: Option<Vec<String>>,
     /// The Ceph monitors of the instance's disks; empty if the agent does not report them.
     pub rbd_monitors: Vec<String>,
@@ -82,6 +86,16 @@ impl ComputeService {
 }
 
 impl Instance {
+    /// Starts the guest on its host, as Nova's start and hard reboot do.
+    pub(super) fn launch(&mut self, machine: &mut Machine, now: Seconds) {
+        machine
+            .guests
+            .insert(self.server.id.clone(), GuestState::Running);
+        machine.crashed.remove(&self.server.id);
+        (self.server.vm_state, self.server.is_stopped_by_user) = ("active".to_owned(), None);
+        self.owner.launched_at = Some(now);
+    }
+
     pub(crate) fn is_on_ceph(&self) -> bool {
         self.disks.iter().flatten().all(|it| it.starts_with("rbd:"))
     }
@@ -93,7 +107,15 @@ impl Instance {
 
 /// Whether Nova is still working on a migration.
 pub(crate) fn is_open(migration: &Migration) -> bool {
-    !["done", "completed", "error", "failed"].contains(&migration.status.as_str())
+    ![
+        "done",
+        "completed",
+        "confirmed",
+        "cancelled",
+        "error",
+        "failed",
+    ]
+    .contains(&migration.status.as_str())
 }
 
 fn is_from(migration: &Migration, host: &str) -> bool {
@@ -157,6 +179,7 @@ impl Nova {
                 self.synchronise(&host, machine);
             }
         }
+        self.serve_owners(machines);
         self.advance_transfers(machines, now);
         for (index, since) in std::mem::take(&mut self.moving) {
             let status = self.migrations[index].status.clone();
@@ -223,6 +246,7 @@ impl Nova {
             disks,
             rebuilt_on,
             has_leftovers,
+            owner,
             ..
         }) = self.instances.get_mut(&migration.instance)
         else {
@@ -288,6 +312,7 @@ impl Nova {
             (_, false) => GuestState::Running,
         };
         machine.guests.insert(migration.instance.clone(), state);
+        owner.launched_at = Some(now);
         let stores = &machine.hosting.nova_storage;
         if !stores.is_empty() && disks.iter().flatten().any(|disk| !stores.contains(disk)) {
             *rebuilt_on = Some(destination);
@@ -392,6 +417,7 @@ impl Nova {
                 "400 Compute service of {host} is still in use"
             )));
         }
+        instance.owner.lose_request(now);
         instance.server.task_state = Some("rebuilding".to_owned());
         instance.server.evacuation_started_at = Some(utc(now));
         (instance.server.evacuation_error, instance.target) = (None, target.clone());
@@ -456,9 +482,7 @@ impl Nova {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let machine = machines.get_mut(instance.host()).unwrap();
         if machine.reaches_nova() {
-            machine.guests.insert(id.to_owned(), GuestState::Running);
-            instance.server.vm_state = "active".to_owned();
-            instance.server.is_stopped_by_user = None;
+            instance.launch(machine, self.now);
         }
         Ok(())
     }

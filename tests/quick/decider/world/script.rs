@@ -1,7 +1,7 @@
 //! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
 
 use ceilometer_ha::failover::core::{
-    Command, Crash, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
+    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
     StorageLevel,
 };
 use serde_json::{Value, json};
@@ -11,6 +11,7 @@ use super::daemon::Daemon;
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::nova::{ComputeService, Instance};
+use super::tenant::{Intent, Owner, SYNC_DELAY};
 use super::{Seconds, World, utc};
 
 const STANDARD_CLOUD: [&str; 4] = [
@@ -19,9 +20,6 @@ const STANDARD_CLOUD: [&str; 4] = [
     "vm1,vm2 on n1",
     "c1 decider",
 ];
-
-/// How long Nova takes to mark a crashed instance as stopped.
-const CRASH_SYNC: Seconds = 15;
 
 impl World {
     /// Runs `SUBJECTS VERB ARGUMENTS`, or `SUBJECTS FAULT` followed by nothing, `ends` or `for SECONDS`.
@@ -79,6 +77,15 @@ impl World {
     }
 
     fn command(&mut self, words: &[&str]) {
+        if let ["abandon-on", host] = *words {
+            let id = self
+                .database
+                .stored
+                .incidents
+                .get(host)
+                .map(|it| it.id.to_string());
+            return id.map_or((), |id| self.command(&["abandon", &id]));
+        }
         let clock = self.now() + self.cloud.collector.clock_offset;
         let id = |text: &str| text.parse::<u64>().unwrap();
         let approve = |ids: &str, duration| Order::Approve {
@@ -206,6 +213,10 @@ impl World {
 
     fn change_instance(&mut self, id: &str, words: &[&str]) {
         let (machines, nova) = (&mut self.cloud.machines, &mut self.cloud.nova);
+        let is_known = nova.instances.contains_key(id);
+        if nova.deleted.contains(id) || is_known && nova.act_as_owner(id, words[0], machines) {
+            return;
+        }
         let mut set_guest = |host: &str, state| {
             machines
                 .get_mut(host)
@@ -256,7 +267,8 @@ impl World {
             ["strays-to", host] => {
                 let is_running = |it: &Machine| it.is_connected() && it.is_working();
                 let source = &machines[instance.host()];
-                if !(source.may_run(id) && is_running(source) && is_running(&machines[host]))
+                if instance.server.task_state.is_some()
+                    || !(source.may_run(id) && is_running(source) && is_running(&machines[host]))
                     || instance.host() == host
                 {
                     return;
@@ -284,6 +296,7 @@ impl World {
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
+            ["unwanted"] => instance.owner.intent = Intent::Off,
             ["has-leftovers"] => instance.has_leftovers = true,
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),
             ["migration-target", host] => {
@@ -309,19 +322,16 @@ impl World {
             ["crashes"] => {
                 set_guest(instance.host(), GuestState::Stopped);
                 let (now, host) = (self.cloud.now, instance.host().to_owned());
-                self.schedule(now + CRASH_SYNC, &format!("{host} power-sync"));
-                let (instance, at) = (id.to_owned(), utc(now + self.cloud.collector.clock_offset));
-                self.cloud.crashes.retain(|crash| crash.instance != id);
-                self.cloud.crashes.push(Crash { instance, host, at });
+                machines
+                    .get_mut(&host)
+                    .unwrap()
+                    .crashed
+                    .insert(id.to_owned(), now);
+                self.schedule(now + SYNC_DELAY, &format!("{host} power-sync"));
             }
             ["admin-evacuates"] => nova.evacuate(id, None, self.cloud.now).unwrap(),
             ["unknown-to-nova"] => drop(nova.instances.remove(id)),
-            ["deleted"] => {
-                nova.instances.remove(id);
-                machines
-                    .values_mut()
-                    .for_each(|machine| _ = machine.guests.remove(id));
-            }
+            ["deleted"] => nova.delete(id, machines),
             _ => {
                 let (fault, is_active) = fault(words, InstanceFault::parse);
                 instance.faults.set(fault, is_active);
@@ -410,6 +420,7 @@ fn new_instance(id: &str, host: &str) -> Instance {
             },
             ..Server::default()
         },
+        owner: Owner::default(),
         disks: Some(list("rbd:vms")),
         rbd_monitors: list(MONITOR),
         faults: Faults::default(),

@@ -1,0 +1,386 @@
+//! Defines the actions that the core requests from the executor, and the executor's replies.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+
+use super::bmc_log::BmcLog;
+use super::cloud::{Crash, Guest, Inventory, Resources, Service};
+use super::codes::codes;
+use super::preflight::{Preflight, Samples};
+use crate::model::UtcTime;
+
+/// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Request {
+    /// Unique within one [`State`](crate::failover::core::State). Replies to the requests of a discarded state must be dropped.
+    pub id: u64,
+    /// The agent's name; empty for an action on no particular host.
+    pub host: String,
+    pub incident: Option<u64>,
+    pub action: Action,
+}
+
+/// An operation for the executor. The comment on each read-only action names the [`Outcome`] that it returns. An action
+/// that changes something (an effect) returns [`Outcome::Done`].
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "action")]
+pub enum Action {
+    /// Checks that Keystone responds, and lists the `nova-compute` services: [`Outcome::Services`].
+    ListServices,
+    /// Reads the host's instances from Nova, then their guests from the database: [`Outcome::Survey`].
+    Survey {
+        /// The host's name in Nova. If None, Nova is not queried.
+        nova_host: Option<String>,
+        /// Additional instances to read, on whichever host they are.
+        instances: Vec<String>,
+        /// The instances to trace, which means that their action history is also read from Nova.
+        traced: Vec<String>,
+    },
+    /// Reads the host's guests from the database alone: [`Outcome::Guests`].
+    ListGuests,
+    /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
+    CheckDevices,
+    /// Reads the power state of one level: [`Outcome::Power`].
+    PowerStatus {
+        level: String,
+    },
+    /// Reads the event log of a level's BMC from the entry with this record ID on, or its boot progress:
+    /// [`Outcome::BmcLog`].
+    ReadBmcLog {
+        level: String,
+        from: u16,
+    },
+    /// Reads the daemons and the blocklist of a Ceph cluster: [`Outcome::Ceph`].
+    InspectCeph {
+        cluster: String,
+    },
+    /// Reads only the blocklist of a Ceph cluster: [`Outcome::Blocked`].
+    ReadBlocklist {
+        cluster: String,
+    },
+    /// Waits up to [`KDUMP_WAIT`](crate::failover::core::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
+    AwaitKdump,
+    /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::failover::core::CRASH_AGE_MAX) and are still down:
+    /// [`Outcome::Crashes`].
+    ListCrashes,
+    /// Tests the decider's permissions on these instances without changing anything, and lists the server groups:
+    /// [`Outcome::Preflight`].
+    CheckRights {
+        samples: Samples,
+    },
+    /// Reads the free resources of all hosts from Placement: [`Outcome::Room`].
+    MeasureRoom,
+    /// Powers off every device of a fence level.
+    PowerOff {
+        level: String,
+    },
+    /// Powers on every device of a fence level.
+    PowerOn {
+        level: String,
+    },
+    /// Blocklists every Ceph client at these addresses. The entries expire only after decades.
+    Blocklist {
+        cluster: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Undoes [`Action::Blocklist`].
+    Unblocklist {
+        cluster: String,
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Blocklists the individual clients that are connected from these addresses now, on every Ceph cluster. Later
+    /// clients and Ceph's daemons are not affected.
+    EvictCephClients {
+        addresses: BTreeSet<IpAddr>,
+    },
+    /// Disables the Nova service with this ID.
+    Disable {
+        service: String,
+        reason: String,
+    },
+    Enable {
+        service: String,
+    },
+    ForceDown {
+        service: String,
+        is_down: bool,
+    },
+    /// Evacuates an instance. The executor must never resend it.
+    Evacuate {
+        instance: String,
+        /// The only host that the scheduler may choose, by its name in Nova.
+        target: Option<String>,
+    },
+    /// Migrates an instance of a running host. A stopped one then needs [`Action::ConfirmMigration`].
+    Migrate {
+        instance: String,
+        /// As in [`Action::Evacuate`].
+        target: Option<String>,
+        is_live: bool,
+    },
+    ConfirmMigration {
+        instance: String,
+    },
+    /// Deletes the volume attachments and port bindings that an unsuccessful live migration has left.
+    RemoveLeftovers {
+        instance: String,
+    },
+    /// Starts or ends the host's maintenance.
+    SetMaintenance {
+        is_on: bool,
+    },
+    /// Stops an instance that an evacuation has started.
+    Stop {
+        instance: String,
+    },
+    /// Starts a stopped instance.
+    Start {
+        instance: String,
+    },
+    /// Hard-reboots an instance.
+    Reboot {
+        instance: String,
+    },
+    /// Releases the lease so that a standby takes it.
+    HandOver,
+}
+
+impl Action {
+    /// Whether the action changes a host or the cloud, and so needs the lease and a journal entry.
+    pub fn is_effect(&self) -> bool {
+        match self {
+            Action::ListServices
+            | Action::Survey { .. }
+            | Action::ListGuests
+            | Action::CheckDevices
+            | Action::PowerStatus { .. }
+            | Action::ReadBmcLog { .. }
+            | Action::InspectCeph { .. }
+            | Action::ReadBlocklist { .. }
+            | Action::AwaitKdump
+            | Action::ListCrashes
+            | Action::CheckRights { .. }
+            | Action::MeasureRoom
+            | Action::HandOver => false,
+            Action::PowerOff { .. }
+            | Action::PowerOn { .. }
+            | Action::Blocklist { .. }
+            | Action::Unblocklist { .. }
+            | Action::EvictCephClients { .. }
+            | Action::Disable { .. }
+            | Action::Enable { .. }
+            | Action::ForceDown { .. }
+            | Action::Evacuate { .. }
+            | Action::Migrate { .. }
+            | Action::ConfirmMigration { .. }
+            | Action::RemoveLeftovers { .. }
+            | Action::SetMaintenance { .. }
+            | Action::Start { .. }
+            | Action::Stop { .. }
+            | Action::Reboot { .. } => true,
+        }
+    }
+
+    /// The instance that the action moves to another host.
+    pub(crate) fn moved_instance(&self) -> Option<&String> {
+        match self {
+            Action::Evacuate { instance, .. } | Action::Migrate { instance, .. } => Some(instance),
+            _ => None,
+        }
+    }
+
+    /// The variant's name, for logs and metric labels.
+    pub fn name(&self) -> &'static str {
+        self.kind().as_str()
+    }
+
+    fn kind(&self) -> ActionKind {
+        match self {
+            Action::ListServices => ActionKind::ListServices,
+            Action::Survey { .. } => ActionKind::Survey,
+            Action::ListGuests => ActionKind::ListGuests,
+            Action::CheckDevices => ActionKind::CheckDevices,
+            Action::PowerStatus { .. } => ActionKind::PowerStatus,
+            Action::AwaitKdump => ActionKind::AwaitKdump,
+            Action::PowerOff { .. } => ActionKind::PowerOff,
+            Action::PowerOn { .. } => ActionKind::PowerOn,
+            Action::Disable { .. } => ActionKind::Disable,
+            Action::Enable { .. } => ActionKind::Enable,
+            Action::ForceDown { .. } => ActionKind::ForceDown,
+            Action::Evacuate { .. } => ActionKind::Evacuate,
+            Action::Start { .. } => ActionKind::Start,
+            Action::Stop { .. } => ActionKind::Stop,
+            Action::Reboot { .. } => ActionKind::Reboot,
+            Action::ListCrashes => ActionKind::ListCrashes,
+            Action::CheckRights { .. } => ActionKind::CheckRights,
+            Action::HandOver => ActionKind::HandOver,
+            Action::InspectCeph { .. } => ActionKind::InspectCeph,
+            Action::ReadBlocklist { .. } => ActionKind::ReadBlocklist,
+            Action::Blocklist { .. } => ActionKind::Blocklist,
+            Action::Unblocklist { .. } => ActionKind::Unblocklist,
+            Action::ReadBmcLog { .. } => ActionKind::ReadBmcLog,
+            Action::EvictCephClients { .. } => ActionKind::EvictCephClients,
+            Action::MeasureRoom => ActionKind::MeasureRoom,
+            Action::Migrate { .. } => ActionKind::Migrate,
+            Action::ConfirmMigration { .. } => ActionKind::ConfirmMigration,
+            Action::RemoveLeftovers { .. } => ActionKind::RemoveLeftovers,
+            Action::SetMaintenance { .. } => ActionKind::SetMaintenance,
+        }
+    }
+}
+
+/// The result of a [`Request`]. The core treats a reply that never arrives as [`FailureKind::Unknown`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Reply {
+    pub id: u64,
+    pub result: Result<Outcome, Failure>,
+}
+
+/// The result of a successful action.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Outcome {
+    Done,
+    /// An effect was refused as expected, for this reason.
+    Skipped(String),
+    /// The result of [`match_services`](crate::failover::core::match_services).
+    Services(BTreeMap<String, Service>),
+    Survey(Survey),
+    Guests(GuestList),
+    Devices(Vec<LevelCheck>),
+    Power(Power),
+    BmcLog(BmcLog),
+    Ceph(CephCluster),
+    /// The same as [`CephCluster::blocked`].
+    Blocked(BTreeSet<IpAddr>),
+    /// Whether a kdump notice arrived.
+    Kdump(bool),
+    Crashes(Vec<Crash>),
+    Preflight(Preflight),
+    /// The free resources by provider name.
+    Room(BTreeMap<String, Resources>),
+}
+
+/// Why an action failed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: FailureKind,
+    /// The error message: one line, without secrets.
+    pub message: String,
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+codes! {
+    /// The variants of [`Action`], without their fields.
+    ActionKind {
+        ListServices = "list_services",
+        Survey = "survey",
+        CheckDevices = "check_devices",
+        PowerStatus = "power_status",
+        AwaitKdump = "await_kdump",
+        PowerOff = "power_off",
+        PowerOn = "power_on",
+        Disable = "disable",
+        Enable = "enable",
+        ForceDown = "force_down",
+        Evacuate = "evacuate",
+        Start = "start",
+        Reboot = "reboot",
+        ListCrashes = "list_crashes",
+        CheckRights = "check_rights",
+        HandOver = "hand_over",
+        InspectCeph = "inspect_ceph",
+        ReadBlocklist = "read_blocklist",
+        Blocklist = "blocklist",
+        Unblocklist = "unblocklist",
+        Stop = "stop",
+        ListGuests = "list_guests",
+        ReadBmcLog = "read_bmc_log",
+        EvictCephClients = "evict_ceph_clients",
+        MeasureRoom = "measure_room",
+        Migrate = "migrate",
+        ConfirmMigration = "confirm_migration",
+        RemoveLeftovers = "remove_leftovers",
+        SetMaintenance = "set_maintenance",
+    }
+
+    /// Whether a failed action may have taken effect.
+    FailureKind {
+        /// The request was never sent.
+        NotSent = "not_sent",
+        /// The server definitely refused it (4xx or 503).
+        Refused = "refused",
+        /// The request may have taken effect: a timeout, a connection reset or another 5xx.
+        Unknown = "unknown",
+    }
+
+    /// The power state of a fence level. A level is off only if all its devices are off.
+    Power {
+        On = "on",
+        Off = "off",
+    }
+}
+
+/// A host's instances as Nova and the agents see them.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Survey {
+    /// Nova's records; None if Nova was not queried. If the query fails, the whole action fails.
+    pub nova: Option<Inventory>,
+    /// The guests that the host's agent last reported. Also includes what other agents report about the instances in
+    /// `nova`.
+    pub guests: Vec<Guest>,
+    /// The time of the latest complete and current guest list, by host. Covers the destination hosts of the
+    /// unsuccessful migrations of the instances in `nova`.
+    pub polled_at: BTreeMap<String, UtcTime>,
+}
+
+/// The latest guest report of one host's agent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GuestList {
+    pub guests: Vec<Guest>,
+    /// Whether the agent's current run has listed all guests, and that list is current.
+    pub is_complete: bool,
+    /// The instances whose guests were active when the agent's previous run ended, or up to
+    /// [`SHUTDOWN_SLACK`](crate::failover::core::SHUTDOWN_SLACK) earlier, and have not been active in its current run.
+    pub interrupted: BTreeSet<String>,
+}
+
+/// The result of checking one fence level.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LevelCheck {
+    pub level: String,
+    /// The level's power state, or the error of a device that reported no state. The state is off if any device or
+    /// outlet is off. A working storage level counts as on.
+    pub power: Result<Power, String>,
+    /// The outlets that are off, if the level has several.
+    #[serde(default)]
+    pub outlets_off: Vec<String>,
+    /// The system UUID, if every device of the level reports the same one.
+    pub system_uuid: Option<String>,
+    /// The cluster of a storage level.
+    #[serde(default)]
+    pub ceph: Option<CephCluster>,
+    /// The last entry of the BMC's event log, or its boot progress; None if it has neither.
+    #[serde(default)]
+    pub log: Option<BmcLog>,
+}
+
+/// The addresses and the blocklist that a Ceph cluster reports.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct CephCluster {
+    pub monitors: BTreeSet<SocketAddr>,
+    /// The addresses of its monitors, OSDs, managers and metadata servers.
+    pub daemons: BTreeSet<IpAddr>,
+    /// The addresses at which every client is blocklisted for more than a year.
+    pub blocked: BTreeSet<IpAddr>,
+}

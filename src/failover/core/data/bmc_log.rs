@@ -1,0 +1,161 @@
+//! Finds crashes of a host in its BMC's records.
+//!
+//! The hourly device check marks the end of the BMC's event log. Only an entry after that mark counts.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::codes::codes;
+use super::timer::seconds;
+
+/// The states of Redfish's `BootProgress` in which no operating system can be running. `None` is not among them,
+/// because a BMC also reports it after its own restart.
+const FIRMWARE_STATES: [&str; 6] = [
+    "PrimaryProcessorInitializationStarted",
+    "BusInitializationStarted",
+    "MemoryInitializationStarted",
+    "SecondaryProcessorInitializationStarted",
+    "PCIResourceConfigStarted",
+    "SetupEntered",
+];
+
+/// The states at which BMCs stay while the operating system runs.
+const BOOTED_STATES: [&str; 3] = [
+    "SystemHardwareInitializationComplete",
+    "OSBootStarted",
+    "OSRunning",
+];
+
+/// One record of an IPMI system event log (IPMI 2.0, table 32-1).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogEntry(pub [u8; 16]);
+
+/// What a BMC reports about the life of its host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BmcLog {
+    /// Consecutive entries of an IPMI event log, oldest first, and the log's clock in seconds.
+    Events { clock: u32, entries: Vec<LogEntry> },
+    /// Redfish's `BootProgress.LastState`.
+    BootProgress(String),
+}
+
+/// The end of a BMC's log at a time when its host was running.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct LogMark {
+    pub level: String,
+    /// The boot to which the mark applies.
+    pub boot_id: Option<String>,
+    pub log: BmcLog,
+}
+
+/// A crash of the host that its BMC has recorded since the mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct HostCrash {
+    pub kind: CrashKind,
+    pub age: Duration,
+}
+
+codes! {
+    /// How a BMC knows that its host's kernel has stopped.
+    CrashKind {
+        Panic = "panic",
+        Watchdog = "watchdog",
+        Reset = "reset",
+    }
+}
+
+impl CrashKind {
+    pub(crate) fn describe(self) -> &'static str {
+        match self {
+            CrashKind::Panic => "its BMC recorded a kernel panic",
+            CrashKind::Watchdog => "its BMC's watchdog stopped it",
+            CrashKind::Reset => "its BMC recorded a reset",
+        }
+    }
+}
+
+impl LogEntry {
+    /// The record IDs that stand for a log's first and last entry.
+    pub const FIRST: u16 = 0;
+    pub const LAST: u16 = u16::MAX;
+
+    /// Returns the entry's record ID.
+    pub fn id(self) -> u16 {
+        u16::from_le_bytes([self.0[0], self.0[1]])
+    }
+
+    fn timestamp(self) -> u32 {
+        u32::from_le_bytes([self.0[3], self.0[4], self.0[5], self.0[6]])
+    }
+
+    /// Classifies the entry. It counts only if its source is the host's own kernel, firmware or BMC: an enclosure's
+    /// controller and a remote console can log the same events.
+    fn crash(self) -> Option<CrashKind> {
+        const SYSTEM_EVENT: u8 = 0x02;
+        const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
+        const BMC: u8 = 0x20;
+        const LINUX: u8 = 0x41;
+        let [
+            _,
+            _,
+            record_type,
+            _,
+            _,
+            _,
+            _,
+            source,
+            _,
+            _,
+            sensor_type,
+            _,
+            event_type,
+            data,
+            ..,
+        ] = self.0;
+        if (record_type, event_type) != (SYSTEM_EVENT, SENSOR_SPECIFIC_ASSERTION) {
+            return None;
+        }
+        let is_firmware = source < BMC && source % 2 == 1;
+        // The sensor types and offsets are those of table 42-3.
+        match (sensor_type, data & 0x0f) {
+            // A run-time critical stop.
+            (0x20, 1) if source == LINUX => Some(CrashKind::Panic),
+            // A hard reset, power-down or power cycle. The other offsets leave the host running.
+            (0x23, 1..=3) if source == BMC => Some(CrashKind::Watchdog),
+            // A hard or warm reset, or a restart. A power-up is left out, because a BMC may log one when it starts.
+            (0x1d, 1 | 2 | 5..=7) if source == BMC || is_firmware => Some(CrashKind::Reset),
+            _ => None,
+        }
+    }
+}
+
+impl BmcLog {
+    /// Returns the newest crash that this reading shows after `mark`, and its age by the BMC's clock.
+    pub fn crash_since(&self, mark: &BmcLog) -> Option<(CrashKind, Duration)> {
+        match (mark, self) {
+            (BmcLog::BootProgress(then), BmcLog::BootProgress(now)) => {
+                let is_reset = BOOTED_STATES.contains(&then.as_str())
+                    && FIRMWARE_STATES.contains(&now.as_str());
+                is_reset.then_some((CrashKind::Reset, Duration::ZERO))
+            }
+            // A clock that stands still would make every entry look new.
+            (
+                BmcLog::Events {
+                    clock: then,
+                    entries: marked,
+                },
+                BmcLog::Events { clock, entries },
+            ) if clock > then => {
+                // If the marked entry is gone, the log was cleared or has wrapped, and positions mean nothing.
+                let newer = entries.strip_prefix(marked.as_slice())?;
+                let (kind, entry) = newer.iter().rev().find_map(|it| Some((it.crash()?, it)))?;
+                Some((kind, seconds(clock.checked_sub(entry.timestamp())?.into())))
+            }
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Defines the causes that close a gate. The cause determines the gate's remedy, its summary and its effect on a drill.
+//!
+//! Pure: no I/O and no clock.
+
+use super::codes::codes;
+
+codes! {
+    /// Why a gate is closed.
+    Cause {
+        StartupPeriod = "startup_period",
+        FailedBeforeAuto = "failed_before_auto",
+
+        NoLease = "no_lease",
+        /// A request of the previous leader may still be running.
+        Unsettled = "unsettled",
+        StaleEvidence = "stale_evidence",
+        OwnHost = "own_host",
+        NoCredentials = "no_credentials",
+        OpenStackUnavailable = "openstack_unavailable",
+        /// Nova's services, the host's instances or the decider's permissions on those instances have not been read
+        /// yet.
+        AwaitingNova = "awaiting_nova",
+
+        NoFenceDevice = "no_fence_device",
+        WrongFenceDevice = "wrong_fence_device",
+        IdentityUnverified = "identity_unverified",
+        NoNovaService = "no_nova_service",
+
+        PowerOffLimit = "power_off_limit",
+        MassFailure = "mass_failure",
+        RoleDown = "role_down",
+        Flapping = "flapping",
+        ForcedDown = "forced_down",
+        Disabled = "disabled",
+
+        MissingRights = "missing_rights",
+        NothingEvacuable = "nothing_evacuable",
+        NoTarget = "no_target",
+        NothingRunning = "nothing_running",
+        NothingAffected = "nothing_affected",
+        UnaffectedGuests = "unaffected_guests",
+
+        StopFile = "stop_file",
+        ApproveMode = "approve_mode",
+        /// The storage loss was detected only by ping, and other traffic still passes over the storage network.
+        PingsFiltered = "pings_filtered",
+        AgentStopped = "agent_stopped",
+        Hung = "hung",
+        TooFewObservers = "too_few_observers",
+        NoStorageObserver = "no_storage_observer",
+        /// Nova has evacuated guests of a running host, but no other host reports them.
+        CopyUnseen = "copy_unseen",
+    }
+
+    /// The kind of remedy that opens a closed gate.
+    Opener {
+        /// The gate opens after some time, or when another system recovers.
+        Waiting = "waiting",
+        /// `compute-ha approve`.
+        Approval = "approval",
+        /// An operator action other than approval.
+        Operator = "operator",
+        /// Configuring the missing credentials or fence devices.
+        Configuration = "configuration",
+    }
+}
+
+impl Cause {
+    /// Describes the cause without numbers or names, so that the text stays the same from step to step.
+    #[rustfmt::skip]
+    pub(crate) fn summary(self) -> &'static str {
+        match self {
+            Cause::StartupPeriod => "the startup period has not ended",
+            Cause::FailedBeforeAuto => "the host failed before auto mode was enabled",
+            Cause::NoLease => "this decider does not hold the lease",
+            Cause::Unsettled => "a request of the previous leader may still be running",
+            Cause::StaleEvidence => "the evidence is more than 3 s old",
+            Cause::OwnHost => "the decider runs on this host",
+            Cause::NoCredentials => "Nova is not configured",
+            Cause::OpenStackUnavailable => "OpenStack is unavailable",
+            Cause::AwaitingNova => "Nova has not answered yet",
+            Cause::NoFenceDevice => "no fence device is configured",
+            Cause::WrongFenceDevice => "its fence devices control another machine",
+            Cause::IdentityUnverified => "no fence level is verified",
+            Cause::NoNovaService => "no single nova-compute service matches the agent's name",
+            Cause::PowerOffLimit => "the limit of power-offs per hour is reached",
+            Cause::MassFailure => "too many hosts have failed",
+            Cause::RoleDown => "another host with its role is down",
+            Cause::Flapping => "the host was fenced twice in 24 h",
+            Cause::ForcedDown => "someone else forced its Nova service down",
+            Cause::Disabled => "someone else disabled its Nova service",
+            Cause::MissingRights => "the decider lacks rights that the instances need",
+            Cause::NothingEvacuable => "no instance can be evacuated",
+            Cause::NoTarget => "no other host is up and enabled",
+            Cause::NothingRunning => "only stopped instances can be evacuated",
+            Cause::NothingAffected => "no instance needs the lost storage",
+            Cause::UnaffectedGuests => "it would stop guests that may still be working",
+            Cause::StopFile => "the stop file exists",
+            Cause::ApproveMode => "the cluster is in approve mode",
+            Cause::PingsFiltered => "only pings are lost, and the host is still reachable over the storage network",
+            Cause::AgentStopped => "its agent was stopped on purpose",
+            Cause::Hung => "the host is silent but answers pings: it is hung, or only its management network is down",
+            Cause::CopyUnseen => "Nova has evacuated its guests, but no second copy has been seen",
+            Cause::TooFewObservers => "too few observers confirm the failure",
+            Cause::NoStorageObserver => "no observer probes the host on the storage network",
+        }
+    }
+
+    /// Returns what opens the gate, and a description of the remedy. None if an approval opens the gate.
+    #[rustfmt::skip]
+    pub(crate) fn remedy(self) -> Option<(Opener, &'static str)> {
+        use Opener::{Configuration, Operator, Waiting};
+        Some(match self {
+            Cause::StartupPeriod => (Waiting, "more evidence"),
+            Cause::NoLease | Cause::Unsettled => (Waiting, "the decider keeps retrying"),
+            Cause::StaleEvidence => (Waiting, "the next read of the database"),
+            Cause::OpenStackUnavailable => (Waiting, "an answer from Keystone and Nova"),
+            Cause::AwaitingNova => (Waiting, "an answer from Nova"),
+            Cause::NoCredentials => (Configuration, "OpenStack credentials in clouds.yaml"),
+            Cause::NoFenceDevice => (Configuration, "an entry in the fence devices file"),
+            Cause::OwnHost => (Operator, "a decider on another host"),
+            Cause::WrongFenceDevice => (Operator, "a corrected entry in the fence devices file"),
+            Cause::IdentityUnverified => (Operator, "a matching system UUID, or compute-ha confirm-identity HOST"),
+            Cause::NoNovaService => (Operator, "the same host name in the agent and in Nova, and a working database in its cell"),
+            Cause::PowerOffLimit => (Operator, "a higher power_offs_per_hour"),
+            Cause::StopFile => (Operator, "removing the stop file"),
+            _ => return None,
+        })
+    }
+
+    /// Whether this cause blocks a drill. Ordering a drill counts as approval, and a drill has its own checks for
+    /// devices, instances and other failures.
+    pub(crate) fn stops_a_drill(self) -> bool {
+        match self {
+            Cause::RoleDown | Cause::ForcedDown | Cause::Disabled => true,
+            Cause::NoFenceDevice | Cause::WrongFenceDevice | Cause::IdentityUnverified => false,
+            _ => self.remedy().is_some(),
+        }
+    }
+}

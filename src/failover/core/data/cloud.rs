@@ -1,0 +1,209 @@
+//! Defines the records of Nova and libvirt that decisions use.
+//!
+//! Nova's states stay text, so that an unrecognised value is treated as unknown instead of failing a listing.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::codes::codes;
+use crate::model::{HostNames, Resolved, UtcTime};
+
+/// A `nova-compute` service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Service {
+    pub id: String,
+    /// The host's name in Nova.
+    pub host: String,
+    pub is_enabled: bool,
+    pub disabled_reason: Option<String>,
+    pub is_forced_down: bool,
+    /// Whether the service's `state` is `up`.
+    pub is_up: bool,
+    /// The time of the service's last report, by Nova's clock. It is only compared with earlier values of this field.
+    pub updated_at: Option<UtcTime>,
+    #[serde(default)]
+    pub zone: Option<String>,
+    /// Whether the cloud has Ironic, whose compute services look like hypervisor services.
+    #[serde(default)]
+    pub may_be_ironic: bool,
+    /// The names of the host's aggregates. They are read only if some host is reserved.
+    #[serde(default)]
+    pub aggregates: BTreeSet<String>,
+}
+
+/// Indexes the services by the name of the agent on their host. A service without a unique matching agent is indexed by
+/// its host name in Nova.
+pub fn match_services<'a>(
+    agents: impl IntoIterator<Item = &'a str>,
+    services: Vec<Service>,
+) -> BTreeMap<String, Service> {
+    let names = services.iter().map(|service| service.host.as_str());
+    let resolved = HostNames::from_iter(agents).resolve_all(names);
+    let mut spellings: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (name, resolved) in resolved {
+        if let Resolved::Host(agent) = resolved {
+            let names = spellings.entry(agent.to_owned()).or_default();
+            names.push(name.to_owned());
+        }
+    }
+    let keyed = |service: Service| (service.host.clone(), service);
+    let mut matched = BTreeMap::from_iter(services.into_iter().map(keyed));
+    for (agent, names) in spellings {
+        if let ([name], false) = (&names[..], matched.contains_key(&agent))
+            && let Some(service) = matched.remove(name)
+        {
+            matched.insert(agent, service);
+        }
+    }
+    matched
+}
+
+/// Nova's records about one host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Inventory {
+    /// The instances on the host, and the additionally requested ones. Deleted instances are omitted.
+    pub servers: Vec<Server>,
+    /// The migrations from or to the host, of every type.
+    pub migrations: Vec<Migration>,
+}
+
+/// An instance in Nova.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Server {
+    pub id: String,
+    pub name: String,
+    /// The name of the instance's host in Nova.
+    pub host: Option<String>,
+    /// `OS-EXT-STS:vm_state`, such as `active`, `stopped` or `error`.
+    pub vm_state: String,
+    pub task_state: Option<String>,
+    pub metadata: BTreeMap<String, String>,
+    /// For a traced instance, when its newest `evacuate` action started, by Nova's clock.
+    pub evacuation_started_at: Option<UtcTime>,
+    /// For a traced instance, the error of its newest `evacuate` action, and where that error is logged.
+    pub evacuation_error: Option<String>,
+    /// For a traced instance, whether a user ordered its newest `stop` action, and no start has followed. Nova also
+    /// stops instances on its own when their guest is down.
+    pub is_stopped_by_user: Option<bool>,
+    /// The instance's fault message, while it is in the `error` state.
+    pub fault: Option<String>,
+    pub project: String,
+    /// The image ID; None if the instance boots from a volume.
+    pub image: Option<String>,
+    pub volumes: Vec<String>,
+    pub has_ports: bool,
+    /// Whether the instance's flavor requests a vTPM; None if Nova hides the extra specs.
+    pub has_vtpm: Option<bool>,
+    /// The values of `evacuable` on the instance's flavor, its image and its host's aggregates.
+    #[serde(default)]
+    pub marks: Vec<(MarkSource, String)>,
+    /// Whether an outage prevented reading some of the `marks`.
+    #[serde(default)]
+    pub has_unread_marks: bool,
+    #[serde(default)]
+    pub size: Resources,
+}
+
+/// An amount of the resources that the estimates of capacity consider.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Resources {
+    /// The number of shared and dedicated CPUs combined.
+    pub cpus: u64,
+    pub memory_mb: u64,
+}
+
+impl Resources {
+    /// Subtracts `size` if it fits, and returns whether it did.
+    pub(crate) fn take(&mut self, size: Resources) -> bool {
+        let fits = self.cpus >= size.cpus && self.memory_mb >= size.memory_mb;
+        if fits {
+            self.cpus -= size.cpus;
+            self.memory_mb -= size.memory_mb;
+        }
+        fits
+    }
+}
+
+/// A row of `os-migrations`.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Migration {
+    /// The migration ID, which increases within a cell.
+    pub id: u64,
+    pub instance: String,
+    /// `migration_type`, such as `evacuation` or `live-migration`.
+    pub kind: String,
+    pub status: String,
+    pub source: Option<String>,
+    pub destination: Option<String>,
+}
+
+/// One agent's report of a libvirt domain. A domain that is missing from a complete poll has no report.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Guest {
+    /// The instance's UUID in lower case.
+    pub instance: String,
+    /// The agent's name.
+    pub host: String,
+    pub state: GuestState,
+    /// Whether the report is current; false for a silent host or a hung libvirt.
+    pub is_current: bool,
+    /// When the guest entered this state.
+    pub since: UtcTime,
+    /// The writable disks, such as `rbd:vms`; None if the agent does not report them.
+    pub disks: Option<Vec<String>>,
+    /// A comma-separated list of monitors for each Ceph cluster that holds one of the `disks`. A list may be partial.
+    #[serde(default)]
+    pub rbd_monitors: Vec<String>,
+    /// Whether libvirt autostarts the guest when the host boots.
+    #[serde(default)]
+    pub starts_on_boot: bool,
+    /// The storage of the disks that are neither volumes nor swap; None if the agent is too old to report it.
+    #[serde(default)]
+    pub nova_storage: Option<Vec<String>>,
+    #[serde(default)]
+    pub devices: GuestDevices,
+    /// Whether the guest is down because its QEMU process died or its kernel panicked.
+    #[serde(default)]
+    pub has_crashed: bool,
+}
+
+/// The devices of a domain that matter to an evacuation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct GuestDevices {
+    /// How many disks look like Cinder volumes.
+    pub volumes: usize,
+    pub has_encrypted_volume: bool,
+    pub has_tpm: bool,
+}
+
+/// A guest that libvirt reports as crashed.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Crash {
+    pub instance: String,
+    /// The agent's name.
+    pub host: String,
+    pub at: UtcTime,
+}
+
+codes! {
+    /// Where an instance's `evacuable` mark can be set, besides its own metadata.
+    MarkSource {
+        Flavor = "flavor",
+        Image = "image",
+        Aggregate = "aggregate",
+    }
+
+    /// A domain's state.
+    GuestState {
+        Running = "running",
+        /// The guest is paused by an I/O error, or is running and had an I/O error within the last minute.
+        IoError = "io_error",
+        /// Paused for another reason, including an incoming migration, or in an unrecognised state.
+        Paused = "paused",
+        /// Shut off or crashed.
+        Stopped = "stopped",
+    }
+}

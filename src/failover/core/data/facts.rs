@@ -1,0 +1,268 @@
+//! Defines the input of a step. All times are by the database's clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::actions::Reply;
+use super::codes::codes;
+use super::commands::Command;
+use crate::model::{UnknownReason, UtcTime, named};
+
+/// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Facts {
+    pub decider: Decider,
+    /// Every host with an agent, by the agent's name. Includes controllers that only probe.
+    pub hosts: BTreeMap<String, Host>,
+    /// The configured fence devices, by agent name.
+    pub devices: BTreeMap<String, Devices>,
+    /// The replies that arrived since the last step.
+    pub replies: Vec<Reply>,
+    /// The operator commands that have not been answered.
+    pub commands: Vec<Command>,
+}
+
+/// The decider's own state.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Decider {
+    /// The host that the decider runs on.
+    pub host: String,
+    /// The lease, if this decider holds it.
+    pub lease: Option<Lease>,
+    /// The hosts of other deciders that are running and could take the lease.
+    pub standbys: Vec<String>,
+    /// When the latest read of the evidence began.
+    pub read_at: UtcTime,
+    /// The start of the period in which evidence has been read without a gap or a clock jump. Never later than `now`.
+    pub continuous_since: UtcTime,
+    /// Whether the stop file exists.
+    pub is_stopped: bool,
+    /// Whether OpenStack credentials are configured.
+    pub has_nova: bool,
+    /// The hosts that this process has listed in [`Report::powered_off`] within the last [`POWER_OFF_PERIOD`]. The
+    /// database is not consulted.
+    ///
+    /// [`Report::powered_off`]: crate::failover::core::Report::powered_off
+    /// [`POWER_OFF_PERIOD`]: crate::failover::core::POWER_OFF_PERIOD
+    #[serde(default)]
+    pub powered_off: BTreeSet<String>,
+}
+
+/// The leader's lease, which every effect requires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Lease {
+    /// The fencing token, which increases with every change of leader.
+    pub token: u64,
+    /// The time by which the previous leader's last request is certain to have ended.
+    pub settled_at: UtcTime,
+}
+
+/// The evidence about one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Host {
+    /// When this evidence was read. The time may be old if the host has not changed and is not in
+    /// [`Report::relied_on`].
+    ///
+    /// [`Report::relied_on`]: crate::failover::core::Report::relied_on
+    pub read_at: UtcTime,
+    /// The host's cluster; empty if the agent has no `cluster` setting.
+    pub cluster: String,
+    /// False for a host whose agent only probes others.
+    pub is_compute: bool,
+    /// The host's failure domains from its tags, such as `rack=r1`.
+    pub domains: Vec<String>,
+    /// The host's additional roles from its tags: `storage` or `control`.
+    pub roles: Vec<String>,
+    pub heartbeat: Heartbeat,
+    pub excuse: Option<Excuse>,
+    /// Whether the agent announced that it was stopping while the host keeps running.
+    pub is_agent_stopped: bool,
+    pub boot_id: Option<String>,
+    pub system_uuid: Option<String>,
+    /// The addresses that the agent reported during this boot, as `ADDRESS/PREFIX`.
+    #[serde(default)]
+    pub addresses: Vec<String>,
+    pub storage: Storage,
+    /// The reading's `lost_storage`, if a service or path probe detected the loss. Empty if only pings detected it.
+    #[serde(default)]
+    pub lost_storage: Vec<String>,
+    pub gateways: Vec<Gateway>,
+    /// One entry for each other host that probes this one, or has done so.
+    pub probes: Vec<Probe>,
+    #[serde(default)]
+    pub hosting: Hosting,
+}
+
+/// The properties that determine which instances a host can receive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Hosting {
+    /// The host's `cell` tag. Nova's API does not show cells.
+    pub cell: Option<String>,
+    /// Where Nova keeps the disks that are not volumes; empty if that is unknown.
+    pub nova_storage: Vec<String>,
+    /// The ID of the Ceph cluster, if Nova's disks are RBD images.
+    pub ceph_fsid: Option<String>,
+}
+
+/// Whether a host's readings arrive.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum Heartbeat {
+    Alive,
+    /// A collector was listening and has received nothing since this time.
+    Silent {
+        since: UtcTime,
+    },
+    /// The collector cannot confirm that the data is valid. The reason is a code such as `collector_deaf`.
+    Unusable {
+        reason: String,
+    },
+}
+
+impl Heartbeat {
+    /// Parses the reason of an unusable heartbeat, if it is a known `UnknownReason`.
+    pub(crate) fn unknown_reason(&self) -> Option<UnknownReason> {
+        let Heartbeat::Unusable { reason } = self else {
+            return None;
+        };
+        named(reason)
+    }
+}
+
+codes! {
+    /// Why a host's failure is expected.
+    Excuse {
+        Maintenance = "maintenance",
+        /// The host announced a reboot within the last 15 minutes.
+        Reboot = "reboot",
+        /// The host announced a power-off while no guest was running.
+        Poweroff = "poweroff",
+    }
+}
+
+/// A host's `storage_connectivity`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum Storage {
+    /// There is no current reading, or its value is not recognised.
+    Unknown,
+    Reachable {
+        since: UtcTime,
+    },
+    Lost {
+        since: UtcTime,
+        /// The number of consecutive failed polls.
+        rounds: u32,
+        /// Whether the host's readings still arrive over the storage network, which suggests that only ICMP is
+        /// filtered.
+        is_doubtful: bool,
+    },
+}
+
+/// A storage probe of one host: a pinged gateway, a service or a path.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Gateway {
+    /// The probe target, as configured.
+    pub address: String,
+    /// When the target became reachable from the host; None if it is lost or unknown.
+    pub up_since: Option<UtcTime>,
+    /// Whether the probe is known to have failed.
+    #[serde(default)]
+    pub is_lost: bool,
+    /// The backing storage of a path, in the format of an instance's `disks`. It is `local:` for any target on the host
+    /// itself.
+    #[serde(default)]
+    pub source: Option<String>,
+}
+
+/// One observer's external probes of a host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Probe {
+    pub observer: String,
+    pub result: ProbeResult,
+    /// Whether a host that has lost its storage answers on the storage network.
+    #[serde(default)]
+    pub answers_on_storage: bool,
+}
+
+/// The current result of an observer's probes on all networks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", tag = "state")]
+pub enum ProbeResult {
+    /// The host answers on at least one network.
+    Answers,
+    /// The host answers on no network, although other addresses answer on each of those networks.
+    Down {
+        since: UtcTime,
+        /// Whether one of these networks is the host's storage network.
+        on_storage: bool,
+    },
+    /// The result is stale or inconclusive, or the host is known to ignore pings.
+    Unknown,
+}
+
+/// A host's fence devices.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Devices {
+    /// The IDs of the host's power levels, in the order in which they are tried. An ID is human-readable and contains
+    /// no secret. It changes when the level is pointed at a different device.
+    pub levels: Vec<String>,
+    /// Whether the host sends kdump notices.
+    pub has_kdump: bool,
+    /// The storage fence level, which is tried when all power levels have failed.
+    #[serde(default)]
+    pub storage: Option<StorageLevel>,
+    /// Whether the decider has a login for a Ceph cluster.
+    #[serde(default)]
+    pub has_ceph: bool,
+}
+
+/// A fence level that blocklists the host on a Ceph cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct StorageLevel {
+    pub id: String,
+    /// The cluster's name in the devices file.
+    pub cluster: String,
+    /// Addresses to blocklist in addition to those that the agent reports.
+    pub addresses: BTreeSet<IpAddr>,
+    /// Addresses that the agent reports but that the host never uses to reach the cluster.
+    pub ignored: BTreeSet<IpAddr>,
+}
+
+impl Devices {
+    /// The IDs of the power levels and the storage level.
+    pub(crate) fn all_levels(&self) -> impl Iterator<Item = &String> {
+        let storage = self.storage.iter().map(|level| &level.id);
+        self.levels.iter().chain(storage)
+    }
+}
+
+impl Host {
+    /// Returns the host's cluster as a map key. An empty name becomes None for speed: most hosts have no cluster, and
+    /// glibc's AVX-512 `memcmp` is 100 times slower on empty strings.
+    pub(crate) fn cluster_key(&self) -> Option<&str> {
+        Some(self.cluster.as_str()).filter(|name| !name.is_empty())
+    }
+
+    pub(crate) fn is_alive(&self) -> bool {
+        self.heartbeat == Heartbeat::Alive
+    }
+
+    pub(crate) fn is_silent(&self) -> bool {
+        matches!(self.heartbeat, Heartbeat::Silent { .. })
+    }
+
+    /// Whether the host sends heartbeats and, if it is a compute node, reaches its storage.
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
+    }
+
+    pub(crate) fn answers_pings(&self) -> bool {
+        let mut results = self.probes.iter().map(|probe| probe.result);
+        results.any(|result| result == ProbeResult::Answers)
+    }
+}

@@ -1,0 +1,18 @@
+//! The types that cross the boundary of the core, and small helpers. Nothing here decides.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod actions;
+pub(super) mod bmc_log;
+pub(super) mod causes;
+pub(super) mod cloud;
+pub(super) mod codes;
+pub(super) mod commands;
+pub(super) mod explanation;
+pub(super) mod facts;
+pub(super) mod names;
+pub(super) mod policy;
+pub(super) mod preflight;
+pub(super) mod records;
+pub(super) mod sorted;
+pub(super) mod timer;

@@ -1,0 +1,608 @@
+//! Defines the state that survives a restart. The database holds these types as JSON, so a new field needs a default.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::bmc_log::LogMark;
+use super::causes::Cause;
+use super::codes::codes;
+use super::timer::between;
+use crate::model::UtcTime;
+
+/// Everything that a new leader loads.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Stored {
+    pub fleet: FleetRecord,
+    pub hosts: BTreeMap<String, HostRecord>,
+    /// The open incidents by host.
+    pub incidents: BTreeMap<String, Incident>,
+}
+
+/// A changed record, to be committed before the step's actions run.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub enum Write {
+    Fleet(FleetRecord),
+    Host(String, HostRecord),
+    Incident(Box<Incident>),
+}
+
+impl Stored {
+    /// Applies a write to this in-memory copy, with the same result as in the database.
+    pub fn apply(&mut self, write: Write) {
+        match write {
+            Write::Fleet(fleet) => self.fleet = fleet,
+            Write::Host(host, record) => drop(self.hosts.insert(host, record)),
+            Write::Incident(incident) if incident.closed.is_some() => {
+                self.incidents.remove(&incident.host);
+            }
+            Write::Incident(incident) => {
+                self.incidents.insert(incident.host.clone(), *incident);
+            }
+        }
+    }
+}
+
+/// The persistent state of the whole fleet.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FleetRecord {
+    /// The ID of the newest incident.
+    pub last_incident: u64,
+    /// When each cluster entered `auto` mode.
+    pub auto_since: BTreeMap<String, UtcTime>,
+    /// The times of recent evacuation requests, by instance and incident ID.
+    pub evacuations: BTreeMap<String, BTreeMap<u64, UtcTime>>,
+    /// The instances that a drain migrated after an unsuccessful live migration, newest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub leftovers: Vec<String>,
+}
+
+/// The state of a host that persists between incidents.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HostRecord {
+    /// The fence levels that are known to control this host, by ID.
+    pub verified: BTreeMap<String, Verification>,
+    /// When the host's fence devices were last checked.
+    pub checked_at: Option<UtcTime>,
+    /// The levels and system UUID that the last device check covered. If they change, a new check is due.
+    pub checked: Vec<String>,
+    /// The problems that the last device check found, by level ID.
+    pub device_problems: BTreeMap<String, DeviceProblem>,
+    /// The host's fences in the last 24 hours.
+    pub fences: Vec<PastFence>,
+    /// Whether the host's last incident was abandoned. No new incident opens until the host has been healthy.
+    pub is_abandoned: bool,
+    /// The guest crashes on this host that were handled within the last hour.
+    pub crashes: Vec<PastCrash>,
+    /// The ID of the latest boot that has been handled, meaning that the guests to restart after it are known.
+    pub boot_id: Option<String>,
+    /// By level, a system UUID that the BMC reports and that matches no known host.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub unrelated_uuids: BTreeMap<String, String>,
+    /// The end of the BMC's log at the last device check.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub log_mark: Option<Box<LogMark>>,
+    /// When an operator last ended a drain of the host while it was degraded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub drain_declined_at: Option<UtcTime>,
+    /// Whether the decider may have started a maintenance that it has not ended.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_maintenance: bool,
+    /// The crashed guests that are being restarted.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ledger: Ledger,
+}
+
+impl HostRecord {
+    /// Whether something remains to be done even without an incident.
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_maintenance || !self.ledger.is_empty()
+    }
+
+    pub(crate) fn is_fenced_or_abandoned(&self) -> bool {
+        self.is_abandoned || !self.fences.is_empty()
+    }
+}
+
+/// What should become of each guest, by instance UUID.
+pub type Ledger = BTreeMap<String, Entry>;
+
+/// What should become of one guest.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Entry {
+    pub goal: Goal,
+    pub since: UtcTime,
+    /// When the guest was last started for this goal, by a request or by its evacuation.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub started_at: Option<UtcTime>,
+    /// The start of the guest's latest run that had I/O errors.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_error_at: Option<UtcTime>,
+    /// Whether a crash of the guest, and not of its host, has led to this goal.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_crash: bool,
+    /// Whether an operator has allowed one more start.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_approved: bool,
+}
+
+impl Entry {
+    pub(crate) fn new(goal: Goal, since: UtcTime) -> Entry {
+        Entry {
+            goal,
+            since,
+            started_at: None,
+            io_error_at: None,
+            is_crash: false,
+            is_approved: false,
+        }
+    }
+
+    pub(crate) fn crashed(since: UtcTime) -> Entry {
+        Entry {
+            is_crash: true,
+            ..Entry::new(Goal::Start, since)
+        }
+    }
+
+    pub(crate) fn set(&mut self, goal: Goal, now: UtcTime) {
+        if goal != self.goal {
+            *self = Entry::new(goal, now);
+        }
+    }
+
+    pub(crate) fn should_run(&self) -> bool {
+        matches!(self.goal, Goal::Running | Goal::Start)
+    }
+
+    /// Whether the guest has to be started or stopped.
+    pub(crate) fn is_due(&self) -> bool {
+        matches!(self.goal, Goal::Start | Goal::Stop)
+    }
+}
+
+/// A crash of a guest that was taken in, or a restart.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PastCrash {
+    pub instance: String,
+    pub at: UtcTime,
+    pub is_restarted: bool,
+}
+
+/// How a fence level was verified to control a host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Verification {
+    pub at: UtcTime,
+    /// The operator who confirmed the level or ran the drill; None if the system UUIDs matched.
+    pub by: Option<String>,
+    /// The system UUID that the agent reported at verification. A different UUID invalidates the verification.
+    pub system_uuid: Option<String>,
+}
+
+/// A failed device check.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct DeviceProblem {
+    pub message: String,
+    /// Whether the device evidently controls another machine or misreports its state.
+    pub is_wrong_device: bool,
+    /// Whether the device reported power off while the host was running.
+    #[serde(default)]
+    pub reports_off: bool,
+}
+
+/// One confirmed fence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct PastFence {
+    pub at: UtcTime,
+    /// Whether the host was already powered off.
+    pub was_off: bool,
+}
+
+/// One failure or drain of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Incident {
+    pub id: u64,
+    pub host: String,
+    pub cluster: String,
+    /// The most recent failure verdict for the host.
+    pub verdict: Verdict,
+    /// The time of the first evidence of the failure.
+    pub failed_at: UtcTime,
+    pub opened_at: UtcTime,
+    pub phase: Phase,
+    pub phase_since: UtcTime,
+    /// The problems that an operator must resolve, if any.
+    pub needs: Vec<Need>,
+    pub approval: Option<Approval>,
+    /// The host's boot ID when it failed.
+    pub boot_id: Option<String>,
+    /// Whether each guest should run.
+    #[serde(default)]
+    pub ledger: Ledger,
+    /// The ledger of releases 0.3 and 0.4, which require the field. It is empty once the incident has been loaded.
+    pub running: BTreeSet<String>,
+    /// In those releases, whether a reboot had stopped the guests in `running`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_starts: bool,
+    /// When the decider began to recover the host because instances could run nowhere else.
+    #[serde(default)]
+    pub tried_return_at: Option<UtcTime>,
+    /// Whether a request to disable the Nova service may have been sent.
+    pub has_disabled: bool,
+    /// Whether a request to force the Nova service down may have been sent.
+    pub has_forced_down: bool,
+    /// In `observe` mode, when the host would have been fenced.
+    pub would_fence_at: Option<UtcTime>,
+    /// When the host most recently became healthy again without having been fenced.
+    #[serde(default)]
+    pub returned_at: Option<UtcTime>,
+    /// When the fence was first confirmed.
+    #[serde(default)]
+    pub fenced_at: Option<UtcTime>,
+    /// When the first kdump notice arrived.
+    pub kdump_at: Option<UtcTime>,
+    /// The levels to which `off` may have been sent, in order.
+    pub levels_off: Vec<String>,
+    /// The blocklist entries that may have been added. The field is cleared once they have been removed.
+    #[serde(default)]
+    pub blocklist: Option<Blocklist>,
+    /// The confirmed fence. A power fence is cleared on evidence that the host is running, but a storage fence is not.
+    pub fence: Option<Fence>,
+    /// The highest migration ID before the fence. Migrations with higher IDs belong to this incident.
+    pub migration_floor: Option<u64>,
+    /// The host's instances by UUID. The map is empty until the host is fenced or drained.
+    pub instances: BTreeMap<String, Instance>,
+    /// Present if the incident is a drill that an operator ordered.
+    #[serde(default)]
+    pub drill: Option<Drill>,
+    /// Present if the incident began as a drain, until the host is fenced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drain: Option<Drain>,
+    /// The reserved hosts that were asked to make room.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reserves: Vec<Reserve>,
+    pub closed: Option<Closure>,
+}
+
+/// The entries of a storage fence.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Blocklist {
+    /// The cluster's name in the devices file.
+    pub cluster: String,
+    pub addresses: BTreeSet<IpAddr>,
+    /// The cluster's monitors, which identify the disks that are on this cluster.
+    pub monitors: BTreeSet<SocketAddr>,
+    /// The host's boot ID when the first entry was added.
+    pub boot_id: Option<String>,
+    /// Whether an attempt to remove the entries has failed.
+    #[serde(default)]
+    pub has_removal_failed: bool,
+}
+
+/// A failover drill that an operator ordered.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Drill {
+    pub by: String,
+    /// The fence level under test.
+    pub level: String,
+    /// The UUIDs of the instances that the drill may interrupt.
+    pub instances: BTreeSet<String>,
+    /// Why the drill was aborted.
+    pub failure: Option<String>,
+}
+
+/// The emptying of a running host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Drain {
+    /// The operator who ordered it; None if the decider drains a degraded host by itself.
+    pub by: Option<String>,
+    /// The storage paths that a degraded host lacks.
+    pub paths: BTreeSet<String>,
+    pub moves_stopped: bool,
+    /// In `observe` mode, when the drain would have started.
+    pub would_start_at: Option<UtcTime>,
+    pub started_at: Option<UtcTime>,
+    pub drained_at: Option<UtcTime>,
+    /// Whether Nova has shown the service as disabled.
+    pub was_disabled: bool,
+    /// Whether the latest survey showed no running guest, and none on its way.
+    pub is_empty: bool,
+    /// Why no further migration is requested until the drain is ordered again.
+    pub halt: Option<String>,
+    /// Release 0.4's form of [`HostRecord::has_maintenance`].
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_set_maintenance: bool,
+    /// Whether the host is returning to service.
+    pub is_ended: bool,
+}
+
+/// A reserved host that a failover has enabled.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Reserve {
+    /// The agent's name.
+    pub host: String,
+    /// The `disabled_reason` that marked it.
+    pub reason: String,
+    pub requested_at: UtcTime,
+    /// When Nova first listed it as enabled.
+    pub enabled_at: Option<UtcTime>,
+    /// Whether it needs no further change, because it has received an instance or is disabled.
+    pub is_released: bool,
+}
+
+impl Incident {
+    /// When the incident's phase, an instance or a goal last changed.
+    pub(crate) fn changed_at(&self) -> UtcTime {
+        let times = self.instances.values().map(|instance| instance.since);
+        let goals = self.ledger.values().map(|entry| entry.since);
+        times.chain(goals).fold(self.phase_since, Ord::max)
+    }
+
+    /// Returns the time from the host's failure until the guest ran on its new host. The guest's own boot comes on
+    /// top. A drill's guests keep running until the fence.
+    pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
+        let stopped_at = self.fenced_at.filter(|_| self.drill.is_some());
+        Some(between(
+            stopped_at.unwrap_or(self.failed_at),
+            instance.running_at?,
+        ))
+    }
+
+    /// Whether the incident is a drain, in any phase, and not a failure.
+    pub(crate) fn is_drain(&self) -> bool {
+        matches!(self.verdict, Verdict::Drain | Verdict::Degraded)
+    }
+
+    /// Returns the state to display: the incident's ending, `needs_operator`, or its phase.
+    pub fn state(&self) -> &'static str {
+        match &self.closed {
+            Some(closure) => closure.ending.as_str(),
+            None if !self.needs.is_empty() => "needs_operator",
+            None => self.phase.as_str(),
+        }
+    }
+}
+
+/// Something that only an operator can resolve.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Need {
+    pub code: NeedCode,
+    /// The cause and the remedy. The text does not change while the cause stays the same.
+    pub message: String,
+    /// The cause that closes the gate, if the need concerns a single gate.
+    #[serde(default)]
+    pub cause: Option<Cause>,
+}
+
+/// An operator's permission to fence.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Approval {
+    pub by: String,
+    pub reason: String,
+    pub at: UtcTime,
+    pub until: UtcTime,
+}
+
+/// The confirmation that a host is off, or cut off from its storage.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Fence {
+    pub at: UtcTime,
+    pub by: FencedBy,
+}
+
+/// Who confirmed a fence.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FencedBy {
+    Level(String),
+    /// A storage level. The host may be running.
+    Storage(String),
+    Operator(String),
+}
+
+/// The end of an incident.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Closure {
+    pub at: UtcTime,
+    pub ending: Ending,
+    pub message: String,
+}
+
+/// One instance of a fenced host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Instance {
+    pub name: String,
+    pub state: InstanceState,
+    pub since: UtcTime,
+    /// Why the instance is in this state, where that is not obvious.
+    pub detail: String,
+    /// The evacuation priority; higher values are evacuated first.
+    pub priority: i64,
+    /// The number of requests that Nova refused or that were never sent.
+    pub refusals: u32,
+    /// The number of evacuations that ended in `error`.
+    pub errors: u32,
+    /// Migrations up to this ID predate the latest request.
+    pub migration_floor: u64,
+    /// The name of the instance's new host in Nova.
+    pub destination: Option<String>,
+    /// The target host of the latest evacuation.
+    #[serde(default)]
+    pub target: Option<String>,
+    /// The ID of the instance's server group.
+    #[serde(default)]
+    pub group: Option<String>,
+    /// The number of evacuations that failed.
+    #[serde(default)]
+    pub failures: u32,
+    /// Whether the failed evacuation will be retried once the target's agent has shown that no copy runs.
+    #[serde(default)]
+    pub awaits_retry: bool,
+    /// Evacuations with a migration ID up to this value count as abandoned, even if Nova still lists them as open.
+    #[serde(default)]
+    pub given_up: u64,
+    /// Whether a drain has requested a cold migration. In a failover of release 0.4, the instance had been stopped.
+    #[serde(default, rename = "was_stopped")]
+    pub is_cold: bool,
+    /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
+    #[serde(default)]
+    pub are_disks_accepted: bool,
+    /// The kind of condition that blocks the evacuation request, if decisions depend on it. `detail` holds the
+    /// description.
+    #[serde(default)]
+    pub hold: Option<Hold>,
+    /// Whether an operator has approved the evacuation.
+    #[serde(default)]
+    pub is_approved: bool,
+    /// When the evacuation was first requested.
+    #[serde(default)]
+    pub requested_at: Option<UtcTime>,
+    /// When the guest began to run on its new host.
+    #[serde(default)]
+    pub running_at: Option<UtcTime>,
+}
+
+codes! {
+    /// The result of the verdict table.
+    Verdict {
+        NotEvaluated = "not_evaluated",
+        FailedStorage = "failed_storage",
+        SharedStorageOutage = "shared_storage_outage",
+        Healthy = "healthy",
+        Suspect = "suspect",
+        Unknown = "unknown",
+        FailedPoweredOff = "failed_powered_off",
+        FailedDead = "failed_dead",
+        Hung = "hung",
+        AgentDown = "agent_down",
+        /// An operator opened the incident as a drill. The verdict table never returns this.
+        Drill = "drill",
+        /// A reboot has left guests stopped. The verdict table never returns this.
+        Rebooted = "rebooted",
+        /// An operator opened the incident as a drain. The verdict table never returns this.
+        Drain = "drain",
+        /// The host reaches its storage, but lacks a path to it. The verdict table never returns this.
+        Degraded = "degraded",
+    }
+
+    /// What should become of a guest.
+    Goal {
+        /// It ran when the trouble began, and nothing is known to have stopped it.
+        Running = "running",
+        /// It should run, and has not run for long enough since a fence, a reboot or a crash.
+        Start = "start",
+        Done = "done",
+        /// It should not run, and the decider leaves it alone.
+        Off = "off",
+        /// It should not run, but its evacuation starts it.
+        Stop = "stop",
+    }
+
+    /// Why an instance's evacuation is not requested.
+    Hold {
+        /// The instance has a disk that the storage fence does not cover.
+        Withheld = "withheld",
+        /// The agent reported its guest, but Nova does not list it.
+        Unlisted = "unlisted",
+        /// The request is blocked by a copy of the guest on another host, an open migration or a Nova task.
+        Busy = "busy",
+        /// The instance was recently evacuated from other hosts, and may be what makes them fail.
+        Repeated = "repeated",
+        NoTarget = "no_target",
+    }
+
+    /// The phase of an incident.
+    Phase {
+        /// Waiting for the grace period and the gates.
+        Failed = "failed",
+        /// The power-off request may have been sent.
+        Fencing = "fencing",
+        /// Confirmed off or blocklisted; forcing the Nova service down.
+        Fenced = "fenced",
+        Evacuating = "evacuating",
+        /// The host stays off and disabled until `recover`.
+        Evacuated = "evacuated",
+        /// The host is being powered on, or is on probation.
+        Recovering = "recovering",
+        /// Undoing the decider's changes in Nova, and starting guests after a reboot.
+        Releasing = "releasing",
+        /// The drain of a degraded host has not started.
+        Degraded = "degraded",
+        Draining = "draining",
+        /// The host is empty, disabled and in maintenance until `recover`.
+        Drained = "drained",
+    }
+
+    /// How an incident ended.
+    Ending {
+        /// The host came back before it was fenced.
+        Cancelled = "cancelled",
+        /// The host was fenced and is back in service.
+        Recovered = "recovered",
+        Abandoned = "abandoned",
+    }
+
+    /// The progress of an instance's evacuation.
+    InstanceState {
+        /// The instance will be evacuated when nothing blocks it.
+        Planned = "planned",
+        /// The request may have been sent; Nova shows no trace of it yet.
+        Requested = "requested",
+        Moving = "moving",
+        /// The instance is on its new host, but has not been seen running for long enough.
+        Moved = "moved",
+        Recovered = "recovered",
+        /// The migration ended in `error`; it is retried when capacity may have changed.
+        NoCapacity = "no_capacity",
+        /// Nova refused every request.
+        Refused = "refused",
+        /// The request got no answer and left no trace in Nova. Only an operator can resend it.
+        Unanswered = "unanswered",
+        /// The evacuation failed, so a copy may run on the target.
+        Failed = "failed",
+        /// The instance cannot be evacuated, for example because of a local disk.
+        Ineligible = "ineligible",
+        /// The instance is excluded by its metadata, an `evacuable` mark or the configuration.
+        OptedOut = "opted_out",
+        Deleted = "deleted",
+        /// The instance is on its new host, but one of its disks was replaced.
+        DiskReplaced = "disk_replaced",
+        /// A drain has moved the instance.
+        Migrated = "migrated",
+    }
+
+    /// The reasons for escalating an incident to an operator. The guide has a runbook for each.
+    NeedCode {
+        Approval = "approval",
+        Identity = "identity",
+        OwnHost = "own_host",
+        FenceFailed = "fence_failed",
+        NovaRefuses = "nova_refuses",
+        NoCapacity = "no_capacity",
+        InstanceBlocked = "instance_blocked",
+        EvacuationUnanswered = "evacuation_unanswered",
+        EvacuationFailed = "evacuation_failed",
+        InstancesLeft = "instances_left",
+        NotRunning = "not_running",
+        RecoveryStalled = "recovery_stalled",
+        Suspended = "suspended",
+        DiskReplaced = "disk_replaced",
+        NotFenced = "not_fenced",
+        DrainStalled = "drain_stalled",
+    }
+}
+
+impl Verdict {
+    /// Whether this verdict opens an incident.
+    pub fn is_failure(self) -> bool {
+        use Verdict::{FailedDead, FailedPoweredOff, FailedStorage, Hung};
+        matches!(self, FailedStorage | FailedPoweredOff | FailedDead | Hung)
+    }
+}

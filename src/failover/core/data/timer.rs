@@ -1,0 +1,75 @@
+//! Measures time in a way that tolerates gaps in the evidence and jumps of the clock.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::model::UtcTime;
+
+/// The time of one step.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Timer {
+    pub(crate) now: UtcTime,
+    pub(crate) continuous_since: UtcTime,
+}
+
+impl Timer {
+    /// Returns how long a condition that began at `since` has been observed without interruption. A gap in the evidence
+    /// or a clock jump restarts the count, so that neither can end a wait early.
+    pub(crate) fn held(self, since: UtcTime) -> Duration {
+        let start = match since > self.now {
+            true => self.continuous_since,
+            false => since.max(self.continuous_since),
+        };
+        between(start, self.now)
+    }
+
+    /// Whether `at` lies within the last `period`, or in the future.
+    pub(crate) fn is_within(self, at: UtcTime, period: Duration) -> bool {
+        between(at, self.now) < period
+    }
+
+    /// Whether `period` has passed since `at`, counting gaps in the evidence. If the clock was set back, it is enough
+    /// that `period` has passed since the jump.
+    pub(crate) fn has_passed(self, at: UtcTime, period: Duration) -> bool {
+        between(at, self.now).max(self.held(at)) >= period
+    }
+
+    /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as
+    /// infinitely old.
+    pub(crate) fn age(self, at: UtcTime) -> Duration {
+        match between(self.now, at) > CLOCK_SLACK {
+            true => Duration::MAX,
+            false => between(at, self.now),
+        }
+    }
+}
+
+/// Maximum age of a power or blocklist reading on which an effect may be based.
+pub(crate) const POWER_AGE_MAX: Duration = seconds(5);
+
+/// How far a timestamp from the same clock may be ahead of `now` before it counts as a future time.
+const CLOCK_SLACK: Duration = seconds(1);
+
+/// The time from `start` to `end`, or zero if `end` is earlier.
+pub(crate) fn between(start: UtcTime, end: UtcTime) -> Duration {
+    let micros = end.unix_micros().saturating_sub(start.unix_micros());
+    Duration::from_micros(u64::try_from(micros).unwrap_or(0))
+}
+
+pub(crate) const fn seconds(count: u64) -> Duration {
+    Duration::from_secs(count)
+}
+
+/// The polling interval for something that last changed `age` ago: 2 s at first, and 30 s after five minutes.
+pub(crate) fn backoff(age: Duration) -> Duration {
+    match age < seconds(60) {
+        true => seconds(2),
+        false => (age / 10).min(seconds(30)),
+    }
+}
+
+/// The retry interval for a Nova change that has been pending for `age`: 15 s, growing to five minutes.
+pub(crate) fn service_retry(age: Duration) -> Duration {
+    (age / 10).clamp(seconds(15), seconds(300))
+}

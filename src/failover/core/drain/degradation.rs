@@ -1,0 +1,97 @@
+//! Finds a host whose storage still works although one of its paths has failed, and opens a drain for it.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{Drain, EventKind, Gateway, Incident, Phase, Verdict};
+
+/// How long a host is left alone after an operator has ended its drain.
+const DECLINED_FOR: Duration = seconds(24 * 3600);
+
+/// The number of other hosts that must have the path, if that many use it.
+const WITNESSES: usize = 2;
+
+/// Opens an incident if the host alone has lacked a path for long enough.
+pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
+    let (case, timer) = (&turn.case, turn.timer);
+    let is_declined =
+        (case.record.drain_declined_at).is_some_and(|at| timer.is_within(at, DECLINED_FOR));
+    if case.policy.drain_mode.is_none()
+        || turn.finding.verdict != Verdict::Healthy
+        || turn.service().is_none()
+        || is_declined
+    {
+        return None;
+    }
+    let lasting = (turn.watch.faulty_paths).lasting(case.policy.drain_after, timer);
+    let paths = BTreeSet::from_iter(lasting.filter(|it| is_own_fault(turn, it)).cloned());
+    if paths.is_empty() {
+        return None;
+    }
+    let message = format!(
+        "degraded: {} lost or lossy for {} s, but reachable from other hosts",
+        Vec::from_iter(paths.iter().map(String::as_str)).join(", "),
+        case.policy.drain_after.as_secs()
+    );
+    turn.log(EventKind::Opened, message);
+    Some(Incident {
+        phase: Phase::Degraded,
+        failed_at: timer.now,
+        drain: Some(Drain {
+            paths,
+            ..Drain::default()
+        }),
+        ..turn.new_incident(id, Verdict::Degraded)
+    })
+}
+
+/// Whether few hosts of the cluster lack the path, and enough others have had it throughout `drain_after`.
+pub(crate) fn is_own_fault(turn: &Turn<'_>, address: &str) -> bool {
+    if is_shared(turn, address, |it| it.is_faulty(turn.timer)) {
+        return false;
+    }
+    let has_had_it = |since| between(since, turn.timer.now) >= turn.case.policy.drain_after;
+    let required = peer_paths(turn, address).take(WITNESSES).count().max(1);
+    let witnesses = peer_paths(turn, address).filter(|it| it.up_since.is_some_and(has_had_it));
+    witnesses.take(required).count() == required
+}
+
+/// Whether too many hosts of the cluster report the path as lost now.
+///
+/// A late reading also restarts `up_since`, and the load of a migration can cause one. It must not end a drain.
+pub(crate) fn has_spread(turn: &Turn<'_>, address: &str) -> bool {
+    is_shared(turn, address, |it| it.is_lost)
+}
+
+/// Whether the host and its affected peers are too many to be drained.
+fn is_shared(turn: &Turn<'_>, address: &str, is_affected: impl Fn(&Gateway) -> bool) -> bool {
+    let limit = turn.case.policy.mass_failure_hosts as usize;
+    let (mut peers, mut affected) = (0_usize, 1);
+    for path in peer_paths(turn, address) {
+        peers += 1;
+        affected += usize::from(is_affected(path));
+        if affected > limit.max(1) {
+            return true;
+        }
+    }
+    affected > (peers / 2).max(1)
+}
+
+/// The same path on each other live host of the cluster that uses it.
+fn peer_paths<'a>(turn: &'a Turn<'_>, address: &'a str) -> impl Iterator<Item = &'a Gateway> {
+    let case = &turn.case;
+    let own = case.host.path(address);
+    turn.facts.hosts.iter().filter_map(move |(name, host)| {
+        let source = &own?.source;
+        let is_peer = host.cluster_key() == case.host.cluster_key()
+            && host.is_alive()
+            && *name != case.name
+            && !turn.services.unknown_agents.contains(name);
+        host.path(address)
+            .filter(|it| is_peer && it.source == *source)
+    })
+}

@@ -1,0 +1,116 @@
+//! Applies an operator's commands to start and to end a drain.
+//!
+//! Pure: no I/O and no clock.
+
+use super::{drain_plan, draining, migrating};
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{
+    Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Response, Verdict,
+};
+
+/// Makes the plan. Unless this is a dry run, starts a drain with the given incident ID, or resumes the host's drain.
+pub(crate) fn start(
+    turn: &mut Turn<'_>,
+    (command, order): (&Command, &DrainOrder),
+    (incident, id): (&mut Option<Incident>, u64),
+) -> Response {
+    if let Some(why) = refusal(turn, order, incident.as_ref()) {
+        return Response::Refused(why);
+    }
+    if turn.watch.planning_since.is_none() {
+        turn.watch.planning_since = Some(turn.timer.now);
+        (turn.watch.survey, turn.watch.rights, turn.watch.room) = (None, None, None);
+    }
+    let Some(mut report) = drain_plan::check(turn, order.moves_stopped) else {
+        return Response::Pending;
+    };
+    turn.watch.planning_since = None;
+    if order.is_dry_run || report.problem.is_some() {
+        return Response::Drain(Box::new(report));
+    }
+    let why = match command.reason.as_str() {
+        "" => format!("ordered by {}", command.by),
+        reason => format!("ordered by {} ({reason})", command.by),
+    };
+    let kind = match incident {
+        Some(_) => EventKind::Command,
+        None => EventKind::Opened,
+    };
+    turn.log(kind, format!("drain: {why}"));
+    let incident = incident.get_or_insert_with(|| Incident {
+        phase: Phase::Draining,
+        failed_at: turn.timer.now,
+        ..turn.new_incident(id, Verdict::Drain)
+    });
+    let drain = incident.drain.get_or_insert_with(Drain::default);
+    (drain.by, drain.moves_stopped) = (Some(command.by.clone()), order.moves_stopped);
+    drain.started_at.get_or_insert(turn.timer.now);
+    drain.halt = None;
+    migrating::retry_all(turn, incident);
+    if incident.phase != Phase::Draining {
+        turn.enter(incident, Phase::Draining, &why);
+    }
+    report.incident = Some(incident.id);
+    Response::Drain(Box::new(report))
+}
+
+fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> Option<String> {
+    let (case, name) = (&turn.case, &turn.case.name);
+    if let Some(incident) = incident.filter(|it| !it.is_draining()) {
+        Some(format!("{name} has incident {}", incident.id))
+    } else if !case.host.is_healthy() {
+        Some(format!("{name} is not healthy: {}", turn.finding.evidence))
+    } else if !order.is_dry_run && case.mode() == Mode::Observe {
+        Some("the cluster is in observe mode".to_owned())
+    } else if !case.decider.has_nova {
+        Some("the decider has no OpenStack credentials".to_owned())
+    } else if turn.is_unknown_to_nova() {
+        Some(format!("Nova lists no service for {name}"))
+    } else {
+        let error = case
+            .nova
+            .error
+            .as_ref()
+            .filter(|_| turn.service().is_none());
+        error.map(|error| format!("OpenStack is unavailable: {error}"))
+    }
+}
+
+/// Cancels the host's drain, or returns the drained host to service.
+pub(crate) fn end(
+    turn: &mut Turn<'_>,
+    incident: Option<&mut Incident>,
+    by: &str,
+) -> Result<String, String> {
+    let name = turn.case.name.clone();
+    let incident = match incident {
+        Some(incident) if incident.is_draining() => incident,
+        Some(other) => {
+            return Err(format!(
+                "incident {} on {name} is {}",
+                other.id, other.phase
+            ));
+        }
+        None => return Err(format!("{name} is not being drained")),
+    };
+    if incident.phase == Phase::Drained && !turn.case.host.is_healthy() {
+        return Err(format!(
+            "{name} does not report reachable storage; start or repair it first"
+        ));
+    }
+    let effect = match incident.phase {
+        Phase::Degraded => "is not drained",
+        Phase::Draining => "returns to service; a migration in progress still completes",
+        _ => "returns to service",
+    };
+    decline(turn, incident);
+    draining::end(turn, incident, &format!("ended by {by}"));
+    Ok(format!("incident {}: {name} {effect}", incident.id))
+}
+
+/// Keeps a host that is still degraded from being drained again right after an operator has closed its drain.
+pub(crate) fn decline(turn: &mut Turn<'_>, incident: &Incident) {
+    if incident.drain.is_some() && turn.case.host.lost_paths().next().is_some() {
+        turn.case.record.drain_declined_at = Some(turn.timer.now);
+    }
+}

@@ -1,0 +1,251 @@
+//! The phases of a drain, which empties a running host by live migration.
+//!
+//! ```text
+//! degraded → draining ⇄ drained → releasing → closed
+//!     └──────────┴─────────┴→ failed
+//! ```
+//!
+//! A host that fails keeps its incident, which continues as an ordinary failover. If the host comes back without a
+//! fence, `releasing` resumes the drain.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::{degradation, drain_plan, migrating};
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::host::{observing, wanted};
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Drain, DrainReport, Ending, EventKind, Excuse, GuestState, Incident, InstanceState,
+    Mode, NeedCode, Phase, Verdict,
+};
+
+/// How often a drained host is checked for guests.
+const REVIEW_INTERVAL: Duration = seconds(30);
+
+/// An operator is notified if a change in Nova or of the maintenance has failed for this long.
+const CHANGE_TIMEOUT: Duration = seconds(120);
+
+const EXCESS: &str = "too many hosts of the cluster are drained or have failed";
+
+impl Incident {
+    /// Whether the incident is in one of a drain's own phases.
+    pub fn is_draining(&self) -> bool {
+        matches!(
+            self.phase,
+            Phase::Degraded | Phase::Draining | Phase::Drained
+        )
+    }
+
+    /// Whether a failure or a reboot has interrupted a drain that should continue.
+    pub(crate) fn resumes_drain(&self) -> bool {
+        let drain = self.drain.as_ref();
+        drain.is_some_and(|it| it.started_at.is_some() && !it.is_ended)
+    }
+}
+
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.case.host.excuse.is_none() {
+        observing::gather(turn, None);
+    }
+    if turn.needs_incident() {
+        return interrupt(turn, incident);
+    }
+    if incident.phase != Phase::Degraded && wanted::is_taken_back(turn, incident) {
+        return end(turn, incident, "ended, since someone has enabled the host");
+    }
+    if incident.owes_guests() {
+        return turn.enter(incident, Phase::Releasing, "a reboot has stopped guests");
+    }
+    let drain = incident.drain.clone().unwrap_or_default();
+    match incident.phase {
+        Phase::Drained => keep_empty(turn, incident),
+        _ if !turn.case.host.is_healthy() => {
+            turn.wait("the host does not report reachable storage");
+        }
+        Phase::Degraded => consider(turn, incident, &drain),
+        _ => empty(turn, incident, &drain),
+    }
+}
+
+/// Turns the drain into a failover.
+fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
+    incident.verdict = verdict.unwrap_or(Verdict::Unknown);
+    let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
+    turn.log(EventKind::Opened, message);
+    turn.fail_again(incident, "the host has failed during its drain");
+}
+
+/// Continues an interrupted drain.
+pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let is_degraded = incident
+        .drain
+        .as_ref()
+        .is_some_and(|it| !it.paths.is_empty());
+    incident.verdict = if is_degraded {
+        Verdict::Degraded
+    } else {
+        Verdict::Drain
+    };
+    incident.returned_at = None;
+    incident.ledger.clear();
+    incident.drain.get_or_insert_default().is_empty = false;
+    turn.enter(incident, Phase::Draining, "the host is healthy again");
+}
+
+/// Ends the drain, and undoes what it has changed.
+pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    if incident.phase == Phase::Degraded {
+        return turn.close(incident, Ending::Cancelled, format!("the drain was {why}"));
+    }
+    turn.enter(incident, Phase::Releasing, &format!("the drain was {why}"));
+    incident.drain.get_or_insert_default().is_ended = true;
+}
+
+/// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
+fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
+    let Some(mode) = turn
+        .case
+        .policy
+        .drain_mode
+        .map(|it| it.min(turn.case.mode()))
+    else {
+        return end(turn, incident, "not started, since drain_mode is off");
+    };
+    if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
+        return end(turn, incident, "not started, since the path works again");
+    }
+    if drain.would_start_at.is_some() && mode == Mode::Observe {
+        return;
+    }
+    if !(drain.paths.iter()).any(|path| degradation::is_own_fault(turn, path)) {
+        return turn.wait("too few other hosts report a stable path");
+    }
+    let is_busy = |it: &Incident| it.cluster == incident.cluster && it.phase == Phase::Draining;
+    if turn.other_incidents.values().any(is_busy) {
+        return turn.wait("another host of the cluster is being drained");
+    }
+    let id = incident.id;
+    let Some(report) = drain_plan::check(turn, false) else {
+        turn.needs.clone_from(&incident.needs);
+        return;
+    };
+    let is_excess = is_excess(turn, incident);
+    let objection =
+        objection(&report).or((is_excess && mode == Mode::Observe).then(|| EXCESS.to_owned()));
+    match (objection, mode) {
+        (Some(why), Mode::Observe) => {
+            turn.wait(format!("auto mode would not drain the host: {why}"));
+        }
+        (Some(why), _) => {
+            let message = format!("the degraded host is not drained: {why}");
+            turn.need(NeedCode::DrainStalled, message);
+        }
+        (None, Mode::Observe) => {
+            incident.drain.get_or_insert_default().would_start_at = Some(turn.timer.now);
+            turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
+        }
+        (None, _) if (is_excess || mode == Mode::Approve) && turn.case.approver().is_none() => {
+            let why = if is_excess {
+                format!(", since {EXCESS}")
+            } else {
+                String::new()
+            };
+            let message = format!("the drain needs approval{why}; run `compute-ha approve {id}`");
+            turn.need(NeedCode::Approval, message);
+        }
+        (None, _) if turn.may_act() => {
+            incident.drain.get_or_insert_default().started_at = Some(turn.timer.now);
+            turn.enter(
+                incident,
+                Phase::Draining,
+                "the other hosts have the path, and room",
+            );
+        }
+        (None, _) => turn.report_suspension(),
+    }
+}
+
+/// Whether one more drained host would exceed the limit for failed hosts, which drained ones count towards.
+fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let others = turn.other_incidents.values();
+    let drained = others
+        .filter(|it| it.cluster == incident.cluster && it.phase == Phase::Drained)
+        .count();
+    // The size of the cluster omits hosts in maintenance.
+    let peers = &turn.case.peers;
+    drained + peers.failed
+        >= turn
+            .case
+            .policy
+            .failures_allowed(peers.cluster_size + drained)
+}
+
+/// Returns why the decider does not start this drain by itself.
+fn objection(report: &DrainReport) -> Option<String> {
+    let lacks_room = (report.instances.iter()).any(|it| it.state == InstanceState::NoCapacity);
+    let unknown = report.unknown_capacity.as_ref();
+    (report.problem.clone())
+        .or(report.warning.clone())
+        .or(unknown.map(|why| format!("the free capacity is unknown: {why}")))
+        .or(lacks_room.then(|| "the other hosts have no room for its instances".to_owned()))
+}
+
+/// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
+fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
+    if drain.by.is_none() && (drain.paths.iter()).all(|path| degradation::has_spread(turn, path)) {
+        return end(
+            turn,
+            incident,
+            "stopped, since other hosts lack the path too",
+        );
+    }
+
+    let is_overdue = turn.timer.age(incident.changed_at()) >= CHANGE_TIMEOUT && turn.may_act();
+    if turn.service().is_none_or(|service| service.is_open()) {
+        if is_overdue && turn.services.attempt.is_some() {
+            let message =
+                "Nova has not disabled the host's service; check Nova and the decider's role";
+            turn.need(NeedCode::DrainStalled, message);
+        }
+        return turn.wait("Nova has not disabled the host's service");
+    }
+    let is_empty = migrating::advance(turn, incident, drain.moves_stopped);
+    let drain = incident.drain.get_or_insert_default();
+    (drain.was_disabled, drain.is_empty) = (true, is_empty.unwrap_or(drain.is_empty));
+    if is_empty == Some(true) && turn.case.host.excuse == Some(Excuse::Maintenance) {
+        drain.drained_at = Some(turn.timer.now);
+        let why = format!(
+            "no guest runs on the host, which stays in maintenance until `compute-ha recover {}`",
+            incident.id
+        );
+        turn.enter(incident, Phase::Drained, &why);
+    } else if drain.is_empty && is_overdue {
+        let message = format!(
+            "the host is empty, but its maintenance was not started; run `compute-ha maintenance {} --until 2h --reason drained`",
+            incident.host
+        );
+        turn.need(NeedCode::DrainStalled, message);
+    }
+}
+
+/// The `drained` phase: waits for the operator, unless a guest starts on the host.
+fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.timer.age(
+        turn.watch
+            .guests
+            .as_ref()
+            .map_or(incident.phase_since, |it| it.at),
+    ) >= REVIEW_INTERVAL
+    {
+        turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
+    }
+    let list = turn.guests_since(incident.phase_since);
+    let mut guests = list.iter().flat_map(|it| &it.guests);
+    if guests.any(|it| it.is_current && it.state != GuestState::Stopped) {
+        incident.drain.get_or_insert_default().is_empty = false;
+        turn.enter(incident, Phase::Draining, "a guest has started on the host");
+    }
+}

@@ -1,0 +1,388 @@
+//! Requests and tracks the migrations of a drain, one at a time.
+//!
+//! ```text
+//! opted_out, ineligible ↔ planned → requested → moving → migrated
+//!                            ↑──────────┴──────────┴→ refused, failed, no_capacity
+//! ```
+//!
+//! Unlike an evacuation, a migration may be requested again after a lost answer: Nova refuses a second one while the
+//! first is running.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::drain_plan;
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::data::timer::{Timer, backoff, seconds};
+use crate::failover::core::guests::guard::blocker;
+use crate::failover::core::guests::instances::Change;
+use crate::failover::core::guests::{dispatch, evacuating, instances, ledger};
+use crate::failover::core::survey::tenancy::{Tenancy, ranks};
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, EventKind, Guest, Hold, Incident, Instance, InstanceState as State, Migration,
+    NeedCode, Phase, Server,
+};
+
+/// How long Nova's records may show no trace of a request before it is repeated.
+const TRACE_TIMEOUT: Duration = seconds(60);
+
+/// Maximum number of retries of a failed migration, and the increment of their linear backoff.
+const RETRIES_MAX: u32 = 3;
+const RETRY_PAUSE: Duration = seconds(30);
+
+/// An operator is notified if nothing has changed for this long.
+const STALLED_AFTER: Duration = seconds(120);
+
+/// An operator is notified if one migration has run for this long.
+pub(crate) const MOVING_MAX: Duration = seconds(30 * 60);
+
+/// The pause after a failed migration, in which Nova rolls it back and may put the instance in error.
+const ROLLBACK_TIME: Duration = seconds(10);
+
+/// Maximum age of the survey that shows an instance as stopped before its cold migration. Nova would also accept the
+/// request for a running guest, and stop it.
+const COLD_SURVEY_AGE_MAX: Duration = seconds(1);
+
+/// How long a phase of another host's failover delays the next migration.
+const FAILOVER_WAIT_MAX: Duration = seconds(600);
+
+/// Advances the migrations. Returns whether no guest runs on the host, or None without a recent survey.
+pub(crate) fn advance(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    moves_stopped: bool,
+) -> Option<bool> {
+    evacuating::take_answers(turn, incident);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    let is_empty = tenancy.map(|tenancy| {
+        follow(turn, incident, tenancy, moves_stopped);
+        halt_on_error(incident, tenancy);
+        request(turn, incident, tenancy);
+        let is_arriving = |row: &Migration| match tenancy.server(&row.instance) {
+            Some(server) => server.task_state.is_some() && !tenancy.is_here(server),
+            None => !turn.watch.surveyed.contains(&row.instance),
+        };
+        let is_awaited = tenancy.open_arrivals().any(is_arriving);
+        if is_awaited {
+            turn.wait("a migration to the host is in progress");
+        }
+        incident.instances.values().all(Instance::is_settled)
+            && !tenancy.own_guests().any(Guest::is_active)
+            && !is_awaited
+    });
+    let quiet_for = turn.timer.age(incident.changed_at());
+    ledger::survey(
+        turn,
+        Some(incident),
+        Pace::Urgent(backoff(quiet_for).min(seconds(9))),
+    );
+    if is_empty != Some(true) {
+        report_stall(turn, incident, quiet_for);
+    }
+    is_empty
+}
+
+/// Completes the cold migration of a drain that has ended or was interrupted, since the instance's owner cannot start
+/// it until then. Returns whether one is still in progress.
+pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let is_cold = |one: &Instance| one.is_cold && one.is_in_flight();
+    if !incident.instances.values().any(is_cold) {
+        return false;
+    }
+    evacuating::take_answers(turn, incident);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    if let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) {
+        follow_requests(turn, incident, tenancy);
+    }
+    incident.instances.values().any(is_cold)
+}
+
+/// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
+fn halt_on_error(incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let is_broken = |(id, one): (&String, &Instance)| {
+        let server = tenancy.server(id)?;
+        (one.requested_at.is_some() && !one.is_settled() && server.is_idle_in_error())
+            .then_some(server)
+    };
+    let Some(server) = incident.instances.iter().find_map(is_broken) else {
+        return;
+    };
+    let (id, name, host) = (&server.id, &server.name, &incident.host);
+    let cause = server
+        .fault
+        .as_ref()
+        .map_or(String::new(), |it| format!(" ({it})"));
+    incident.drain.get_or_insert_default().halt.get_or_insert_with(|| format!(
+        "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` and \
+         nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state active \
+         {id}`; once the cause is fixed, run `compute-ha drain {host}`"
+    ));
+}
+
+/// Plans every instance again whose migration has failed.
+pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
+    for (id, instance) in &mut incident.instances {
+        // The operator knows of the earlier attempts, so they do not halt the drain again.
+        instance.requested_at.take_if(|_| {
+            !matches!(
+                instance.state,
+                State::Requested | State::Moving | State::Migrated
+            )
+        });
+        if matches!(
+            instance.state,
+            State::Refused | State::Failed | State::NoCapacity
+        ) {
+            (instance.refusals, instance.failures) = (0, 0);
+            instances::apply(turn, (id, instance), Some((State::Planned, String::new())));
+        }
+    }
+}
+
+fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>, moves_stopped: bool) {
+    let timer = turn.timer;
+    for server in tenancy.residents() {
+        let planned = || Instance::new(&server.name, server.priority(), 0, timer.now);
+        incident
+            .instances
+            .entry(server.id.clone())
+            .or_insert_with(planned);
+    }
+    follow_requests(turn, incident, tenancy);
+    for server in tenancy.residents() {
+        let instance = incident.instances.get_mut(&server.id);
+
+        let is_open = |it: &&mut Instance| !it.is_in_flight() && it.state != State::Refused;
+        let Some(instance) = instance.filter(is_open) else {
+            continue;
+        };
+        let outcome = tenancy.drain_outcome(server, moves_stopped, &turn.case.policy);
+        let is_delayed = outcome.0 == State::Planned && !instance.may_migrate(timer);
+        instances::apply(
+            turn,
+            (&server.id, instance),
+            Some(outcome).filter(|_| !is_delayed),
+        );
+    }
+}
+
+/// Follows the instances that are being migrated, have left or were deleted.
+fn follow_requests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let mut unconfirmed = Vec::new();
+    for (id, instance) in &mut incident.instances {
+        let change = match tenancy.server(id).filter(|it| it.host.is_some()) {
+            None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
+            None => Some((State::Deleted, String::new())),
+            Some(server) if !tenancy.is_here(server) => {
+                let is_own = instance.is_in_flight() && instance.is_cold;
+                unconfirmed.extend((is_own && server.vm_state == "resized").then(|| id.clone()));
+                instance.follow_elsewhere(server)
+            }
+            Some(server) if instance.is_in_flight() => {
+                instance.follow_in_flight(server, tenancy, turn.timer)
+            }
+            Some(_) => None,
+        };
+        instances::apply(turn, (id, instance), change);
+    }
+    for instance in unconfirmed {
+        let what = format!("confirming the migration of {instance}");
+        turn.change(incident, Action::ConfirmMigration { instance }, what);
+    }
+}
+
+impl Instance {
+    /// Whether no failed attempt delays the next.
+    fn may_migrate(&self, timer: Timer) -> bool {
+        !matches!(self.state, State::Failed | State::NoCapacity)
+            || self.failures <= RETRIES_MAX && timer.age(self.since) >= RETRY_PAUSE * self.failures
+    }
+
+    fn follow_elsewhere(&mut self, server: &Server) -> Option<Change> {
+        let awaits_confirmation = self.is_cold && server.vm_state == "resized";
+        if server.task_state.is_some() || awaits_confirmation {
+            return None;
+        }
+        self.destination.clone_from(&server.host);
+        let host = server.host.as_deref().unwrap_or_default();
+        Some(match server.vm_state.as_str() {
+            "error" => (State::Failed, format!("it is in error on {host}")),
+            _ => (State::Migrated, format!("on {host}")),
+        })
+    }
+
+    fn follow_in_flight(
+        &mut self,
+        server: &Server,
+        tenancy: Tenancy<'_>,
+        timer: Timer,
+    ) -> Option<Change> {
+        let newest = tenancy.last_migration_of(&server.id);
+        let Some(row) = newest.filter(|row| row.id > self.migration_floor) else {
+            let is_lost = server.task_state.is_none() && timer.held(self.since) >= TRACE_TIMEOUT;
+            self.failures += u32::from(is_lost);
+            return is_lost.then(|| (State::Failed, "Nova has no trace of the request".to_owned()));
+        };
+        if row.destination.is_some() {
+            self.target.clone_from(&row.destination);
+        }
+        // Before Yoga, Nova does not clear the task state if a queued migration is aborted.
+        if !row.has_failed() && !server.is_idle_in_error() {
+            return Some((State::Moving, String::new()));
+        }
+        self.failures += 1;
+        let (id, status) = (row.id, &row.status);
+        Some(match &row.destination {
+            Some(host) => (
+                State::Failed,
+                format!("migration {id} to {host} is {status}"),
+            ),
+            None if status == "cancelled" => (State::Failed, format!("migration {id} is {status}")),
+            None => (
+                State::NoCapacity,
+                format!("Nova found no host for migration {id}"),
+            ),
+        })
+    }
+}
+
+/// Requests the next migration, unless one is running.
+fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let instances = || incident.instances.iter();
+    let is_left = instances().any(|(_, it)| !it.is_settled());
+    let is_halted = incident.drain.as_ref().is_some_and(|it| it.halt.is_some());
+    let is_busy = |it: &Instance| {
+        it.is_in_flight() || it.state == State::Failed && turn.timer.age(it.since) < ROLLBACK_TIME
+    };
+    if !is_left
+        || is_halted
+        || instances().any(|(_, it)| is_busy(it))
+        || !drain_plan::test_rights(turn)
+    {
+        return;
+    }
+    if tenancy.preflight.is_none() {
+        return turn.wait("the decider's rights have not been tested");
+    }
+    // The failover needs the capacity, and Nova's scheduler may not know yet that its host has failed.
+    let is_failing_over = turn.other_incidents.values().any(|it| {
+        it.phase < Phase::Evacuated
+            && it.needs.is_empty()
+            && turn.timer.age(it.phase_since) < FAILOVER_WAIT_MAX
+    });
+    if is_failing_over {
+        return turn.wait("another host is being failed over");
+    }
+    let ranks = ranks(tenancy.residents(), &turn.case.policy);
+    let mut servers = Vec::from_iter(tenancy.residents());
+    servers.sort_by_key(|it| ranks.get(it.id.as_str()));
+    for server in servers {
+        let target = dispatch::choose_target(turn, incident, &server.id, &[], tenancy);
+        let (id, timer) = (incident.id, turn.timer);
+        let instance = incident.instances.get_mut(&server.id);
+        let is_due = |it: &&mut Instance| {
+            it.state == State::Planned && timer.age(it.since) >= RETRY_PAUSE * it.refusals
+        };
+        if let Some(instance) = instance.filter(is_due)
+            && migrate(turn, id, (server, instance), tenancy, target)
+        {
+            let earlier = tenancy.unsuccessful_live_migration(&server.id);
+            if earlier.is_some_and(|row| row.destination.is_some()) {
+                turn.fleet.record_leftovers(&server.id);
+            }
+            return;
+        }
+    }
+}
+
+/// Returns whether the instance's migration was requested.
+fn migrate(
+    turn: &mut Turn<'_>,
+    incident: u64,
+    (server, instance): (&Server, &mut Instance),
+    tenancy: Tenancy<'_>,
+    target: Option<String>,
+) -> bool {
+    let (label, now) = (format!("{} ({})", server.name, server.id), turn.timer.now);
+    let task = server
+        .task_state
+        .as_ref()
+        .map(|task| match tenancy.open_migrations(server).next() {
+ None if task == "migrating" && instance.failures > 0 => format!("Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {}`", server.id),
+ _ => format!("its task state is {task}") });
+    let hold = task.or_else(|| blocker(server, tenancy, Some(now)));
+    instance.hold = hold.as_ref().map(|_| Hold::Busy);
+    if let Some(why) = hold {
+        if why != instance.detail {
+            turn.log(EventKind::Instance, format!("{label} is blocked: {why}"));
+        }
+        instance.detail = why;
+        return false;
+    }
+    let is_live = server.vm_state != "stopped";
+    let survey = turn.watch.survey.as_ref();
+    if !is_live && survey.is_none_or(|it| turn.timer.age(it.at) >= COLD_SURVEY_AGE_MAX) {
+        return false;
+    }
+    let verb = if is_live {
+        "live-migrating"
+    } else {
+        "migrating"
+    };
+    let action = Action::Migrate {
+        instance: server.id.clone(),
+        target,
+        is_live,
+    };
+    let is_sent = turn.act_for(Some(incident), action, format!("{verb} {label}"));
+    if is_sent {
+        (instance.state, instance.since, instance.detail) = (State::Requested, now, String::new());
+        instance.is_cold = !is_live;
+        instance.requested_at.get_or_insert(now);
+        instance.migration_floor = tenancy
+            .last_migration_of(&server.id)
+            .map_or(0, |row| row.id);
+    }
+    is_sent
+}
+
+/// Notifies an operator once the drain can make no further progress by itself.
+fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
+    let left = Vec::from_iter(incident.instances.values().filter(|it| !it.is_settled()));
+    if let Some(halt) = incident
+        .drain
+        .as_ref()
+        .and_then(|it| it.halt.clone())
+        .filter(|_| !left.is_empty())
+    {
+        return turn.need(NeedCode::DrainStalled, halt);
+    }
+    let is_final = |it: &&Instance| {
+        matches!(it.state, State::Ineligible | State::Refused) || it.failures > RETRIES_MAX
+    };
+    let is_stalled = match left.iter().any(|it| it.is_in_flight()) {
+        true => quiet_for >= MOVING_MAX,
+        false => quiet_for >= STALLED_AFTER || !left.is_empty() && left.iter().all(is_final),
+    };
+    if !is_stalled || !turn.may_act() {
+        return;
+    }
+    let names = Vec::from_iter(left.iter().map(|it| it.name.as_str()));
+    let message = match left.iter().find(|it| !it.detail.is_empty()) {
+        _ if turn.watch.survey().is_none() => "Nova does not list the host's instances".to_owned(),
+        _ if left.is_empty() => {
+            "a migration to the host is open, or its agent reports a guest that Nova does not have there".to_owned()
+        }
+        Some(first) => format!(
+            "{}: not migrated ({}: {})",
+            name_list(&names),
+            first.name,
+            first.detail
+        ),
+        None => format!("{}: not migrated", name_list(&names)),
+    };
+    turn.need(NeedCode::DrainStalled, message);
+}

@@ -1,0 +1,200 @@
+//! Decides which addresses a storage fence must blocklist, and which instances are then safe to evacuate.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use sha2::{Digest, Sha256};
+
+use crate::config::Subnet;
+use crate::failover::core::{
+    Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, StorageLevel,
+};
+
+/// The default Ceph monitor ports, assumed if a disk specifies no port.
+const MONITOR_PORTS: [u16; 2] = [3300, 6789];
+
+impl StorageLevel {
+    /// Creates a level. Its ID changes with the addresses, so that an operator's confirmation covers only these
+    /// addresses.
+    pub fn new(cluster: &str, addresses: BTreeSet<IpAddr>, ignored: BTreeSet<IpAddr>) -> Self {
+        let [added, omitted] = [&addresses, &ignored].map(address_list);
+        let digest = Sha256::digest(format!("{cluster}\n{added}\n{omitted}"));
+        let hash = base16ct::lower::encode_string(digest.get(..3).unwrap_or_default());
+        StorageLevel {
+            id: format!("ceph {cluster} #{hash}"),
+            cluster: cluster.to_owned(),
+            addresses,
+            ignored,
+        }
+    }
+
+    /// The addresses to blocklist: those that the agent reports, and the configured ones.
+    pub(crate) fn clients(&self, host: &Host) -> BTreeSet<IpAddr> {
+        let reported = self.subnets(host).map(|subnet| subnet.address());
+        reported.chain(self.addresses.iter().copied()).collect()
+    }
+
+    /// Returns a configured address that the agent does not report. Such an address may belong to another machine.
+    pub(crate) fn unreported(&self, host: &Host) -> Option<IpAddr> {
+        let mut addresses = self.addresses.iter().copied();
+        addresses.find(|address| !reported(host).any(|subnet| subnet.address() == *address))
+    }
+
+    /// Returns the reason why blocklisting the host's addresses is unsafe, if any. It might miss one of the host's Ceph
+    /// clients, or block a Ceph daemon or another host.
+    pub(crate) fn problem(
+        &self,
+        (name, host): (&str, &Host),
+        facts: &Facts,
+        cluster: &CephCluster,
+    ) -> Option<String> {
+        if host.addresses.is_empty() && self.addresses.is_empty() {
+            return Some("the agent has reported no address of the host".to_owned());
+        }
+        let mut monitors = cluster.monitors.iter().map(SocketAddr::ip);
+        if let Some(monitor) = monitors.find(|monitor| !self.knows_source(host, *monitor)) {
+            return Some(format!(
+                "the address from which the host reaches the monitor {monitor} is unknown; list it in addresses"
+            ));
+        }
+        let clients = self.clients(host);
+        if let Some(address) = clients.intersection(&cluster.daemons).next() {
+            return Some(format!("{address} is also the address of a Ceph daemon"));
+        }
+        let others = facts.hosts.iter().filter(|(other, _)| *other != name);
+        let mut addresses = others.flat_map(|(other, host)| {
+            let level = facts.devices.get(other).and_then(|it| it.storage.as_ref());
+            let configured = level
+                .into_iter()
+                .flat_map(|it| it.addresses.iter().copied());
+            let all = reported(host)
+                .map(|subnet| subnet.address())
+                .chain(configured);
+            all.map(move |address| (other, address))
+        });
+        let (other, address) = addresses.find(|(_, address)| clients.contains(address))?;
+        Some(format!("{address} is also an address of {other}"))
+    }
+
+    /// Whether the host's source address for connections to `monitor` is known. On an IPv4 subnet, Linux sends from the
+    /// primary address, which the agent reports. Through a router or with IPv6, it may choose one that the agent omits,
+    /// such as a /32 or a temporary address.
+    fn knows_source(&self, host: &Host, monitor: IpAddr) -> bool {
+        let mut configured = self.addresses.iter();
+        configured.any(|address| address.is_ipv4() == monitor.is_ipv4())
+            || monitor.is_ipv4() && self.subnets(host).any(|subnet| subnet.contains(monitor))
+    }
+
+    fn subnets(&self, host: &Host) -> impl Iterator<Item = Subnet> {
+        reported(host).filter(|subnet| !self.ignored.contains(&subnet.address()))
+    }
+}
+
+impl HostRecord {
+    /// A configured address that neither the agent nor an operator has confirmed as the host's.
+    pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
+        let is_confirmed = self.is_verified(&level.id, host)
+            && self
+                .verified
+                .get(&level.id)
+                .is_some_and(|it| it.by.is_some());
+        level.unreported(host).filter(|_| !is_confirmed)
+    }
+}
+
+impl Blocklist {
+    /// Formats the entry, such as `10.0.0.5, 10.0.1.5 on ceph main`.
+    pub fn describe(&self) -> String {
+        format!("{} on ceph {}", address_list(&self.addresses), self.cluster)
+    }
+
+    pub(crate) fn adding(&self) -> Action {
+        let (cluster, addresses) = (self.cluster.clone(), self.addresses.clone());
+        Action::Blocklist { cluster, addresses }
+    }
+
+    pub(crate) fn removal(&self) -> Action {
+        let (cluster, addresses) = (self.cluster.clone(), self.addresses.clone());
+        Action::Unblocklist { cluster, addresses }
+    }
+}
+
+/// Returns the reason why a disk of the guest may stay writable after its host is blocklisted, if any. `monitors`
+/// identifies the Ceph cluster that holds the blocklist.
+pub(crate) fn unfenced_disk(
+    guest: Option<&Guest>,
+    monitors: &BTreeSet<SocketAddr>,
+) -> Option<String> {
+    let Some((guest, disks)) = guest.and_then(|guest| Some((guest, guest.disks.as_ref()?))) else {
+        return Some("the agent has not reported its disks".to_owned());
+    };
+    if let Some(disk) = disks.iter().find(|disk| !disk.starts_with("rbd:")) {
+        return Some(format!("its disk {disk} is not on Ceph"));
+    }
+    // Two clusters may have pools of the same name.
+    if guest.rbd_monitors.is_empty() && !disks.is_empty() {
+        return Some("the agent has not reported which Ceph cluster has its disks".to_owned());
+    }
+    let mut lists = guest.rbd_monitors.iter();
+    let foreign = lists.find(|list| !list.split(',').any(|one| is_among(one, monitors)))?;
+    Some(format!(
+        "it has a disk on another Ceph cluster (monitors: {foreign})"
+    ))
+}
+
+fn is_among(monitor: &str, monitors: &BTreeSet<SocketAddr>) -> bool {
+    if let Ok(address) = monitor.parse() {
+        return monitors.contains(&address);
+    }
+    let has = |ip| MONITOR_PORTS.map(|port| monitors.contains(&SocketAddr::new(ip, port)));
+    monitor.parse().is_ok_and(|ip| has(ip).contains(&true))
+}
+
+pub(crate) fn reported(host: &Host) -> impl Iterator<Item = Subnet> {
+    let addresses = host.addresses.iter();
+    addresses.filter_map(|text| Subnet::from_cidr(text))
+}
+
+fn address_list(addresses: &BTreeSet<IpAddr>) -> String {
+    Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failover::core::GuestState;
+    use crate::model::UtcTime;
+
+    #[test]
+    fn a_disk_is_on_the_cluster_if_one_of_its_monitors_is() {
+        let monitors = ["10.0.0.1:6789", "[fd00::1]:3300"].map(|it| it.parse().unwrap());
+        for (lists, is_released) in [
+            (&["10.0.0.1:6789"][..], true),
+            (&["10.0.0.9:6789,10.0.0.1:6789", "[fd00::1]:3300"], true),
+            (&["10.0.0.1", "fd00::1"], true),
+            (&["10.0.0.1:6790"], false),
+            (&["10.0.0.1:6789", "10.0.0.9:6789"], false),
+            (&["mon.example.org:6789"], false),
+            (&["unknown"], false),
+            (&[], false),
+        ] {
+            let guest = Guest {
+                has_crashed: false,
+                instance: String::new(),
+                host: String::new(),
+                state: GuestState::Running,
+                is_current: true,
+                since: UtcTime::from_unix_micros(0),
+                disks: Some(vec!["rbd:vms".to_owned()]),
+                rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
+                starts_on_boot: false,
+                nova_storage: None,
+                devices: crate::failover::core::GuestDevices::default(),
+            };
+            let obstacle = unfenced_disk(Some(&guest), &monitors.into());
+            assert_eq!(obstacle.is_none(), is_released, "{lists:?}");
+        }
+    }
+}

@@ -1,0 +1,305 @@
+//! The `fencing` and `fenced` phases: powers the host off, confirms that it is off, and detects if it starts running
+//! again.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::ceph_clients;
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
+use crate::failover::core::judge::gates::FLAPPING_PERIOD;
+use crate::failover::core::memory::watch::Attempt;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Heartbeat, Incident,
+    NeedCode, PastFence, Phase, Power, Verdict,
+};
+use crate::model::UnknownReason;
+
+/// Minimum interval between the two "off" readings that confirm a fence.
+const CONFIRM_GAP: Duration = seconds(2);
+
+/// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
+pub(crate) const CONFIRM_TIMEOUT: Duration = seconds(30);
+
+/// The pause before the next round of attempts after all fence levels have failed.
+const ROUND_PAUSE: Duration = seconds(60);
+
+/// How long a confirmation of the fence counts as recent.
+const CONFIRMATION_AGE_MAX: Duration = seconds(60);
+
+/// Escalates the incident to an operator once every fence level has failed.
+pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
+    if turn.watch.round.has_failed {
+        let cause = match turn.case.levels().next() {
+            Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
+            None => "the host has no fence device that can be trusted",
+        };
+        let message = format!(
+            "{cause}. Power it off, then run `compute-ha confirm-off {} --reason 'powered off by hand'`",
+            incident.id
+        );
+        turn.need(NeedCode::FenceFailed, message);
+    }
+}
+
+/// Tries the next power level of this round. If all levels have failed, waits for the next round.
+pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
+    match next_level(turn) {
+        Some(level) => try_level(turn, incident, level),
+        None => pause(turn),
+    }
+}
+
+/// The first verified power level that has not failed in this round.
+pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
+    let mut levels = turn.case.levels();
+    levels.find(|level| !has_failed(turn, level)).cloned()
+}
+
+pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
+    let mut failures = turn.watch.round.failed.iter();
+    failures.any(|(failed, _)| failed == level)
+}
+
+fn pause(turn: &mut Turn<'_>) {
+    let round = &mut turn.watch.round;
+    round.has_failed = true;
+    if turn
+        .timer
+        .age(*round.exhausted_at.get_or_insert(turn.timer.now))
+        >= ROUND_PAUSE
+    {
+        round.failed.clear();
+        round.exhausted_at = None;
+    }
+}
+
+fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
+    let off = Action::PowerOff {
+        level: level.clone(),
+    };
+    let Some(Attempt::Ended(ended, mark)) = turn.watch.attempts.get(&off).cloned() else {
+        let is_sent = turn.act(incident, off, format!("powering off through {level}"));
+        if is_sent && !incident.levels_off.contains(&level) {
+            incident.levels_off.push(level);
+        }
+        return;
+    };
+    // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
+    // try, so it keeps waiting.
+    let is_rehearsal = incident.drill.is_some() && incident.fenced_at.is_none();
+    let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
+    let failure = match &ended.result {
+        Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
+        result => match obstacle(turn, &level, mark) {
+            None => return confirm(turn, incident, FencedBy::Level(level)),
+            // Wait for a slow device's power readings, each of which has its own timeout.
+            Some(Unconfirmed::Reading) => {
+                return turn.wait(format!("{level} has not reported off twice yet"));
+            }
+            Some(_) if turn.timer.age(ended.at) < CONFIRM_TIMEOUT => return,
+            Some(Unconfirmed::Contradicted(obstacle)) => {
+                turn.log(
+                    EventKind::ActionFailed,
+                    format!("{level} did not fence the host: {obstacle}"),
+                );
+                distrust_if_contradicted(turn, &level);
+                result.clone().err().map_or(obstacle, |it| {
+                    format!("{}; the device may still switch the host off", it.message)
+                })
+            }
+        },
+    };
+    if is_rehearsal && turn.case.host.is_alive() {
+        return turn.abort_drill(
+            incident,
+            format!("{level} did not power the host off: {failure}"),
+        );
+    }
+    turn.watch.attempts.remove(&off);
+    turn.watch.round.off_at = None;
+    turn.watch.round.failed.push((level, failure));
+}
+
+/// Why a fence is not confirmed yet.
+enum Unconfirmed {
+    /// The device has not returned a required power reading yet.
+    Reading,
+    Contradicted(String),
+}
+
+/// Polls the level's power state, and returns why the fence is not confirmed yet. Readings with a request ID up to
+/// `mark` predate the power-off and are ignored.
+fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
+    let reading = turn
+        .watch
+        .power
+        .get(level)
+        .filter(|reading| reading.id > mark)
+        .cloned();
+    // The first of the two readings may be older, if the host had lost its power by itself.
+    let off_since = turn.watch.off_since.get(level).copied();
+    let interval = match (&reading, off_since) {
+        (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => {
+            CONFIRM_GAP.saturating_sub(between(first, it.at))
+        }
+        (Some(_), _) => CONFIRM_GAP,
+        (None, _) => Duration::ZERO,
+    };
+    turn.poll_power(level, Pace::Urgent(interval));
+    let Some(reading) = reading else {
+        return Some(Unconfirmed::Reading);
+    };
+    if reading.result != Ok(Power::Off) {
+        turn.watch.round.off_at = None;
+        let error = reading.result.err();
+        let why = error.map_or("it reports power on".to_owned(), |error| error.message);
+        return Some(Unconfirmed::Contradicted(why));
+    }
+    let off_at = *turn.watch.round.off_at.get_or_insert(reading.at);
+    let first = off_since.map_or(off_at, |since| since.min(off_at));
+    let obstacle = match &turn.case.host.heartbeat {
+        Heartbeat::Alive => "heartbeats continue",
+        _ if turn.case.host.answers_pings() => "the host still answers pings",
+        Heartbeat::Unusable { .. } => "no collector can confirm that the heartbeats have stopped",
+        _ if between(first, reading.sent_at) < CONFIRM_GAP || turn.fresh_power(level).is_none() => {
+            return Some(Unconfirmed::Reading);
+        }
+        Heartbeat::Silent { .. } => return None,
+    };
+    Some(Unconfirmed::Contradicted(obstacle.to_owned()))
+}
+
+/// Marks a device as wrong if it reports off while the host is running. The device may control another machine, which
+/// must not be powered off again.
+fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
+    let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
+    if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
+        let problem = DeviceProblem::off(true);
+        if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
+            turn.log(EventKind::Device, change);
+        }
+    }
+}
+
+/// Records that the host is fenced.
+pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy) {
+    let (timer, at) = (turn.timer, turn.timer.now);
+    if let (Some(drill), FencedBy::Level(level)) = (&incident.drill, &by)
+        && !turn.case.record.is_verified(level, &turn.case.host)
+    {
+        let case = &mut turn.case;
+        case.record.verify(level, &case.host, Some(&drill.by), at);
+        turn.log(EventKind::Device, format!("{level} verified by the drill"));
+    }
+    if let Some(drill) = incident
+        .drill
+        .as_mut()
+        .filter(|drill| by != FencedBy::Level(drill.level.clone()))
+    {
+        drill.failure = Some(format!("{} did not confirm the fence", drill.level));
+    }
+    if incident.fenced_at.is_none() && incident.drill.is_none() {
+        let was_off = incident.verdict == Verdict::FailedPoweredOff;
+        let fences = &mut turn.case.record.fences;
+        fences.retain(|fence| timer.is_within(fence.at, FLAPPING_PERIOD));
+        fences.push(PastFence { at, was_off });
+    }
+    if incident.fenced_at.is_none() && !matches!(by, FencedBy::Storage(_)) {
+        ceph_clients::evict(turn, incident);
+    }
+    incident.fenced_at.get_or_insert(at);
+    let running = incident
+        .ledger
+        .values_mut()
+        .filter(|it| it.goal == Goal::Running);
+    running.for_each(|it| it.set(Goal::Start, at));
+    turn.watch.confirmed_at = Some(at);
+    let why = match &by {
+        FencedBy::Level(level) => {
+            format!("{level} reported off twice, and heartbeats and pings have stopped")
+        }
+        FencedBy::Storage(level) => {
+            format!("{level} has all addresses of the host in its blocklist")
+        }
+        FencedBy::Operator(operator) => format!("{operator} confirmed that the host is off"),
+    };
+    incident.fence = Some(Fence { at, by });
+    turn.enter(incident, Phase::Fenced, &why);
+}
+
+/// Returns the fence level whose power state is polled to check that the host is off.
+pub(crate) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    match incident.fence.as_ref().map(|fence| &fence.by) {
+        Some(FencedBy::Level(level)) => Some(level.clone()),
+        _ => turn.case.levels().next().cloned(),
+    }
+}
+
+/// Returns any evidence that the host is running. Reads from before the current phase do not count.
+pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
+    let is_recent = |id: u64| id > turn.watch.phase_mark;
+    let report = turn
+        .case
+        .nova
+        .history
+        .as_ref()
+        .and_then(|history| history.report);
+    let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
+    if turn.case.host.is_alive() {
+        Some("its heartbeats arrive".to_owned())
+    } else if turn.case.host.answers_pings() {
+        Some("it answers pings".to_owned())
+    } else if was_off && report.is_some_and(|report| is_recent(report.after.id)) {
+        Some("its Nova service reports".to_owned())
+    } else {
+        let level = watched_level(turn, incident)?;
+        (turn.fresh_power(&level) == Some(Power::On)).then(|| format!("{level} reports power on"))
+    }
+}
+
+/// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
+pub(crate) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
+    incident.fence = None;
+    turn.watch.off_since.clear();
+    turn.enter(incident, Phase::Fencing, why);
+}
+
+/// Whether a fresh check shows that the host is still off.
+pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
+    // An unusable heartbeat counts as silence only if the collector is at fault. Any other reason indicates that data
+    // still arrives from the host.
+    let reason = turn.case.host.heartbeat.unknown_reason();
+    let is_quiet = turn.case.host.is_silent() || reason.is_some_and(UnknownReason::is_of_collector);
+    let is_off = match incident.fence.as_ref().map(|fence| &fence.by) {
+        Some(FencedBy::Level(level)) => turn.fresh_power(level) == Some(Power::Off),
+        Some(FencedBy::Operator(_)) => true,
+        Some(FencedBy::Storage(_)) | None => false,
+    };
+    let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
+    is_quiet && is_off && is_current && evidence_of_running(turn, incident).is_none()
+}
+
+impl Turn<'_> {
+    /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
+    /// returned to service since.
+    pub(crate) fn is_fence_recent(&self) -> bool {
+        (self.watch.confirmed_at).is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
+    }
+
+    /// Ends a drill whose host is still running. The `releasing` phase then powers on every level that the drill
+    /// powered off.
+    pub(crate) fn abort_drill(&mut self, incident: &mut Incident, why: String) {
+        incident.ledger.retain(|_, entry| entry.is_due());
+        self.enter(
+            incident,
+            Phase::Releasing,
+            &format!("the drill failed: {why}"),
+        );
+        if let Some(drill) = &mut incident.drill {
+            drill.failure = Some(why);
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Powers a host off or blocklists it, and confirms that.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod blocklist;
+pub(super) mod ceph_clients;
+pub(super) mod fencing;
+pub(super) mod storage_fence;
+pub(super) mod unblocking;

@@ -1,0 +1,239 @@
+//! The storage fence: blocklists a host in Ceph when no power level works, and checks that the blocklist entries stay
+//! in place.
+//!
+//! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
+//! running does not invalidate it.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::blocklist::unfenced_disk;
+use super::fencing;
+use super::fencing::CONFIRM_TIMEOUT;
+use crate::failover::core::data::timer::{POWER_AGE_MAX, backoff, seconds};
+use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
+use crate::failover::core::memory::watch::Attempt;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Blocklist, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode, Phase,
+    StorageLevel,
+};
+use crate::model::UnknownReason;
+
+impl Incident {
+    /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
+    pub fn is_storage_fenced(&self) -> bool {
+        matches!(&self.fence, Some(fence) if matches!(fence.by, FencedBy::Storage(_)))
+    }
+}
+
+/// Returns the storage level if it is the next to try. A drill tests a power level, and never uses the storage level.
+pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
+    let level = turn.case.devices.storage.as_ref()?;
+    let is_next = turn.watch.round.is_storage_first || fencing::next_level(turn).is_none();
+    (is_next && incident.drill.is_none() && !fencing::has_failed(turn, &level.id))
+        .then(|| level.clone())
+}
+
+/// Inspects the cluster, blocklists the host, and reads the blocklist back.
+pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) {
+    let sent = incident.blocklist.as_ref().map(Blocklist::adding);
+    let attempt = sent.as_ref().and_then(|it| turn.watch.attempts.get(it));
+    let result = match attempt.cloned() {
+        None => send(turn, incident, level),
+        Some(Attempt::Pending) => Ok(()),
+        Some(Attempt::Ended(ended, mark)) => match ended.result {
+            Ok(()) => read_back(turn, incident, (mark, turn.timer.held(ended.at))),
+            Err(failure) => Err(failure.message),
+        },
+    };
+    if let Err(why) = result {
+        if let Some(action) = &sent {
+            turn.watch.attempts.remove(action);
+        }
+        let message = format!("{} did not fence the host: {why}", level.id);
+        turn.log(EventKind::ActionFailed, message);
+        turn.watch.round.failed.push((level.id.clone(), why));
+    }
+}
+
+fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> Result<(), String> {
+    if !turn.may_act() {
+        return Ok(());
+    }
+    let (timer, mark) = (turn.timer, turn.watch.phase_mark);
+    let inspection = turn.watch.ceph.take();
+    let Some(read) = inspection.filter(|it| it.id > mark && timer.age(it.at) <= POWER_AGE_MAX)
+    else {
+        let cluster = level.cluster.clone();
+        turn.read(Action::InspectCeph { cluster }, Pace::URGENT);
+        return Ok(());
+    };
+    let cluster = read.result.map_err(|failure| failure.message)?;
+    if let Some(why) = refusal(turn, incident, level, &cluster) {
+        return Err(why);
+    }
+    let mut blocklist = incident.blocklist.clone().unwrap_or_else(|| Blocklist {
+        cluster: level.cluster.clone(),
+        boot_id: turn.case.host.boot_id.clone(),
+        ..Blocklist::default()
+    });
+    blocklist.addresses.extend(level.clients(&turn.case.host));
+    blocklist.monitors = cluster.monitors;
+    let what = format!("blocklisting {}", blocklist.describe());
+    if turn.act(incident, blocklist.adding(), what) {
+        incident.blocklist = Some(blocklist);
+    }
+    Ok(())
+}
+
+/// Why the level must not be used now.
+fn refusal(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    level: &StorageLevel,
+    cluster: &CephCluster,
+) -> Option<String> {
+    let case = &turn.case;
+    if let Some(problem) = level.problem((&case.name, &case.host), turn.facts, cluster) {
+        return Some(problem);
+    }
+    if let Some(address) = case.record.unconfirmed(level, &case.host) {
+        return Some(format!(
+            "{address} is not verified as an address of the host"
+        ));
+    }
+    let why = match (&incident.blocklist, case.host.heartbeat.unknown_reason()) {
+        (_, Some(UnknownReason::IdentityConflict)) => {
+            "several machines report under the host's name"
+        }
+        (Some(earlier), _) if earlier.cluster != level.cluster => {
+            "the host is already blocklisted on another cluster"
+        }
+        (Some(_), _) => return None,
+        (None, _) if turn.case.has_outlived_its_agent() => {
+            "the host ran on without its agent, so its addresses and disks may have changed"
+        }
+        (None, _) if releases_nothing(turn, cluster) => "it would release no instance",
+        (None, _) => return None,
+    };
+    Some(why.to_owned())
+}
+
+fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
+    let survey = turn.watch.survey();
+    let tenancy = survey.and_then(|survey| turn.tenancy(&turn.case.name, survey));
+    tenancy.is_some_and(|tenancy| {
+        let mut guests = tenancy.own_guests();
+        guests.all(|guest| unfenced_disk(Some(guest), &cluster.monitors).is_some())
+    })
+}
+
+/// Confirms the fence by reading the blocklist back. Readings with a request ID up to `mark` predate the blocklist
+/// change and are ignored. `waited` is the time since that change completed.
+fn read_back(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    (mark, waited): (u64, Duration),
+) -> Result<(), String> {
+    let Some((blocklist, level)) = incident
+        .blocklist
+        .as_ref()
+        .zip(turn.case.devices.storage.clone())
+    else {
+        return Ok(());
+    };
+    turn.watch.blocked.take_if(|read| read.id <= mark);
+    let obstacle = match turn.watch.blocked.as_ref().map(|read| &read.result) {
+        Some(Err(failure)) => failure.message.clone(),
+        Some(Ok(blocked)) => match blocklist.addresses.difference(blocked).next() {
+            Some(address) => format!("{address} is not in the blocklist"),
+            None => {
+                fencing::confirm(turn, incident, FencedBy::Storage(level.id));
+                return Ok(());
+            }
+        },
+        None => "the blocklist cannot be read".to_owned(),
+    };
+    if waited >= CONFIRM_TIMEOUT {
+        return Err(obstacle);
+    }
+    turn.poll_blocklist(&blocklist.cluster, Pace::URGENT);
+    Ok(())
+}
+
+/// Fences the host again if one of its addresses is missing from the blocklist. Returns whether the host should also be
+/// powered off.
+pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let Some(blocklist) = &incident.blocklist else {
+        return false;
+    };
+    if let Some(address) = unblocked_address(turn, blocklist) {
+        let why = format!(
+            "{address} is not in the blocklist of ceph {}",
+            blocklist.cluster
+        );
+        fencing::repeat(turn, incident, &why);
+        // Try the storage level first, because the host may be writing now and the power levels have already failed.
+        turn.watch.round.is_storage_first = true;
+        return false;
+    }
+    if turn.fresh_blocklist().is_some() {
+        turn.watch.confirmed_at = Some(turn.timer.now);
+    }
+    let instances = || incident.instances.values();
+    let is_waiting = instances().any(|one| one.is_held_by(None));
+    let interval = match is_waiting {
+        true => seconds(2),
+        false => backoff(turn.timer.age(incident.changed_at())).max(seconds(10)),
+    };
+    turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
+
+    let is_unreadable = matches!(&turn.watch.blocked, Some(read) if read.result.is_err());
+    let mut attempts = turn.watch.attempts.keys();
+    let needs_power_off = attempts.any(|action| matches!(action, Action::PowerOff { .. }))
+        || fencing::evidence_of_running(turn, incident).is_some()
+        || instances().any(|one| one.is_held_by(Some(Hold::Withheld)))
+        || is_waiting && is_unreadable;
+    let is_running = turn.case.host.is_alive() || turn.case.host.answers_pings();
+    if incident.phase == Phase::Evacuated && is_running && turn.watch.round.has_failed {
+        let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
+        turn.need(NeedCode::FenceFailed, message);
+    }
+    needs_power_off && !turn.case.is_own_host()
+}
+
+/// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its
+/// entry.
+fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
+    let level = turn.case.devices.storage.as_ref();
+    let clients = level.map_or(BTreeSet::new(), |level| level.clients(&turn.case.host));
+    let new = clients.difference(&blocklist.addresses).next();
+    let removed = || {
+        blocklist
+            .addresses
+            .difference(turn.fresh_blocklist()?)
+            .next()
+    };
+    new.or_else(removed).copied()
+}
+
+/// Whether a fresh read of the blocklist shows every address of the host.
+pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let is_current = turn.timer.age(turn.case.host.read_at) <= EVIDENCE_AGE_MAX;
+    incident.blocklist.as_ref().is_some_and(|blocklist| {
+        is_current
+            && turn.fresh_blocklist().is_some()
+            && unblocked_address(turn, blocklist).is_none()
+    })
+}
+
+/// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
+pub(crate) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
+    let why = unfenced_disk(tenancy.own_guest(id), &blocklist.monitors)?;
+    Some(format!("not released by the storage fence: {why}"))
+}

@@ -1,0 +1,73 @@
+//! Removes the entries of a storage fence while its host is recovering.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::memory::watch::Attempt;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{Incident, InstanceState};
+
+/// The pause before a failed removal is repeated.
+const UNBLOCK_RETRY: Duration = seconds(60);
+
+/// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
+/// the removal and an operator could fix it, returns a message for the operator.
+///
+/// `is_settled` indicates that the host has had enough time to clean up. `are_evacuations_over` indicates that a fresh
+/// survey shows no open or failed evacuation.
+pub(crate) fn lift(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    is_settled: bool,
+    are_evacuations_over: bool,
+) -> Option<String> {
+    let blocklist = incident.blocklist.as_ref()?;
+    let (action, entries) = (blocklist.removal(), blocklist.describe());
+    let result = turn.ended(&action).map(|ended| ended.result.is_ok());
+    if result == Some(true) {
+        incident.blocklist = None;
+        return None;
+    }
+    let is_failing = result.is_some() || blocklist.has_removal_failed;
+    incident.blocklist.as_mut()?.has_removal_failed = is_failing;
+    let (host, blocklist) = (&turn.case.host, incident.blocklist.as_ref()?);
+    if !host.is_alive() {
+        return None;
+    }
+    if host.boot_id.is_none() || host.boot_id == blocklist.boot_id {
+        return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
+    }
+    let tenancy = turn.tenancy(&incident.host, turn.watch.survey()?)?;
+    let leftovers = leftovers(incident, tenancy);
+    if !leftovers.is_empty() {
+        let names = name_list(&leftovers);
+        return is_settled.then(|| {
+            format!("the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute")
+        });
+    }
+    let is_ready = incident.fence.is_none()
+        && are_evacuations_over
+        && turn.watch.attempts.get(&blocklist.adding()) != Some(&Attempt::Pending);
+    if is_ready {
+        let what = format!("removing {entries} from the blocklist");
+        turn.ensure_for(Some(incident.id), action, UNBLOCK_RETRY, what);
+    }
+    is_failing
+        .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))
+}
+
+/// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are
+/// included, because they could start on boot.
+fn leftovers<'a>(incident: &Incident, tenancy: Tenancy<'a>) -> Vec<&'a str> {
+    let has_left = |id: &&str| match (tenancy.server(id), incident.instances.get(*id)) {
+        (Some(server), _) => !tenancy.is_here(server),
+        // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.
+        (None, instance) => instance.is_some_and(|it| it.state != InstanceState::Ineligible),
+    };
+    let ids = tenancy.own_guests().map(|guest| guest.instance.as_str());
+    ids.filter(has_left).collect()
+}

@@ -1,0 +1,100 @@
+//! Enters the crashed guests of a healthy host in that host's own ledger, and journals what becomes of each.
+//!
+//! A crash opens no incident, because a tenant could then keep one open.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::reconciler::Progress;
+use super::{ledger, reconciler};
+use crate::failover::core::data::timer::{Timer, seconds};
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash};
+use crate::model::UtcTime;
+
+/// The period of the rate limit.
+const RATE_PERIOD: Duration = seconds(3600);
+
+/// How long a restart may be blocked. The agents list their guests every 30 s.
+const BLOCKED_MAX: Duration = seconds(45);
+
+/// How long a crashed guest may take to run again.
+const WAIT_MAX: Duration = seconds(300);
+
+impl HostRecord {
+    pub(crate) fn has_handled(&self, crash: &Crash) -> bool {
+        let mut past = self.crashes.iter();
+        past.any(|past| past.instance == crash.instance && past.at == crash.at)
+    }
+
+    /// How often the guest was restarted within the last hour.
+    pub(crate) fn restarts(&self, instance: &str, timer: Timer) -> usize {
+        let own = self.crashes.iter().filter(|it| it.instance == instance);
+        own.filter(|it| it.is_restarted && timer.is_within(it.at, RATE_PERIOD))
+            .count()
+    }
+
+    pub(crate) fn note_crash(
+        &mut self,
+        instance: &str,
+        at: UtcTime,
+        is_restarted: bool,
+        timer: Timer,
+    ) {
+        self.crashes
+            .retain(|it| timer.is_within(it.at, RATE_PERIOD));
+        let instance = instance.to_owned();
+        self.crashes.push(PastCrash {
+            instance,
+            at,
+            is_restarted,
+        });
+    }
+}
+
+/// Takes in the new crashes, and advances the restarts.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
+    let timer = turn.timer;
+    for crash in crashes {
+        let (id, record) = (&crash.instance, &mut turn.case.record);
+        record.note_crash(id, crash.at, false, timer);
+        let mut incidents = turn.other_incidents.values().chain(incident);
+        if !incidents.any(|it| it.ledger.get(id).is_some_and(Entry::should_run)) {
+            record.ledger.insert(id.clone(), Entry::crashed(timer.now));
+        }
+    }
+    if turn.case.record.ledger.is_empty() {
+        return;
+    }
+    ledger::survey(turn, incident, Pace::URGENT);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
+        let is_read = turn.watch.surveyed.contains(&id)
+            && (turn.watch.survey.as_ref()).is_some_and(|it| it.sent_at >= entry.since);
+        let tenancy = tenancy.filter(|_| is_read);
+        let server = tenancy.and_then(|it| it.server(&id));
+        let progress = match (server, tenancy) {
+            (Some(server), Some(tenancy)) => {
+                reconciler::reconcile(turn, None, (server, tenancy), &mut entry)
+            }
+            (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
+            (_, None) => Progress::Waiting("Nova has not listed it"),
+        };
+        let age = timer.held(entry.since);
+        let outcome = match progress {
+            Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
+            Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
+            Progress::Stuck(why) => format!("is not restarted: {why}"),
+            Progress::Blocked(why) if age >= BLOCKED_MAX => format!("is not restarted: {why}"),
+            Progress::Waiting(why) if age >= WAIT_MAX => format!("does not run again: {why}"),
+            Progress::Blocked(_) | Progress::Waiting(_) => {
+                turn.case.record.ledger.insert(id, entry);
+                continue;
+            }
+        };
+        let label = server.map_or(id.clone(), |it| format!("{} ({id})", it.name));
+        turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
+    }
+}

@@ -1,0 +1,309 @@
+//! Chooses which planned instances of a fenced host to evacuate now, and where to.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::guard;
+use crate::failover::core::data::timer::{Timer, between, seconds};
+use crate::failover::core::fence::{fencing, storage_fence};
+use crate::failover::core::memory::targets::{Fit, Target};
+use crate::failover::core::survey::tenancy::{Tenancy, ranks};
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{
+    Action, EventKind, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server,
+};
+use crate::model::UtcTime;
+
+/// The increment of the linear backoff before a refused request is retried.
+const REFUSAL_PAUSE: Duration = seconds(10);
+
+/// Maximum time that a server group member waits for the evacuation of another member.
+const GROUP_WAIT_MAX: Duration = seconds(100);
+
+/// An evacuation older than this stops counting against `parallel_evacuations`, since Nova may have lost it.
+const SLOT_TIME_MAX: Duration = seconds(120);
+
+/// An instance needs approval once other incidents have evacuated it this many times within `REPEAT_PERIOD`.
+const REPEATS_MAX: usize = 2;
+const REPEAT_PERIOD: Duration = seconds(3600);
+
+/// Limits [`FleetRecord::leftovers`], from which a deleted instance is never removed otherwise.
+const LEFTOVERS_MAX: usize = 256;
+
+impl FleetRecord {
+    /// Records that the instance needs a cleanup before its next evacuation. An earlier cleanup could detach a volume
+    /// from the running guest.
+    pub(crate) fn record_leftovers(&mut self, instance: &str) {
+        self.leftovers.retain(|it| it != instance);
+        self.leftovers.insert(0, instance.to_owned());
+        self.leftovers.truncate(LEFTOVERS_MAX);
+    }
+
+    /// Whether the instance was evacuated so often recently that another evacuation needs approval. Evacuations by
+    /// `incident` itself do not count.
+    pub(crate) fn is_repeated(&self, instance: &str, incident: Option<u64>, now: UtcTime) -> bool {
+        let requests = self.evacuations.get(instance).into_iter().flatten();
+        let recent = requests
+            .filter(|(id, at)| Some(**id) != incident && between(**at, now) < REPEAT_PERIOD);
+        recent.count() >= REPEATS_MAX
+    }
+
+    fn record_evacuation(&mut self, instance: &str, incident: u64, timer: Timer) {
+        self.evacuations.retain(|_, requests| {
+            requests.retain(|_, at| timer.is_within(*at, REPEAT_PERIOD));
+            !requests.is_empty()
+        });
+        let requests = self.evacuations.entry(instance.to_owned()).or_default();
+        requests.insert(incident, timer.now);
+    }
+}
+
+pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let ranks = ranks(tenancy.servers.iter(), &turn.case.policy);
+    let planned = incident.instances.iter();
+    let planned = planned.filter(|(_, one)| one.state == State::Planned);
+    let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
+    planned.sort();
+    for (_, id) in planned {
+        let Some((server, instance)) = tenancy.server(&id).zip(incident.instances.get(&id)) else {
+            continue;
+        };
+        let (mut instance, label) = (instance.clone(), format!("{} ({id})", instance.name));
+        let (hold, detail) = find_hold(turn, incident, (server, &instance), tenancy).unzip();
+        let detail = detail.unwrap_or_default();
+        if hold.is_some() && detail != instance.detail {
+            turn.log(EventKind::Instance, format!("{label} is blocked: {detail}"));
+        }
+        (instance.hold, instance.detail) = (hold, detail);
+        if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
+            turn.waits.extend(hold.is_none().then(|| reason.to_owned()));
+        } else if hold.is_none() && clean_up(turn, incident, (&id, &instance), tenancy) {
+            let was_rejected = instance.errors > 0 || instance.refusals > 0;
+            // A named target may be full, which would put a stopped instance in error.
+            let may_name = !was_rejected && server.vm_state != "stopped";
+            let avoided = match may_name {
+                true => avoided_hosts(turn, &id, tenancy),
+                false => Vec::new(),
+            };
+            let target = choose_target(turn, incident, &id, &avoided, tenancy);
+            let to = target
+                .as_ref()
+                .map_or(String::new(), |host| format!(" to {host}"));
+            let action = Action::Evacuate {
+                instance: id.clone(),
+                target: target.clone(),
+            };
+            if turn.act(incident, action, format!("evacuating {label}{to}")) {
+                turn.fleet.leftovers.retain(|it| *it != id);
+                if incident.drill.is_none() {
+                    turn.fleet.record_evacuation(&id, incident.id, turn.timer);
+                }
+                (instance.state, instance.since) = (State::Requested, turn.timer.now);
+                instance.requested_at.get_or_insert(turn.timer.now);
+                (instance.migration_floor, instance.target) =
+                    (tenancy.last_evacuation_of(&id), target);
+                if let Some(entry) = incident.ledger.get_mut(&id) {
+                    entry.evacuate(server, turn.timer.now);
+                }
+            }
+        }
+        incident.instances.insert(id, instance);
+    }
+}
+
+/// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
+/// evacuation is still requested, because there may be no leftovers.
+fn clean_up(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    (id, instance): (&str, &Instance),
+    tenancy: Tenancy<'_>,
+) -> bool {
+    // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
+    let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
+        || instance.failures > 0 && tenancy.was_migrated(id);
+    if tenancy.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
+        return true;
+    }
+    let action = Action::RemoveLeftovers {
+        instance: id.to_owned(),
+    };
+    if turn.ended(&action).is_some() {
+        // A retry of the evacuation repeats the removal.
+        turn.watch.attempts.remove(&action);
+        return true;
+    }
+    let what = format!(
+        "cleaning up after the live migration of {} ({id})",
+        instance.name
+    );
+    turn.act(incident, action, what);
+    false
+}
+
+fn find_hold(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    (server, instance): (&Server, &Instance),
+    tenancy: Tenancy<'_>,
+) -> Option<(Hold, String)> {
+    let blocklist = incident.blocklist.as_ref();
+    let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
+    let is_repeated = !instance.is_approved
+        && incident.drill.is_none()
+        && turn
+            .fleet
+            .is_repeated(&server.id, Some(incident.id), turn.timer.now);
+    if let Some(why) = blocklist.and_then(|it| storage_fence::withholds(it, tenancy, &server.id)) {
+        Some((Hold::Withheld, why))
+    } else if let Some(why) = guard::objection(
+        turn,
+        Some(incident),
+        (server, tenancy),
+        incident.fenced_since(),
+    ) {
+        Some((Hold::Busy, why))
+    } else if !tenancy.is_here(server) {
+        Some((Hold::Busy, "Nova no longer has it on this host".to_owned()))
+    } else if turn.case.nova.targets == 0 {
+        Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
+    } else {
+        is_repeated.then(|| {
+            (
+                Hold::Repeated,
+                "it was evacuated twice within an hour".to_owned(),
+            )
+        })
+    }
+}
+
+/// Returns the first temporary condition that delays the instance's evacuation.
+fn wait(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    (server, instance): (&Server, &Instance),
+    tenancy: Tenancy<'_>,
+) -> Option<&'static str> {
+    let (policy, timer) = (&turn.case.policy, turn.timer);
+    let is_fenced = match incident.is_storage_fenced() {
+        true => storage_fence::holds(turn, incident),
+        false => fencing::holds(turn, incident),
+    };
+    let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
+    let in_progress = (incident.instances.values())
+        .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
+    if !is_fenced {
+        Some("the fence has not been confirmed again")
+    } else if !turn.are_rights_recent() || !tenancy.is_checked(server, policy) {
+        Some("the decider's rights have not been tested")
+    } else if (incident.ledger.get(&server.id)).is_some_and(|it| it.is_in_doubt(server)) {
+        Some("Nova has not shown who has stopped an instance")
+    } else if timer.age(instance.since) < REFUSAL_PAUSE * instance.refusals {
+        Some("a refused request is repeated after a pause")
+    } else if fenced_for < Some(policy.nfs_lease) && tenancy.has_nfs_disk(&server.id) {
+        Some("the host's NFS locks have not expired")
+    } else if awaits_higher_priority(turn, incident, server, tenancy) {
+        Some("an instance with a higher priority is not running yet")
+    } else if is_group_moving(turn, incident, instance) {
+        Some("another member of a server group is moving")
+    } else {
+        (in_progress.count() >= policy.parallel_evacuations as usize)
+            .then_some("the most evacuations that may run at once are in progress")
+    }
+}
+
+/// Whether an instance with a higher priority is about to run. One that is blocked or has failed delays no other, and
+/// none does for longer than `priority_wait` after its first request.
+fn awaits_higher_priority(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    tenancy: Tenancy<'_>,
+) -> bool {
+    let policy = &turn.case.policy;
+    let Some(limit) = policy.priority_wait else {
+        return false;
+    };
+    let is_coming = |one: &Instance| {
+        (one.is_held_by(None) || one.is_in_flight() || one.state == State::Moved)
+            && one.running_at.is_none()
+            && one
+                .requested_at
+                .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
+    };
+    let mut others = tenancy.servers.iter();
+    others.any(|other| {
+        incident.instances.get(&other.id).is_some_and(is_coming)
+            && incident.goal(&other.id) == Some(Goal::Start)
+            && other.outranks(server, policy)
+    })
+}
+
+/// Whether another member of the instance's server group is being evacuated. A target host includes members that are
+/// still moving when it checks the group policy. On a violation, the evacuation fails and is not rescheduled.
+fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) -> bool {
+    let incidents = turn.other_incidents.values().chain([incident]);
+    let mut others = incidents.flat_map(|one| one.instances.values());
+    instance.group.is_some()
+        && others.any(|other| {
+            other.is_in_flight()
+                && other.group == instance.group
+                && turn.timer.age(other.since) < GROUP_WAIT_MAX
+        })
+}
+
+/// The hosts that an evacuation should not go to: the destination of an interrupted migration, and hosts in maintenance,
+/// whose reboot would leave the guest down.
+fn avoided_hosts<'a>(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'a>) -> Vec<&'a String> {
+    let is_excused =
+        |it: &&Target| (turn.facts.hosts.get(&it.agent)).is_some_and(|host| host.excuse.is_some());
+    let excused = tenancy.candidates().all().filter(is_excused);
+    excused
+        .map(|it| &it.host)
+        .chain(tenancy.interrupted_destination(id))
+        .collect()
+}
+
+/// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if
+/// a healthy host in the same zone can replace `avoided`. The scheduler still validates that host.
+pub(crate) fn choose_target(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    id: &str,
+    avoided: &[&String],
+    tenancy: Tenancy<'_>,
+) -> Option<String> {
+    let (candidates, guest) = (tenancy.candidates(), tenancy.own_guest(id)?);
+    let must_name = candidates.are_mixed(guest);
+    if !must_name && avoided.is_empty() {
+        return None;
+    }
+    let zone = turn.service().and_then(|service| service.zone.as_ref());
+    let is_elsewhere = |target: &Target| target.zone.as_ref() != zone;
+    let is_avoided = |target: &Target| avoided.contains(&&target.host);
+    let is_healthy = |target: &Target| {
+        let host = turn.facts.hosts.get(&target.agent);
+        host.is_some_and(|it| it.is_compute && it.is_healthy())
+    };
+    let rank = |target: &&Target| {
+        let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
+        let attempts = tenancy
+            .evacuations_of(id)
+            .filter(|row| is_it(&row.destination));
+        let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
+        (
+            !is_healthy(target),
+            attempts.count(),
+            is_elsewhere(target),
+            is_avoided(target),
+            arrivals.count(),
+        )
+    };
+    let best = match must_name {
+        true => candidates.that(Fit::Has, guest).min_by_key(rank)?,
+        false => candidates.all().min_by_key(rank)?,
+    };
+    let is_replacement = is_healthy(best) && !is_elsewhere(best) && !is_avoided(best);
+    (must_name || is_replacement).then(|| best.host.clone())
+}

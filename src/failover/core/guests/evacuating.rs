@@ -1,0 +1,274 @@
+//! The `evacuating` phase: plans, requests and tracks the evacuation of a fenced host's instances.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{dispatch, guard, instance_needs, instances, ledger, reconciler};
+use crate::failover::core::data::timer::{backoff, seconds};
+use crate::failover::core::fence::fencing;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Entry, FencedBy, Goal, GuestState, Hold, Incident, Instance, InstanceState as State,
+    Phase, Server,
+};
+
+/// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
+/// tries the other levels.
+const UNCONFIRMED_MAX: Duration = seconds(90);
+
+/// Evacuations in progress are polled every second until nothing has changed for this long.
+const FAST_POLL_PERIOD: Duration = seconds(120);
+
+/// How often recovered guests are checked once all instances are settled.
+const REVIEW_INTERVAL: Duration = seconds(15);
+
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_down: bool) {
+    take_answers(turn, incident);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    if let Some(tenancy) = tenancy {
+        ledger::enter_guests(turn, incident, tenancy);
+        plan(turn, incident, tenancy);
+        follow(turn, incident, tenancy);
+    }
+    reconciler::advance(turn, incident);
+    if let Some(tenancy) = tenancy {
+        if is_forced_down {
+            dispatch::request(turn, incident, tenancy);
+        }
+        if is_complete(turn, incident, tenancy) {
+            return turn.enter(incident, Phase::Evacuated, &summary(incident));
+        }
+    }
+    if survey.is_none() && turn.watch.survey().is_none() {
+        turn.wait("Nova has not listed the host's instances");
+    }
+    poll(turn, incident);
+    instance_needs::list(turn, incident);
+}
+
+/// In the `evacuated` phase, returns to `evacuating` if a recovered guest has I/O errors or crashes.
+pub(crate) fn review(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let timer = turn.timer;
+    if !incident
+        .instances
+        .values()
+        .any(|one| one.is_under_review(timer))
+    {
+        return;
+    }
+    ledger::survey(turn, Some(incident), Pace::Routine(REVIEW_INTERVAL));
+    reconciler::advance(turn, incident);
+    if incident.owes_evacuated_guests() {
+        turn.enter(
+            incident,
+            Phase::Evacuating,
+            "a guest has failed on its new host",
+        );
+    }
+}
+
+impl Incident {
+    /// Whether an instance has yet to move or to run, or a guest that Nova has on another host has yet to run.
+    fn owes_evacuated_guests(&self) -> bool {
+        let is_stray =
+            |(id, entry): (&String, &Entry)| entry.is_due() && !self.instances.contains_key(id);
+        !self.instances.values().all(Instance::is_settled) || self.ledger.iter().any(is_stray)
+    }
+}
+
+fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let instances = || incident.instances.values();
+    let quiet_for = turn.timer.age(incident.changed_at());
+    let is_planned = instances().any(|one| one.is_held_by(None));
+    let is_retrying = instances().any(|one| one.state == State::Failed && one.awaits_retry);
+    let interval = match (is_retrying || instances().any(Instance::is_in_flight))
+        && quiet_for < FAST_POLL_PERIOD
+    {
+        true => seconds(1),
+        false => backoff(if is_planned {
+            Duration::ZERO
+        } else {
+            quiet_for
+        }),
+    };
+    turn.poll_services(Pace::Routine(backoff(quiet_for)));
+    ledger::survey(turn, Some(incident), Pace::Urgent(interval));
+    turn.poll_rights();
+    let Some(level) = fencing::watched_level(turn, incident) else {
+        return;
+    };
+    turn.poll_power(&level, Pace::Urgent(interval.max(seconds(2))));
+    let is_by_level =
+        matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
+    let is_unreadable = turn
+        .watch
+        .power
+        .get(&level)
+        .is_some_and(|reading| reading.result.is_err());
+    if is_by_level && is_planned && is_unreadable && quiet_for >= UNCONFIRMED_MAX {
+        fencing::repeat(
+            turn,
+            incident,
+            &format!("{level} no longer confirms that the host is off"),
+        );
+    }
+}
+
+/// Applies the answers to evacuation and migration requests.
+pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let is_move = |action: &&Action| action.moved_instance().is_some();
+    for action in Vec::from_iter(turn.watch.attempts.keys().filter(is_move).cloned()) {
+        let result = turn.ended(&action).map(|ended| ended.result.clone());
+        if let Some((id, result)) = action.moved_instance().zip(result) {
+            turn.watch.attempts.remove(&action);
+            if let Some(instance) = incident.instances.get_mut(id) {
+                let change = instance.answered(result);
+                instances::apply(turn, (id, instance), change);
+            }
+        }
+    }
+}
+
+fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let now = turn.timer.now;
+    // A failure has interrupted these migrations of a drain.
+    incident.instances.retain(|_, one| !one.is_cold);
+    let floor = *incident
+        .migration_floor
+        .get_or_insert(tenancy.last_evacuation());
+    for server in tenancy.residents() {
+        let floor = tenancy
+            .unresolved_evacuation(server)
+            .map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
+        let planned = || Instance::new(&server.name, server.priority(), floor, now);
+        incident
+            .instances
+            .entry(server.id.clone())
+            .or_insert_with(planned);
+    }
+    for guest in tenancy
+        .own_guests()
+        .filter(|guest| guest.state != GuestState::Stopped)
+    {
+        let id = &guest.instance;
+        let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
+        if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
+            let mut instance = Instance::new("unknown to Nova", 0, floor, now);
+            instance.hold = Some(Hold::Unlisted);
+            let reason = "the agent reported this guest, but Nova does not list it".to_owned();
+            instances::apply(turn, (id, &mut instance), Some((State::Ineligible, reason)));
+            incident.instances.insert(id.clone(), instance);
+        }
+    }
+}
+
+fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let targets = turn.case.nova.targets;
+    let has_new_target = turn
+        .watch
+        .targets
+        .replace(targets)
+        .is_some_and(|before| targets > before);
+    let staying = BTreeSet::from_iter(
+        tenancy
+            .residents()
+            .filter(|it| stays(turn, incident, it, tenancy))
+            .map(|it| &it.id),
+    );
+    for (id, instance) in &mut incident.instances {
+        let change = match tenancy.server(id) {
+            Some(_) if staying.contains(id) => Some((
+                State::OptedOut,
+                "it is in error and was not running, and an evacuation would start it".to_owned(),
+            )),
+            Some(server) => {
+                instance.hold.take_if(|hold| *hold == Hold::Unlisted);
+                instance.follow((server, tenancy), &turn.case.policy, turn.timer)
+            }
+            None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
+            None if instance.hold == Some(Hold::Unlisted) => None,
+            None => Some((State::Deleted, String::new())),
+        };
+        instances::apply(turn, (id, instance), change);
+        let has_new_target = has_new_target
+            || incident
+                .reserves
+                .iter()
+                .any(|it| it.is_untried_by(instance));
+        if instance.is_retry_due((id, tenancy), has_new_target, turn.timer) {
+            let change = instance.retry(id, tenancy);
+            instances::apply(turn, (id, instance), change);
+        }
+    }
+}
+
+/// Whether an instance stays on its host, because it should not run and Nova cannot evacuate it without starting it.
+fn stays(turn: &Turn<'_>, incident: &Incident, server: &Server, tenancy: Tenancy<'_>) -> bool {
+    let is_untouched = |it: &Instance| {
+        it.requested_at.is_none() && matches!(it.state, State::Planned | State::OptedOut)
+    };
+    incident.goal(&server.id) == Some(Goal::Off)
+        && server.is_idle_in_error()
+        && incident.instances.get(&server.id).is_some_and(is_untouched)
+        && guard::objection(
+            turn,
+            Some(incident),
+            (server, tenancy),
+            incident.fenced_since(),
+        )
+        .is_none()
+}
+
+/// Whether two successive surveys show nothing left to do.
+fn is_complete(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) -> bool {
+    let is_accounted =
+        |id: &String| incident.instances.contains_key(id) || turn.watch.surveyed.contains(id);
+    let is_settled = !incident.owes_evacuated_guests()
+        && tenancy
+            .own_guests()
+            .all(|guest| is_accounted(&guest.instance));
+    let id = turn
+        .watch
+        .survey
+        .as_ref()
+        .map(|survey| survey.id)
+        .filter(|_| is_settled);
+    let first = turn.watch.settled_survey.or(id).filter(|_| is_settled);
+    turn.watch.settled_survey = first;
+    first != id
+}
+
+fn summary(incident: &Incident) -> String {
+    let count = |state| {
+        incident
+            .instances
+            .values()
+            .filter(|one| one.state == state)
+            .count()
+    };
+    let mut text = format!(
+        "{} of {} instances recovered",
+        count(State::Recovered),
+        incident.instances.len()
+    );
+    for (state, label) in [(State::OptedOut, "opted out"), (State::Deleted, "deleted")] {
+        if count(state) > 0 {
+            text += &format!(", {} {label}", count(state));
+        }
+    }
+    if incident.drill.is_some() {
+        return text;
+    }
+    let state = match incident.is_storage_fenced() {
+        true => "blocklisted",
+        false => "off",
+    };
+    format!(
+        "{text}; the host stays {state} until `compute-ha recover {}`",
+        incident.id
+    )
+}

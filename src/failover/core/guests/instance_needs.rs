@@ -1,0 +1,116 @@
+//! Notifies the operator of instances whose evacuation has stalled or is impossible.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{Hold, Incident, Instance, InstanceState as State, NeedCode};
+
+/// An instance is escalated to an operator after it has been blocked for this long.
+const BLOCKED_MAX: Duration = seconds(120);
+
+/// How long a failed evacuation waits for the target's agent to show that a retry is safe. It is then escalated to an
+/// operator. The value equals three of the agent's poll intervals.
+const RETRY_WAIT_MAX: Duration = seconds(90);
+
+/// How long the target's agent may take to report the disks of a moved instance.
+const DISKS_WAIT_MAX: Duration = seconds(300);
+
+pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
+    let instances = || incident.instances.values();
+    // Gaps in the evidence restart other timers, but must not delay notifying an operator.
+    let held = |since| between(since, turn.timer.now);
+    let was_blocked = incident
+        .needs
+        .iter()
+        .any(|it| it.code == NeedCode::InstanceBlocked);
+    let is_stalled = (turn.may_act() || was_blocked)
+        && !instances().any(Instance::is_in_flight)
+        && held(incident.changed_at()) >= BLOCKED_MAX;
+    let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
+    for instance in instances() {
+        if let Some(code) = code(instance, held(instance.since), is_stalled) {
+            groups.entry(code).or_default().push(instance);
+        }
+    }
+    let is_unlisted = turn
+        .watch
+        .survey
+        .as_ref()
+        .is_some_and(|survey| survey.result.is_err());
+    if is_unlisted && held(incident.changed_at()) >= BLOCKED_MAX {
+        let message = "Nova does not list the host's instances; check Nova and the decider's role";
+        turn.need(NeedCode::NovaRefuses, message);
+    }
+    for (code, group) in groups {
+        let names = Vec::from_iter(group.iter().map(|one| one.name.as_str()));
+        let mut message = format!("{}: {}", name_list(&names), advice(code, incident));
+        if let Some(first) = group.iter().find(|one| !one.detail.is_empty()) {
+            message += &format!(" ({}: {})", first.name, first.detail);
+        }
+        turn.need(code, message);
+    }
+}
+
+fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCode> {
+    let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();
+    Some(match instance.state {
+        State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
+        State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
+        State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
+        State::Moving if instance.is_stuck(held) => NeedCode::InstanceBlocked,
+        State::Moved if held >= DISKS_WAIT_MAX && !instance.are_disks_accepted => {
+            NeedCode::NotRunning
+        }
+        State::NoCapacity => NeedCode::NoCapacity,
+        State::Refused => NeedCode::NovaRefuses,
+        State::Unanswered => NeedCode::EvacuationUnanswered,
+        State::Failed if !instance.awaits_retry || held >= RETRY_WAIT_MAX => {
+            NeedCode::EvacuationFailed
+        }
+        State::DiskReplaced if !instance.are_disks_accepted => NeedCode::DiskReplaced,
+        State::Ineligible => NeedCode::InstancesLeft,
+        _ => return None,
+    })
+}
+
+fn advice(code: NeedCode, incident: &Incident) -> String {
+    let id = incident.id;
+    match code {
+        NeedCode::FenceFailed => format!(
+            "not released by the storage fence; power the host off, then run `compute-ha confirm-off {id} --reason 'powered off by hand'`"
+        ),
+        NeedCode::InstancesLeft if incident.is_storage_fenced() => format!(
+            "not evacuated; repair the host and run `compute-ha recover {id}` (the host may be running, so do not evacuate by hand)"
+        ),
+        NeedCode::Approval => format!(
+            "may be what makes hosts fail; to evacuate again, run `compute-ha approve {id}`"
+        ),
+        NeedCode::InstanceBlocked => {
+            format!("the evacuation is not progressing; see `compute-ha incidents {id}`")
+        }
+        NeedCode::NotRunning => {
+            "moved, but its disks have not been reported; check the target's agent".to_owned()
+        }
+        NeedCode::NoCapacity => {
+            format!("Nova found no host; free capacity, then run `compute-ha approve {id}`")
+        }
+        NeedCode::NovaRefuses => format!(
+            "Nova refused the evacuation; fix the cause, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::EvacuationUnanswered => format!(
+            "the request got no answer; check that Nova has no backlog, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::EvacuationFailed => format!(
+            "the evacuation failed; fix the cause, check that no copy runs on the target, then run `compute-ha approve {id}`"
+        ),
+        NeedCode::DiskReplaced => format!(
+            "evacuated without its disk; save the original, then run `compute-ha recover {id} --accept-disks`"
+        ),
+        _ => format!("not evacuated; `compute-ha incidents {id}` shows why and what to do"),
+    }
+}

@@ -1,0 +1,198 @@
+//! Decides once whether each guest of a troubled host should run, and revises that only for its owner.
+//!
+//! ```text
+//!            fence, reboot or crash           ran for 30 s
+//! running ───────────────────────────→ start ─────────────→ done
+//!   ↑ ↓ the owner starts or stops it     │
+//!  off ←─────────────────────────────────┘
+//!   ↑ ↓ Nova's evacuation will start it
+//!  stop
+//! ```
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server,
+};
+use crate::model::UtcTime;
+
+/// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
+/// record does not.
+const TRACE_AFTER: Duration = seconds(3);
+
+/// How many recovered guests a survey includes while others are being evacuated. Each costs Nova a request, and the
+/// next evacuation waits for the survey.
+const REVIEWS_PER_SURVEY: usize = 4;
+
+impl Incident {
+    pub(crate) fn goal(&self, instance: &str) -> Option<Goal> {
+        self.ledger.get(instance).map(|entry| entry.goal)
+    }
+
+    /// When the current fence was confirmed.
+    pub(crate) fn fenced_since(&self) -> UtcTime {
+        self.fence.as_ref().map_or(self.phase_since, |it| it.at)
+    }
+
+    /// Whether the reconciler has a guest to start or to stop.
+    pub(crate) fn owes_guests(&self) -> bool {
+        self.ledger.values().any(Entry::is_due)
+    }
+}
+
+/// Enters the host's instances and guests in the ledger, until the host begins to return to service.
+pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let now = turn.timer.now;
+    let running = match incident.fenced_at {
+        Some(_) => Goal::Start,
+        None => Goal::Running,
+    };
+    // The incident takes over the restarts that its host has not completed.
+    let restarts = std::mem::take(&mut turn.case.record.ledger).into_keys();
+    (incident.ledger).extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
+    let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
+    let servers = tenancy.servers.iter();
+    for server in servers.filter(|it| tenancy.is_here(it) || is_active_here(it)) {
+        let goal = match tenancy.was_running(server, incident.failed_at) {
+            true => running,
+            false => Goal::Off,
+        };
+        let entry = incident.ledger.entry(server.id.clone());
+        let entry = entry.or_insert(Entry::new(goal, now));
+        let instance = incident.instances.get(&server.id);
+        let is_requested = instance.is_some_and(|it| it.requested_at.is_some());
+        let is_wanted_again = tenancy.is_here(server)
+            && (server.is_starting() || !is_requested && tenancy.is_in_use(server));
+        match entry.goal {
+            Goal::Off | Goal::Stop if is_wanted_again => entry.set(running, now),
+            Goal::Off if is_requested && tenancy.is_here(server) => entry.evacuate(server, now),
+            Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
+            _ => {}
+        }
+    }
+}
+
+/// Enters the guests that a reboot has stopped. That includes a fence, after which some have been moved.
+pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, now: UtcTime) {
+    let is_fenced = incident.fenced_at.is_some();
+    for id in stopped {
+        let has_left = (incident.instances.get(&id)).is_some_and(|it| it.destination.is_some())
+            || incident.goal(&id) == Some(Goal::Done) && incident.phase != Phase::Releasing;
+        if !(is_fenced && has_left) {
+            incident.ledger.insert(id, Entry::new(Goal::Start, now));
+        }
+    }
+}
+
+/// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
+pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
+    let guests = turn.watch.survey().into_iter().flat_map(|it| &it.guests);
+    let crashed = guests.filter(|it| it.host == incident.host && it.has_crashed);
+    let crashed = BTreeSet::from_iter(crashed.map(|it| &it.instance));
+    for (id, entry) in &mut incident.ledger {
+        match entry.goal {
+            Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
+            Goal::Running if crashed.contains(id) => *entry = Entry::crashed(turn.timer.now),
+            _ => {}
+        }
+    }
+    (incident.ledger).retain(|_, entry| entry.is_due() && turn.case.mode() != Mode::Observe);
+}
+
+impl Entry {
+    /// Records that Nova is asked to evacuate the instance, which starts it unless its state is `stopped`.
+    pub(crate) fn evacuate(&mut self, server: &Server, now: UtcTime) {
+        match self.goal {
+            _ if server.vm_state == "stopped" => {}
+            Goal::Off | Goal::Stop => self.set(Goal::Stop, now),
+            Goal::Running | Goal::Start | Goal::Done => {
+                (self.started_at, self.is_approved) = (Some(now), false);
+            }
+        }
+    }
+
+    /// Whether it is unknown who has stopped an instance that should run.
+    pub(crate) fn is_in_doubt(&self, server: &Server) -> bool {
+        self.should_run() && server.is_stopped_or_stopping() && server.is_stopped_by_user.is_none()
+    }
+}
+
+/// Requests a survey of the host. It also reads by ID every instance that the incident or the agent knows, because a
+/// listing can be incomplete, and the history of those whose state alone decides nothing.
+pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pace) {
+    let (name, timer, last) = (&turn.case.name, turn.timer, turn.watch.survey());
+    let tenancy = last.and_then(|it| turn.tenancy(name, it));
+    let instances = || incident.into_iter().flat_map(|it| &it.instances);
+    let entries = || {
+        let owed = incident.into_iter().flat_map(|it| &it.ledger);
+        let all = owed.chain(&turn.case.record.ledger);
+        all.filter(|(_, it)| it.should_run() || it.is_due())
+    };
+    let guests = tenancy.iter().flat_map(|it| it.own_guests());
+    let incoming = tenancy.iter().flat_map(|it| it.open_arrivals());
+    let others = (guests.map(|it| &it.instance)).chain(incoming.map(|it| &it.instance));
+    let untracked = others.filter(|id| incident.is_none_or(|it| !it.instances.contains_key(*id)));
+
+    let reviewed = instances().filter(|(_, one)| one.is_under_review(timer));
+    let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));
+    if instances().any(|(_, one)| one.is_in_flight()) {
+        keep_next(&mut reviewed, &turn.watch.surveyed);
+    }
+    let unsettled = instances().filter(|(_, one)| !one.is_settled());
+    let watched = (unsettled.map(|(id, _)| id)).chain(entries().map(|(id, _)| id));
+    let further = BTreeSet::from_iter(watched.chain(reviewed).chain(untracked));
+
+    let server = |id: &str| tenancy.and_then(|it| it.server(id));
+    let evacuated = instances().filter(|(_, one)| match one.state {
+        _ if incident.is_some_and(Incident::is_drain) => false,
+        State::Moving => timer.age(one.since) >= TRACE_AFTER,
+        state => matches!(state, State::Requested | State::Failed),
+    });
+    let stopped =
+        entries().filter(|(id, _)| server(id).is_some_and(Server::is_stopped_or_stopping));
+    let traced = (evacuated.map(|(id, _)| id)).chain(stopped.map(|(id, _)| id));
+    let traced = Vec::from_iter(BTreeSet::from_iter(traced.cloned()));
+    let is_in_doubt = entries().any(|(id, it)| server(id).is_some_and(|one| it.is_in_doubt(one)));
+    let pace = if is_in_doubt {
+        Pace::Urgent(Duration::ZERO)
+    } else {
+        pace
+    };
+    let further = further.into_iter().cloned().collect();
+    turn.poll_survey(pace, further, traced);
+}
+
+/// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey.
+fn keep_next(instances: &mut Vec<&String>, surveyed: &[String]) {
+    let mut pairs = instances.iter().zip(instances.iter().cycle().skip(1));
+    let last = pairs.position(|(one, next)| surveyed.contains(one) && !surveyed.contains(next));
+    instances.rotate_left(last.map_or(0, |index| index + 1));
+    instances.truncate(REVIEWS_PER_SURVEY);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successive_surveys_review_every_recovered_instance() {
+        for count in 0..14_usize {
+            let all = Vec::from_iter((0..count).map(|number| number.to_string()));
+            let (mut surveyed, mut seen) = (Vec::new(), BTreeSet::new());
+            for _ in 0..count.div_ceil(REVIEWS_PER_SURVEY) {
+                let mut next = Vec::from_iter(&all);
+                keep_next(&mut next, &surveyed);
+                assert!(next.len() <= REVIEWS_PER_SURVEY);
+                surveyed = next.into_iter().cloned().collect();
+                seen.extend(surveyed.clone());
+            }
+            assert_eq!(seen.len(), count);
+        }
+    }
+}

@@ -1,0 +1,16 @@
+//! Decides which guests should run, and makes it so.
+//!
+//! `ledger` records the decision, `reconciler` starts and stops guests, and `guard` clears every request that can start
+//! one. `evacuating` moves the instances of a fenced host, and `crashes` enters crashed guests in a ledger.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod crashes;
+pub(super) mod dispatch;
+pub(super) mod evacuating;
+pub(super) mod guard;
+pub(super) mod instance_needs;
+pub(super) mod instances;
+pub(super) mod ledger;
+pub(super) mod reconciler;
+pub(super) mod reserves;

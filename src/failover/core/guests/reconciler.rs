@@ -1,0 +1,433 @@
+//! Brings each guest in a ledger to its goal. This is the only place that starts, reboots or stops a guest.
+//!
+//! A guest is started once. If it dies again, or has crashed, a further start counts against
+//! `crash_restarts_per_hour`. An entry ends when its guest has run for 30 s, or its owner has stopped or deleted it.
+//! Anything else becomes a need.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::instances::Change;
+use super::{guard, instances};
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::data::timer::{Timer, between, seconds, service_retry};
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{
+    Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
+    InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage,
+};
+use crate::model::UtcTime;
+
+/// How long an agent must have seen a guest running.
+const RUNNING_PERIOD: Duration = seconds(30);
+
+/// How long a recovered guest is still watched for I/O errors and crashes. A guest may not write to its disk until late
+/// in its boot.
+const REVIEW_PERIOD: Duration = seconds(300);
+
+/// How long a guest may be reported as stopped during or after its launch, which redefines the domain.
+const LAUNCH_TIME: Duration = seconds(10);
+
+/// A guest that shuts down this long after its start and after its host's return was shut down by its owner.
+const SETTLED_AFTER: Duration = seconds(120);
+
+/// The pause before a hard reboot that has had no effect is repeated.
+const REBOOT_RETRY: Duration = seconds(300);
+
+/// Maximum age of the test of the rights on which a hard reboot is based.
+const RIGHTS_AGE_MAX: Duration = seconds(10);
+
+/// How long a guest may be blocked before an operator is notified.
+const BLOCKED_MAX: Duration = seconds(120);
+
+/// How long a guest may take to run on another host before an operator is notified.
+const MOVED_WAIT_MAX: Duration = seconds(300);
+
+/// The same on its own host, where Nova may look for stopped guests only every ten minutes.
+const RETURNED_WAIT_MAX: Duration = seconds(15 * 60);
+
+/// Where a guest stands. Each text is a reason, and does not change from step to step.
+pub(crate) enum Progress {
+    /// The entry has reached its goal.
+    Reached,
+    /// Nova or the host is working on it.
+    Waiting(&'static str),
+    /// Something prevents the start, but may end by itself.
+    Blocked(String),
+    /// The decider does nothing more.
+    Stuck(String),
+}
+
+/// Advances the guests that have left the host and, in `releasing`, those that have stayed.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) else {
+        let known = incident.needs.iter().filter(|_| incident.owes_guests());
+        return (turn.needs).extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
+    };
+    let mut problems = Vec::new();
+    for (id, mut entry) in incident.ledger.clone() {
+        let Some(server) = tenancy.server(&id) else {
+            if turn.watch.surveyed.contains(&id) {
+                entry.set(Goal::Off, turn.timer.now);
+                incident.ledger.insert(id, entry);
+            }
+            continue;
+        };
+        let is_here = tenancy.is_here(server);
+        let instance = incident.instances.get(&id);
+        let is_moving = incident.phase == Phase::Evacuating
+            && instance.is_some_and(|it| !it.is_settled() && it.state != State::Moved);
+        if is_moving || is_here && incident.phase != Phase::Releasing {
+            continue;
+        }
+        let since = match is_here {
+            true => entry.since.max(incident.phase_since),
+            false => instance.map_or(entry.since, |it| it.since),
+        };
+        let progress = reconcile(turn, Some(incident), (server, tenancy), &mut entry);
+        let label = format!("{} ({id})", server.name);
+        let problem = match progress {
+            Progress::Reached => None,
+            Progress::Stuck(why) => Some((why, Duration::ZERO)),
+            Progress::Blocked(why) => {
+                turn.wait(format!("{label} is blocked: {why}"));
+                Some((why, BLOCKED_MAX))
+            }
+            Progress::Waiting(why) if is_here => {
+                turn.wait(why);
+                Some((
+                    "it has not run since the host's return".to_owned(),
+                    RETURNED_WAIT_MAX,
+                ))
+            }
+            Progress::Waiting(_) => Some((
+                "the target's agent has not seen it run".to_owned(),
+                MOVED_WAIT_MAX,
+            )),
+        };
+        let overdue = problem.filter(|(_, limit)| between(since, turn.timer.now) >= *limit);
+        problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
+        if let Some(instance) = incident.instances.get_mut(&id).filter(|_| !is_here) {
+            let change = instance.follow_guest(&entry, server, tenancy);
+            instances::apply(turn, (&id, instance), change);
+        }
+        incident.ledger.insert(id, entry);
+    }
+    if let Some((first, why)) = problems.first() {
+        let names = name_list(&Vec::from_iter(problems.iter().map(|(name, _)| *name)));
+        let message = format!(
+            "{names}: not running as it should ({first}: {why}); check the guest, then start it or run `compute-ha approve {}`",
+            incident.id
+        );
+        turn.need(NeedCode::NotRunning, message);
+    }
+}
+
+/// Takes one guest a step towards its goal.
+pub(crate) fn reconcile(
+    turn: &mut Turn<'_>,
+    incident: Option<&Incident>,
+    (server, tenancy): (&Server, Tenancy<'_>),
+    entry: &mut Entry,
+) -> Progress {
+    let (timer, id) = (turn.timer, &server.id);
+    let instance = incident.and_then(|it| it.instances.get(id));
+    let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+    let is_recovered = instance.is_some_and(|it| it.is_under_review(timer));
+    if is_recovered
+        && entry.goal == Goal::Done
+        && guest.is_some_and(|it| it.has_crashed || it.state == GuestState::IoError)
+    {
+        *entry = Entry::crashed(timer.now);
+    }
+    let goal = match entry.goal {
+        Goal::Off | Goal::Done => return Progress::Reached,
+        _ if server.is_unwanted()
+            && (server.task_state.is_none() || !guest.is_some_and(Guest::is_active)) =>
+        {
+            Goal::Off
+        }
+        _ if instance.is_some_and(|it| it.state == State::DiskReplaced) => Goal::Off,
+        Goal::Stop if server.vm_state == "stopped" || tenancy.is_here(server) => Goal::Off,
+        Goal::Stop => return stop(turn, incident, server, entry),
+        Goal::Running | Goal::Start => match guest {
+            Some(guest) if guest.is_active() => match has_run(server, guest, entry, timer) {
+                Progress::Reached => Goal::Done,
+                progress => return progress,
+            },
+            Some(guest)
+                if server.vm_state != "error"
+                    && was_halted_unseen(turn, incident, guest, entry) =>
+            {
+                let message = format!("{} ({id}) has run and was shut down", server.name);
+                turn.log(EventKind::Instance, message);
+                Goal::Off
+            }
+            _ => return start(turn, incident, (server, tenancy), entry),
+        },
+    };
+    entry.set(goal, timer.now);
+    Progress::Reached
+}
+
+fn has_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> Progress {
+    if guest.state == GuestState::IoError {
+        entry.io_error_at = Some(guest.since);
+    }
+    let is_working = guest.state == GuestState::Running || server.vm_state == "paused";
+    // After I/O errors, require a restart of the guest. Without one, the errors may have ended only because the guest
+    // stopped trying to write.
+    if Some(guest.since) <= entry.io_error_at {
+        Progress::Stuck(format!("on {}, with I/O errors", guest.host))
+    } else if is_working && timer.held(guest.since) >= RUNNING_PERIOD {
+        Progress::Reached
+    } else {
+        entry.started_at.get_or_insert(guest.since);
+        Progress::Waiting("a guest has not run for 30 s yet")
+    }
+}
+
+/// Whether the guest ran and was shut down before this leader took over, as in an incident from a backup.
+fn was_halted_unseen(
+    turn: &Turn<'_>,
+    incident: Option<&Incident>,
+    guest: &Guest,
+    entry: &Entry,
+) -> bool {
+    let storage = turn.facts.hosts.get(&guest.host).map(|it| it.storage);
+    let (Some(incident), Some(Storage::Reachable { since })) = (incident, storage) else {
+        return false;
+    };
+    let moved_at = incident.instances.get(&guest.instance).map(|it| it.since);
+    let times = entry
+        .started_at
+        .into_iter()
+        .chain(moved_at)
+        .chain([incident.opened_at]);
+    !guest.has_crashed
+        && guest.since < turn.watch.since
+        && between(times.fold(since, Ord::max), guest.since) > SETTLED_AFTER
+        && incident
+            .needs
+            .iter()
+            .all(|it| it.code != NeedCode::NotRunning)
+}
+
+fn stop(
+    turn: &mut Turn<'_>,
+    incident: Option<&Incident>,
+    server: &Server,
+    entry: &Entry,
+) -> Progress {
+    if server.task_state.is_none() {
+        let instance = server.id.clone();
+        let what = format!("stopping {} ({instance})", server.name);
+        let retry = service_retry(turn.timer.age(entry.since));
+        turn.ensure_for(
+            incident.map(|it| it.id),
+            Action::Stop { instance },
+            retry,
+            what,
+        );
+    }
+    Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
+}
+
+/// Starts a guest that is down, once its host, Nova and the guard allow it.
+fn start(
+    turn: &mut Turn<'_>,
+    incident: Option<&Incident>,
+    (server, tenancy): (&Server, Tenancy<'_>),
+    entry: &mut Entry,
+) -> Progress {
+    let (timer, instance) = (turn.timer, server.id.clone());
+    if let Some(progress) = readiness(turn, incident, (server, tenancy)) {
+        return progress;
+    }
+    let down_since = incident.map_or(entry.since, |it| it.phase_since.max(entry.since));
+    if let Some(why) = guard::objection(turn, incident, (server, tenancy), down_since) {
+        return Progress::Blocked(why);
+    }
+    let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+    let died_at = guest
+        .map(|it| it.since)
+        .filter(|it| entry.started_at.is_some_and(|at| *it > at));
+    let is_restart = entry.is_crash || died_at.is_some();
+    let has_crashed = is_restart && guest.is_some_and(|it| it.has_crashed);
+    let is_launching = |at: UtcTime| timer.held(at) < LAUNCH_TIME;
+    if server.task_state.is_some()
+        || entry.started_at.is_some_and(is_launching)
+        || !has_crashed && died_at.is_some_and(is_launching)
+    {
+        return Progress::Waiting("Nova is working on an instance");
+    }
+
+    if is_restart
+        && !entry.is_approved
+        && let Some(why) = restart_refusal(turn, server)
+    {
+        return Progress::Stuck(why);
+    }
+    if entry.is_in_doubt(server) {
+        return Progress::Waiting("Nova has not shown who has stopped an instance");
+    }
+    let (action, verb, retry) = match server.vm_state.as_str() {
+        "stopped" => (
+            Action::Start { instance },
+            "starting",
+            service_retry(timer.age(down_since)),
+        ),
+        // Nova starts an instance that is active or in error only with a hard reboot.
+        state if state == "error" || state == "active" && has_crashed => {
+            if let Some(progress) = reboot_rights(turn, server, tenancy) {
+                return progress;
+            }
+            (Action::Reboot { instance }, "rebooting", REBOOT_RETRY)
+        }
+        _ => return Progress::Waiting("Nova has not noticed yet that guests are down"),
+    };
+    let failure = turn.ended(&action).and_then(|it| it.result.clone().err());
+    let is_new = entry.started_at.is_none() || died_at.is_some() || entry.is_approved;
+    let retry = if is_new { Duration::ZERO } else { retry };
+    let verb = if has_crashed {
+        "restarting the crashed guest"
+    } else {
+        verb
+    };
+    let what = format!("{verb} {} ({})", server.name, server.id);
+    if turn.ensure_for(incident.map(|it| it.id), action, retry, what) {
+        (entry.started_at, entry.is_approved) = (Some(timer.now), false);
+        if is_restart {
+            turn.case
+                .record
+                .note_crash(&server.id, timer.now, true, timer);
+        }
+    }
+    match failure {
+        Some(failure) if !is_new => Progress::Blocked(format!("Nova did not start it: {failure}")),
+        _ => Progress::Waiting("a guest has not run for 30 s yet"),
+    }
+}
+
+/// Returns what keeps the decider from starting a guest on the host on which Nova has it.
+fn readiness(
+    turn: &Turn<'_>,
+    incident: Option<&Incident>,
+    (server, tenancy): (&Server, Tenancy<'_>),
+) -> Option<Progress> {
+    let (id, home) = (&server.id, server.host.as_deref().unwrap_or_default());
+    let mut services = turn.services.by_host.iter();
+    let service = services.find(|(_, it)| it.service.host.eq_ignore_ascii_case(home));
+    if !tenancy.is_here(server) {
+        let fences = tenancy.fences.zip(service);
+        let is_taken_over = fences.is_some_and(|(fences, (name, _))| {
+            let owed = fences.incidents.get(name).map(|it| &it.ledger);
+            let mut ledgers = owed
+                .into_iter()
+                .chain(fences.records.get(name).map(|it| &it.ledger));
+            ledgers.any(|it| it.get(id).is_some_and(Entry::should_run))
+        });
+        match incident.and_then(|it| it.instances.get(id)) {
+            _ if is_taken_over => {
+                return Some(Progress::Waiting("its new host's trouble comes first"));
+            }
+            Some(it) if it.destination == server.host && it.are_disks_accepted => {}
+            Some(it) if it.destination == server.host => {
+                return Some(Progress::Waiting("its disks are not compared yet"));
+            }
+            // After a failed migration, the disks and ports on that host may be the outdated ones.
+            _ => {
+                return Some(Progress::Blocked(format!(
+                    "Nova has it on {home}, where it does not run"
+                )));
+            }
+        }
+    }
+    let is_ready = service.is_some_and(|(name, it)| {
+        it.service.is_up && turn.facts.hosts.get(name).is_some_and(Host::is_healthy)
+    });
+    (!is_ready).then_some(Progress::Waiting(
+        "the host's storage or its Nova service is not up yet",
+    ))
+}
+
+fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<String> {
+    let policy = &turn.case.policy;
+    let restarts = turn.case.record.restarts(&server.id, turn.timer);
+    if let Some(why) = server.opt_out(policy) {
+        Some(why.to_string())
+    } else if turn.case.mode() == Mode::Observe {
+        Some("the cluster is in observe mode".to_owned())
+    } else if policy.crash_restarts_per_hour == 0 {
+        Some("its guest has died, and crash_restarts_per_hour is 0".to_owned())
+    } else {
+        (restarts >= policy.crash_restarts_per_hour as usize)
+            .then(|| format!("it was already restarted {restarts} times within an hour"))
+    }
+}
+
+/// Returns what makes a hard reboot unsafe. In a reboot, Nova deletes the block device mapping of every volume that the
+/// requester cannot see in Cinder.
+fn reboot_rights(turn: &mut Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<Progress> {
+    if server.volumes.is_empty() {
+        return None;
+    }
+    let age = turn.watch.rights.as_ref().map(|it| turn.timer.age(it.at));
+    if age.is_none_or(|it| it > RIGHTS_AGE_MAX) {
+        turn.check_rights(false);
+    }
+    let rights = tenancy.rights(server, &turn.case.policy);
+    let mut rights = rights.filter(|it| matches!(it, Right::Volumes | Right::Keys));
+    let missing = rights.find_map(|right| match tenancy.preflight?.rights.get(&right) {
+        Some(access) => access.problem(right),
+        None => Some(format!("the right to {} was not tested", right.verb())),
+    });
+    let is_tested = tenancy.preflight.is_some() && age.is_some_and(|it| it <= RIGHTS_AGE_MAX);
+    let waiting = (!is_tested).then_some(Progress::Waiting(
+        "the decider's rights have not been tested",
+    ));
+    missing.map(Progress::Stuck).or(waiting)
+}
+
+impl Instance {
+    pub(crate) fn is_under_review(&self, timer: Timer) -> bool {
+        self.state == State::Recovered && timer.age(self.since) < REVIEW_PERIOD
+    }
+
+    /// Derives the state of an evacuated instance from its entry.
+    fn follow_guest(
+        &mut self,
+        entry: &Entry,
+        server: &Server,
+        tenancy: Tenancy<'_>,
+    ) -> Option<Change> {
+        if !matches!(self.state, State::Moved | State::Recovered) || !self.are_disks_accepted {
+            return None;
+        }
+        let host = server.host.as_deref()?;
+        let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+        let running = guest
+            .filter(|it| it.state == GuestState::Running && Some(it.since) > entry.io_error_at);
+        match (entry.goal, guest) {
+            (Goal::Start | Goal::Done, _) if running.is_some() => {
+                self.running_at = self.running_at.or(running.map(|it| it.since));
+            }
+            (Goal::Start, Some(_)) => self.running_at = None,
+            _ => {}
+        }
+        match (entry.goal, self.state) {
+            (Goal::Done, State::Moved) => Some((State::Recovered, format!("running on {host}"))),
+            (Goal::Off, State::Moved) => Some((State::Recovered, format!("stopped on {host}"))),
+            (Goal::Start, _) if guest?.state == GuestState::IoError => {
+                Some((State::Moved, format!("on {host}, with I/O errors")))
+            }
+            (Goal::Start, State::Recovered) => {
+                Some((State::Moved, format!("on {host}, where it has crashed")))
+            }
+            _ => None,
+        }
+    }
+}

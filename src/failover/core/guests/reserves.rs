@@ -1,0 +1,137 @@
+//! Enables reserved hosts for a failover that lacks room, and reserves them again if nothing landed there.
+//!
+//! As with InstanceHA, a host is reserved if its service is disabled with `reserved` in the reason.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{backoff, between, seconds};
+use crate::failover::core::memory::targets;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service,
+};
+
+/// The scheduler may reject a host for this long after Nova first lists it as enabled.
+const SCHEDULER_LAG: Duration = seconds(5);
+
+/// How long Nova may take to enable a reserved host before the next one is tried.
+const ENABLE_TIMEOUT: Duration = seconds(60);
+
+impl Reserve {
+    /// Whether the instance last found no room before the scheduler could choose this host.
+    pub(crate) fn is_untried_by(&self, instance: &Instance) -> bool {
+        let is_earlier = |at| between(at, instance.since) < SCHEDULER_LAG;
+        !self.is_released && self.enabled_at.is_some_and(is_earlier)
+    }
+}
+
+impl Instance {
+    pub(crate) fn lacks_room(&self) -> bool {
+        self.state == State::NoCapacity || self.is_held_by(Some(Hold::NoTarget))
+    }
+
+    /// Whether an evacuation is running or about to be requested.
+    fn is_being_placed(&self) -> bool {
+        self.is_in_flight()
+            || self.is_held_by(None)
+            || self.state == State::Failed && self.awaits_retry
+    }
+}
+
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    // A previous leader's late request could undo the change.
+    if turn.is_inherited || incident.closed.is_some() || !turn.may_act() {
+        return;
+    }
+    let mut reserves = std::mem::take(&mut incident.reserves);
+    for reserve in reserves.iter_mut().filter(|it| !it.is_released) {
+        follow(turn, incident, reserve);
+    }
+    let lacking = || incident.instances.values().filter(|it| it.lacks_room());
+    let is_awaited = |it: &Reserve| {
+        !it.is_released && (it.enabled_at.is_none() || lacking().any(|one| it.is_untried_by(one)))
+    };
+    if incident.phase == Phase::Evacuating
+        && lacking().next().is_some()
+        && !reserves.iter().any(is_awaited)
+    {
+        reserves.extend(enable_next(turn, incident, &reserves));
+    }
+    incident.reserves = reserves;
+}
+
+fn enable_next(turn: &mut Turn<'_>, incident: &Incident, tried: &[Reserve]) -> Option<Reserve> {
+    let failed = (&turn.case.host, turn.service()?);
+    let found = targets::matching_reserves(turn.services.reserves(), &turn.facts.hosts, failed);
+    let (name, service) = found.into_iter().find(|(name, _)| {
+        tried.iter().all(|it| it.host != **name) && !turn.other_incidents.contains_key(*name)
+    })?;
+    turn.poll_services(Pace::URGENT);
+    turn.fresh_service()?;
+    let reserve = Reserve {
+        host: name.clone(),
+        reason: service.disabled_reason.clone()?,
+        requested_at: turn.timer.now,
+        enabled_at: None,
+        is_released: false,
+    };
+    enable(turn, incident, &reserve, service).then_some(reserve)
+}
+
+fn enable(turn: &mut Turn<'_>, incident: &Incident, reserve: &Reserve, service: &Service) -> bool {
+    let service = service.id.clone();
+    let what = format!("enabling the reserved host {}", reserve.host);
+    turn.change(incident, Action::Enable { service }, what)
+}
+
+/// Waits until the host is enabled, and later until it has received an instance or is reserved again.
+fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
+    let Some(service) = turn
+        .services
+        .by_host
+        .get(&reserve.host)
+        .map(|it| &it.service)
+    else {
+        reserve.is_released = turn.services.listing.is_some();
+        return;
+    };
+    let incidents = || turn.other_incidents.values().chain([incident]);
+    let instances = || incidents().flat_map(|it| it.instances.values());
+    let is_used = instances().any(|it| it.destination.as_ref() == Some(&service.host));
+    let is_needed = instances().any(Instance::is_being_placed)
+        || incident
+            .instances
+            .values()
+            .any(|it| it.lacks_room() && reserve.is_untried_by(it));
+    // A host that has failed is left to its own incident.
+    reserve.is_released = is_used || !service.is_up;
+    if reserve.is_released
+        || reserve.enabled_at.is_some() && is_needed && incident.phase == Phase::Evacuating
+    {
+        return;
+    }
+    let age = turn.timer.age(reserve.requested_at);
+    turn.poll_services(Pace::Urgent(backoff(age).min(seconds(9))));
+    if turn.fresh_service().is_none() {
+        return;
+    }
+    match (service.is_enabled, reserve.enabled_at) {
+        (true, None) => reserve.enabled_at = Some(turn.timer.now),
+        (false, None)
+            if service.is_reserved() && turn.timer.held(reserve.requested_at) < ENABLE_TIMEOUT =>
+        {
+            enable(turn, incident, reserve, service);
+        }
+        (false, _) => reserve.is_released = true,
+        (true, Some(_)) => {
+            let (service, reason) = (service.id.clone(), reserve.reason.clone());
+            let what = format!(
+                "reserving {} again, since nothing landed there",
+                reserve.host
+            );
+            turn.change(incident, Action::Disable { service, reason }, what);
+        }
+    }
+}

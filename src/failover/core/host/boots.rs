@@ -1,0 +1,116 @@
+//! Finds the guests that a host reboot has stopped. The decider has to restart them, because nothing else is allowed to
+//! start guests at boot.
+//!
+//! This uses only the stored boot ID and the agents' reports, so it also works if the decider was not running during
+//! the reboot.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::failover::core::data::sorted::seek;
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{
+    Excuse, Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, Write,
+};
+
+/// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
+/// used.
+const LIST_WAIT: Duration = seconds(120);
+
+/// Maximum number of hosts whose first boot ID is stored in one step. Many hosts are new at once after an installation.
+const ADOPTIONS_MAX: usize = 200;
+
+/// If the stored records outnumber the hosts to check by more than this factor, individual lookups are faster than one
+/// scan of all records.
+const SPARSE_RATIO: usize = 10;
+
+/// The result of comparing boot IDs.
+pub(crate) struct Boots {
+    pub(crate) rebooted: Vec<String>,
+    /// Whether some boot IDs remain to be stored in the next step.
+    pub(crate) has_backlog: bool,
+}
+
+/// Finds which of these hosts have rebooted, and stores the boot IDs that need no action.
+pub(crate) fn track_boots(
+    policy: &Policy,
+    stored: &mut Stored,
+    (facts, hosts): (&Facts, &[(&String, &Host)]),
+    report: &mut Report,
+) -> Boots {
+    let (mut rebooted, mut adopted) = (Vec::new(), Vec::new());
+    let mut records = stored.hosts.iter().peekable();
+    let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
+    for &(name, host) in hosts {
+        let record = match is_sparse {
+            true => stored.hosts.get(name),
+            false => seek(&mut records, name),
+        };
+        let known = record.and_then(|it| it.boot_id.as_ref());
+        let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != known;
+        if !is_new || !host.is_compute || !host.is_alive() {
+            continue;
+        }
+        // A drain's maintenance is meant for an empty host.
+        let is_drained = || {
+            stored
+                .incidents
+                .get(name)
+                .is_some_and(|it| it.drain.is_some())
+        };
+        let is_left_to_operator = host.excuse == Some(Excuse::Maintenance) && !is_drained()
+            || record.is_some_and(|it| it.is_abandoned)
+            || policy.mode_of(&host.cluster) == Mode::Observe
+            || !facts.decider.has_nova;
+        match known {
+            Some(_) if !is_left_to_operator => rebooted.push(name.clone()),
+            None if adopted.len() >= ADOPTIONS_MAX => {}
+            _ => adopted.push((name, host)),
+        }
+    }
+    let has_backlog = adopted.len() >= ADOPTIONS_MAX;
+    for (name, host) in adopted {
+        let record = stored.hosts.entry(name.clone()).or_default();
+        record.boot_id.clone_from(&host.boot_id);
+        let write = Write::Host(name.clone(), record.clone());
+        report.writes.push(write);
+    }
+    Boots {
+        rebooted,
+        has_backlog,
+    }
+}
+
+impl Turn<'_> {
+    /// Whether the host has rebooted and the guests stopped by that reboot are not known yet.
+    pub(crate) fn has_new_boot(&self) -> bool {
+        self.has_rebooted(self.case.record.boot_id.as_ref())
+    }
+}
+
+/// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
+pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
+    if !turn.has_new_boot() || !turn.case.host.is_alive() {
+        turn.watch.booted_at = None;
+        return None;
+    }
+    let booted_at = *turn.watch.booted_at.get_or_insert(turn.timer.now);
+    let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
+    let list = turn.guests_since(booted_at);
+    let Some(list) = list.filter(|it| it.is_complete || is_overdue) else {
+        turn.poll_guests();
+        return None;
+    };
+    let was_running = |guest: &&Guest| match guest.state {
+        GuestState::Stopped => list.interrupted.contains(&guest.instance),
+        _ => !list.is_complete,
+    };
+    let guests = list.guests.iter().filter(was_running);
+    let stopped = BTreeSet::from_iter(guests.map(|guest| guest.instance.clone()));
+    turn.case.record.boot_id = turn.case.host.boot_id.clone();
+    turn.watch.booted_at = None;
+    (!stopped.is_empty()).then_some(stopped)
+}

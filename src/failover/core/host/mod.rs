@@ -1,0 +1,7 @@
+//! Observes one host, and keeps its power, Nova service and maintenance in the state that its incident wants.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod boots;
+pub(super) mod observing;
+pub(super) mod wanted;

@@ -1,0 +1,210 @@
+//! Gathers the evidence about a host that is not healthy, and journals changes of its verdict.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{backoff, seconds};
+use crate::failover::core::judge::census::has_lost_storage;
+use crate::failover::core::memory::watch::Watch;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Devices, EventKind, Excuse, Heartbeat, Host, Incident, KdumpWait, Phase, Power,
+    ProbeResult, Storage, Verdict,
+};
+use crate::model::UtcTime;
+
+/// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
+/// no entries.
+const LOG_AFTER: Duration = seconds(10);
+
+/// The pause between two waits for a kdump notice.
+const KDUMP_PAUSE: Duration = seconds(5);
+
+/// How often a healthy host is surveyed while Nova would evacuate it.
+const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
+
+/// How long that continues after its service is up again, since an evacuation may have been accepted just before.
+const SERVICE_DOWN_SLACK: Duration = seconds(90);
+
+impl Watch {
+    /// Records this step's evidence that the host is running.
+    pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
+        if host.answers_pings() {
+            self.answered_at = Some(now);
+        }
+        if self.boot_id.is_none() {
+            self.boot_id.clone_from(&host.boot_id);
+        }
+        let is_unreachable =
+            (host.probes.iter()).any(|it| matches!(it.result, ProbeResult::Down { .. }));
+        self.may_have_rebooted = !host.is_alive()
+            && (self.may_have_rebooted
+                || host.excuse == Some(Excuse::Reboot)
+                || is_unreachable && !host.answers_pings());
+        if host.is_alive() {
+            (self.kdump, self.bmc_log) = (None, None);
+        }
+        if host.is_alive() || host.answers_pings() {
+            self.off_since.clear();
+        }
+    }
+
+    /// Updates `down_since`. If an outage has just ended without a fence, returns the start time of that outage.
+    pub(crate) fn follow_outage(
+        &mut self,
+        host: &Host,
+        incident: Option<&Incident>,
+    ) -> Option<UtcTime> {
+        let since = match (&host.heartbeat, host.storage) {
+            _ if host.excuse.is_some() || self.verdict() == Some(Verdict::AgentDown) => {
+                self.down_since = None;
+                return None;
+            }
+            _ if host.is_healthy() => {
+                let was_fenced = incident.is_some_and(|it| it.fenced_at.is_some());
+                return self.down_since.take().filter(|_| !was_fenced);
+            }
+            (Heartbeat::Silent { since }, _) => Some(*since),
+            (_, Storage::Lost { since, .. }) if has_lost_storage(host) => Some(since),
+            (Heartbeat::Unusable { .. }, _) => None,
+            _ => return None,
+        };
+        // A new leader learns from the incident when the outage began.
+        let inherited = incident
+            .filter(|it| self.verdict.is_none() && it.returned_at.is_none() && !it.is_draining());
+        self.down_since = (self.down_since)
+            .or(inherited.map(|it| it.failed_at))
+            .or(since);
+        None
+    }
+
+    pub(crate) fn kdump_wait(&self, devices: &Devices, incident: Option<&Incident>) -> KdumpWait {
+        match self.kdump.as_ref().map(|wait| (&wait.result, wait.at)) {
+            _ if !devices.has_kdump => KdumpWait::Over,
+            None => KdumpWait::Listening,
+            Some((Ok(true), at)) => {
+                KdumpWait::Dumping(incident.and_then(|one| one.kdump_at).unwrap_or(at))
+            }
+            Some(_) => KdumpWait::Over,
+        }
+    }
+}
+
+/// Tracks and journals changes of the verdict. A failure verdict without an incident is skipped here, because it is
+/// journalled when the incident opens.
+pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
+    let (verdict, now) = (turn.finding.verdict, turn.timer.now);
+    let watch = &mut turn.watch;
+    let since = watch
+        .verdict
+        .filter(|(old, _)| *old == verdict)
+        .map_or(now, |(_, since)| since);
+    watch.verdict = Some((verdict, since));
+    watch.healthy_since = match verdict {
+        Verdict::Healthy => watch.healthy_since.or(Some(now)),
+        Verdict::Suspect => watch.healthy_since,
+        _ => None,
+    };
+    match turn.services.is_evacuable(&turn.case.name) {
+        true => watch.service_down_at = Some(now),
+        false => _ = (watch.service_down_at).take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK),
+    }
+    if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
+        turn.case.record.is_abandoned = false;
+    }
+    let is_due =
+        verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
+    if is_due && std::mem::replace(&mut watch.logged, verdict) != verdict {
+        let is_wanted = match incident {
+            Some(incident) => incident.phase == Phase::Failed,
+            None => !verdict.is_failure(),
+        };
+        if is_wanted {
+            turn.log(
+                EventKind::Verdict,
+                format!("{verdict}: {}", turn.finding.evidence),
+            );
+        }
+    }
+}
+
+/// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
+/// left to the caller, at the returned pace.
+pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
+    if turn.case.host.excuse.is_some() && incident.is_none() {
+        turn.watch
+            .survey
+            .take_if(|_| turn.watch.explaining_since.is_none());
+    }
+    let verdict = turn.finding.verdict;
+    let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
+    if turn.case.record.is_abandoned {
+        return None;
+    }
+    if !(is_silent || verdict.is_failure() || incident.is_some()) {
+        if turn.watch.service_down_at.is_some() && turn.case.host.excuse.is_none() {
+            turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL), Vec::new(), Vec::new());
+        }
+        return None;
+    }
+    let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
+    let since = since.max(turn.case.nova.resumed_at.unwrap_or(since));
+    let pace = Pace::Routine(backoff(turn.timer.held(since)));
+    turn.poll_services(pace);
+    if verdict == Verdict::Unknown && !turn.watch.is_empty {
+        // Poll at Nova's report interval, because the next service reports may decide the verdict.
+        turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
+    }
+    // Keep surveying while the service is down, because Nova then also accepts evacuation requests from other clients.
+    let is_service_down = turn.service().is_some_and(|service| !service.is_up);
+    if incident.is_some() {
+        turn.poll_rights();
+    } else if is_service_down || turn.watch.survey().is_none() {
+        turn.poll_survey(pace, Vec::new(), Vec::new());
+    }
+    let is_gone = is_silent && !turn.case.host.answers_pings();
+    if is_gone && incident.is_none() && turn.watch.rights.is_none() {
+        // Test the rights during the grace period, so that the fence need not wait for them.
+        turn.poll_rights();
+    }
+    if is_gone && turn.case.power != Some(Power::Off) {
+        turn.poll_bmc_log(pace);
+    }
+    if is_silent {
+        let level = turn.case.levels().next().cloned();
+        if let Some(level) = level {
+            turn.poll_power(&level, pace);
+        }
+        await_kdump(turn, incident);
+    } else {
+        // A power reading from an earlier outage must not be used in the next one.
+        turn.watch.power.clear();
+    }
+    Some(pace)
+}
+
+fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
+    match turn.case.kdump {
+        KdumpWait::Over => {}
+        KdumpWait::Listening => turn.read(Action::AwaitKdump, Pace::URGENT),
+        KdumpWait::Dumping(since) => {
+            if let Some(incident) = incident.filter(|incident| incident.kdump_at.is_none()) {
+                incident.kdump_at = Some(since);
+                let limit = turn.case.policy.kdump_max.as_secs();
+                turn.log(
+                    EventKind::Kdump,
+                    format!("the host is writing a crash dump; waiting up to {limit} s"),
+                );
+            }
+            let last = turn
+                .watch
+                .kdump
+                .as_ref()
+                .map(|wait| turn.timer.age(wait.at));
+            if last >= Some(KDUMP_PAUSE) && turn.timer.held(since) < turn.case.policy.kdump_max {
+                turn.read(Action::AwaitKdump, Pace::URGENT);
+            }
+        }
+    }
+}

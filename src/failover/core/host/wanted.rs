@@ -1,0 +1,227 @@
+//! Derives from a host's incident what its Nova service, maintenance and power should be, and makes them so.
+//!
+//! | phase | service | maintenance | power |
+//! |---|---|---|---|
+//! | `failed` | disabled, while the host must be fenced | ended | |
+//! | `fenced`, `evacuating`, `evacuated` | disabled and forced down | ended | off; see `fence` |
+//! | `recovering` | | ended | on, unless that is unsafe |
+//! | `releasing` | restored | ended | on |
+//! | `draining` | disabled | once the host is empty | |
+//! | `drained` | disabled | yes | |
+//! | no incident | | ended | |
+//!
+//! Only the decider's own changes are undone.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::memory::services::disabled_reason;
+use crate::failover::core::memory::watch::Attempt;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{Action, Excuse, Incident, NeedCode, Phase, Service};
+
+/// How long Nova may take to force the service down before an operator is notified.
+const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
+
+const POWER_ON_RETRY: Duration = seconds(60);
+const MAINTENANCE_RETRY: Duration = seconds(15);
+
+/// An earlier leader's drain is outdated if its host is enabled and nothing has happened for this long.
+const OUTDATED_AFTER: Duration = seconds(300);
+
+#[derive(Clone, Copy)]
+enum ServiceGoal {
+    Untouched,
+    Disabled,
+    ForcedDown,
+    Restored,
+}
+
+/// Sends what the host lacks of its wanted state. Returns whether it lacks nothing.
+pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    if incident.phase == Phase::Releasing && !incident.levels_off.is_empty() {
+        power_on(turn, incident);
+        if !incident.levels_off.is_empty() {
+            return false;
+        }
+    }
+    let is_empty = incident.drain.as_ref().is_some_and(|it| it.is_empty);
+    let is_excused =
+        incident.phase == Phase::Drained || incident.phase == Phase::Draining && is_empty;
+    let has_maintenance = set_maintenance(turn, Some(incident.id), is_excused);
+    let has_service = match service_goal(turn, incident) {
+        ServiceGoal::Untouched => true,
+        ServiceGoal::Disabled => disable(turn, incident),
+        ServiceGoal::ForcedDown => force_down(turn, incident),
+        ServiceGoal::Restored => has_maintenance && restore(turn, incident),
+    };
+    has_maintenance && has_service
+}
+
+fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
+    let (timer, is_failed) = (turn.timer, turn.finding.verdict.is_failure());
+    let has_started = timer.held(timer.continuous_since) >= turn.case.policy.startup;
+    match incident.phase {
+        Phase::Failed if incident.drill.is_some() && !is_failed => ServiceGoal::Disabled,
+        Phase::Failed if turn.must_be_fenced() && has_started && !turn.is_handing_over() => {
+            ServiceGoal::Disabled
+        }
+        Phase::Fenced | Phase::Evacuating => ServiceGoal::ForcedDown,
+        // The service of a host that is gone for good may have been deleted.
+        Phase::Evacuated if turn.service().is_some() && turn.is_fence_recent() => {
+            ServiceGoal::ForcedDown
+        }
+        Phase::Releasing if !incident.resumes_drain() => ServiceGoal::Restored,
+        Phase::Draining | Phase::Drained if !is_taken_back(turn, incident) => ServiceGoal::Disabled,
+        _ => ServiceGoal::Untouched,
+    }
+}
+
+/// Whether someone has enabled the host of a drain, which ends the drain. That includes a drain from a backup.
+pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
+    let was_disabled = incident.drain.as_ref().is_some_and(|it| it.was_disabled);
+    let is_outdated = incident.phase_since < turn.watch.since
+        && between(incident.changed_at(), turn.watch.since) >= OUTDATED_AFTER;
+    (was_disabled || is_outdated) && turn.fresh_service().is_some_and(|it| it.is_enabled)
+}
+
+/// Starts the host's maintenance, or ends the one that the decider has started. An operator's window is left to expire,
+/// and is then continued. Returns whether nothing is left to do.
+pub(crate) fn set_maintenance(turn: &mut Turn<'_>, incident: Option<u64>, is_wanted: bool) -> bool {
+    let [start, end] = [true, false].map(|is_on| Action::SetMaintenance { is_on });
+    if is_wanted {
+        let host = turn.facts.hosts.get(&turn.case.name);
+        let is_set = host.is_none_or(|it| it.excuse == Some(Excuse::Maintenance));
+        if !is_set {
+            let what = "starting the host's maintenance".to_owned();
+            let is_sent = turn.ensure_for(incident, start, MAINTENANCE_RETRY, what);
+            turn.case.record.has_maintenance |= is_sent;
+        }
+        return is_set;
+    }
+    if turn.ended(&end).is_some_and(|it| it.result.is_ok()) {
+        turn.watch.attempts.remove(&end);
+        turn.case.record.has_maintenance = false;
+    }
+    if turn.case.record.has_maintenance
+        && turn.watch.attempts.get(&start) != Some(&Attempt::Pending)
+    {
+        let what = "ending the host's maintenance".to_owned();
+        turn.ensure_for(incident, end, MAINTENANCE_RETRY, what);
+        turn.wait("the host's maintenance has not ended");
+    }
+    !turn.case.record.has_maintenance
+}
+
+/// Disables the service, so that the scheduler places no instances on the host. A failover does not wait for the
+/// result, because Nova may block while it contacts the dead host.
+fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let Some(service) = turn.service() else {
+        return false;
+    };
+    if service.is_open() {
+        turn.poll_services(Pace::URGENT);
+    }
+    if service.is_open() && turn.fresh_service().is_some() {
+        let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
+        let what = "disabling the Nova service".to_owned();
+        incident.has_disabled |= turn.change(incident, Action::Disable { service, reason }, what);
+    }
+    !service.is_open()
+}
+
+/// Forces the service down, which Nova requires for an evacuation. Returns whether the service is forced down.
+fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
+    // have been restored from a backup after its host returned to service.
+    let is_down = |service: &&Service| turn.watch.confirmed_at.is_some() || !service.is_up;
+    let service = turn.service().filter(is_down);
+    if service.is_some() {
+        disable(turn, incident);
+    }
+    if service.is_some_and(|service| service.is_forced_down) {
+        return true;
+    }
+    turn.poll_services(Pace::URGENT);
+    turn.wait("the Nova service is not forced down yet");
+    if let Some(service) = service {
+        let action = Action::ForceDown {
+            service: service.id.clone(),
+            is_down: true,
+        };
+        let what = "forcing the Nova service down".to_owned();
+        incident.has_forced_down |= turn.change(incident, action, what);
+    }
+    if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
+        let message = match turn.service() {
+            Some(_) => "the Nova service cannot be forced down; check Nova and the decider's role",
+            None => "Nova lists no service for this host; check Nova and the host's name",
+        };
+        turn.need(NeedCode::NovaRefuses, message);
+    }
+    false
+}
+
+/// Reverts the decider's changes to the Nova service. Returns whether all are reverted.
+fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    let Some(service) = turn.fresh_service() else {
+        // A host without a Nova service has nothing to restore.
+        return !incident.has_disabled && !incident.has_forced_down && turn.is_unknown_to_nova();
+    };
+    let id = service.id.clone();
+    let (action, what) = if incident.has_forced_down && service.is_forced_down {
+        (
+            Action::ForceDown {
+                service: id,
+                is_down: false,
+            },
+            "clearing forced_down on the Nova service",
+        )
+    } else if service.is_disabled_for(incident.id) {
+        (Action::Enable { service: id }, "enabling the Nova service")
+    } else {
+        return true;
+    };
+    if turn.case.host.is_healthy() {
+        turn.change(incident, action, what.to_owned());
+    }
+    false
+}
+
+/// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
+pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let mut pending = turn
+        .watch
+        .attempts
+        .iter()
+        .filter(|(_, attempt)| **attempt == Attempt::Pending);
+    if pending.any(|(action, _)| matches!(action, Action::PowerOff { .. })) {
+        return;
+    }
+    if incident.fence.take().is_some() && incident.levels_off.is_empty() {
+        incident
+            .levels_off
+            .extend(turn.case.levels().next().cloned());
+    }
+    for level in incident.levels_off.clone().into_iter().rev() {
+        let action = Action::PowerOn {
+            level: level.clone(),
+        };
+        let is_done = turn.ended(&action).map(|ended| ended.result.is_ok());
+        if is_done == Some(true) || is_done.is_some() && turn.case.host.is_alive() {
+            incident.levels_off.retain(|other| *other != level);
+            continue;
+        }
+        turn.ensure_for(
+            Some(incident.id),
+            action,
+            POWER_ON_RETRY,
+            format!("powering on through {level}"),
+        );
+        if is_done.is_none() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Rehearses a failover on a healthy host: checks that it is safe, powers the host off, and brings it back.
+//!
+//! A drill is an ordinary incident that an operator opens. It may use a fence level that is not verified yet, and
+//! verifies it if the host goes off.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::failover::core::data::names::name_list;
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::judge::gates;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
+    GuestState, Incident, Mode, Phase, Response, Right, Server, Verdict,
+};
+
+/// How long the check results are kept until the command is sent again.
+pub(crate) const CHECKS_KEPT: Duration = seconds(120);
+
+/// How long a drill waits for Nova to disable the service.
+const PREPARE_TIMEOUT: Duration = seconds(120);
+
+type Checked = Result<String, String>;
+
+/// Runs the checks. If they pass and this is not a dry run, opens an incident with the given ID.
+pub(crate) fn order(
+    turn: &mut Turn<'_>,
+    (command, order): (&Command, &DrillOrder),
+    (incident, id): (&mut Option<Incident>, u64),
+) -> Response {
+    let name = turn.case.name.clone();
+    if let Some(incident) = incident {
+        return Response::Refused(format!("{name} has incident {}", incident.id));
+    }
+    if turn.finding.verdict != Verdict::Healthy {
+        let (verdict, evidence) = (turn.finding.verdict, &turn.finding.evidence);
+        return Response::Refused(format!("{name} is {verdict}: {evidence}"));
+    }
+    if !gather(turn) {
+        return Response::Pending;
+    }
+    turn.watch.drill_since = None;
+    let survey = turn.watch.survey().cloned();
+    let tenancy = survey.as_ref().and_then(|one| turn.tenancy(&name, one));
+    let level = order
+        .level
+        .checked_sub(1)
+        .and_then(|index| turn.case.devices.levels.get(index))
+        .cloned();
+    let mut report = DrillReport {
+        checks: checks(turn, order, level.as_ref(), tenancy),
+        instances: tenancy.map_or(Vec::new(), |one| one.prospects(&turn.case.policy)),
+        host: name.clone(),
+        level: level.clone(),
+        incident: None,
+    };
+    if let (true, false, Some(level)) = (report.has_passed(), order.is_dry_run, level) {
+        let drill = Drill {
+            by: command.by.clone(),
+            level,
+            instances: report.instances.iter().map(|one| one.id.clone()).collect(),
+            failure: None,
+        };
+        let reason = Some(&command.reason).filter(|reason| !reason.is_empty());
+        let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
+        turn.log(
+            EventKind::Opened,
+            format!("drill: ordered by {}{reason}", drill.by),
+        );
+        let mut opened = turn.new_incident(id, Verdict::Drill);
+        (opened.failed_at, opened.drill) = (turn.timer.now, Some(drill));
+        (*incident, report.incident) = (Some(opened), Some(id));
+    }
+    Response::Drill(Box::new(report))
+}
+
+/// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
+fn gather(turn: &mut Turn<'_>) -> bool {
+    if turn.watch.drill_since.is_none() {
+        (turn.watch.survey, turn.watch.rights) = (None, None);
+    }
+    let since = *turn.watch.drill_since.get_or_insert(turn.timer.now);
+    let has_devices =
+        turn.case.devices.levels.is_empty() || turn.case.record.checked_at > Some(since);
+    if !has_devices {
+        turn.read(Action::CheckDevices, Pace::URGENT);
+    }
+    turn.poll_services(Pace::URGENT);
+    if turn.service().is_none() {
+        return has_devices;
+    }
+    if turn.watch.survey.is_none() {
+        turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+    } else if turn.watch.rights.is_none() {
+        turn.check_rights(true);
+    }
+    has_devices && turn.watch.rights.is_some()
+}
+
+fn checks(
+    turn: &Turn<'_>,
+    order: &DrillOrder,
+    level: Option<&String>,
+    tenancy: Option<Tenancy<'_>>,
+) -> Vec<DrillCheck> {
+    let mode = match turn.case.mode() {
+        Mode::Observe => Err("the cluster is in observe mode".to_owned()),
+        mode => Ok(format!("the cluster is in {mode} mode")),
+    };
+    let mut checks = vec![("mode", mode), ("cluster", cluster(turn, 0))];
+    checks.extend(relevant_gates(turn).map(|gate| {
+        (
+            gate.gate.as_str(),
+            if gate.is_open {
+                Ok(gate.detail)
+            } else {
+                Err(gate.detail)
+            },
+        )
+    }));
+    checks.push(("fence_device", device(turn, order, level)));
+    checks.push(("rights", rights(turn)));
+    checks.push(("instances", instances(turn, &order.instances, tenancy)));
+    let check = |(name, result): (&str, Checked)| DrillCheck {
+        name: name.to_owned(),
+        is_ok: result.is_ok(),
+        detail: result.unwrap_or_else(|why| why),
+    };
+    checks.into_iter().map(check).collect()
+}
+
+/// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
+fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
+    let shown = [
+        Gate::Startup,
+        Gate::SelfCheck,
+        Gate::ConvergedRole,
+        Gate::ForeignChange,
+    ];
+    let gates = gates::check_all(&turn.case, Verdict::Drill).into_iter();
+    gates.filter(move |gate| match gate.cause {
+        // The drill tests the instances itself.
+        Some(_) if gate.gate == Gate::Benefit => false,
+        Some(cause) => cause.stops_a_drill(),
+        None => shown.contains(&gate.gate),
+    })
+}
+
+/// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
+fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
+    match turn.case.peers.failed.saturating_sub(own) {
+        0 => Ok("no other host has failed".to_owned()),
+        failed => Err(format!(
+            "other hosts that failed or were fenced recently: {failed}"
+        )),
+    }
+}
+
+fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
+    let (record, count) = (&turn.case.record, turn.case.devices.levels.len());
+    let level = level.ok_or_else(|| match count {
+        0 => "no fence device is configured".to_owned(),
+        _ => format!("there is no level {}; the host has {count}", order.level),
+    })?;
+    match record.device_problems.get(level) {
+        Some(problem) => Err(format!("{level}: {}", problem.message)),
+        None if record.is_verified(level, &turn.case.host) => {
+            Ok(format!("{level} reports power on, and is verified"))
+        }
+        None => Ok(format!(
+            "{level} reports power on, but is NOT verified: if it belongs to another machine, the drill powers that one off"
+        )),
+    }
+}
+
+fn rights(turn: &Turn<'_>) -> Checked {
+    let rights = turn
+        .watch
+        .rights
+        .as_ref()
+        .ok_or("Nova lists no service for this host")?;
+    let tested = &rights.result.as_ref().map_err(ToString::to_string)?.rights;
+    if let Some(problem) = tested.iter().find_map(|(right, it)| it.problem(*right)) {
+        return Err(problem);
+    }
+    let verbs = |is_tested| {
+        let rights = Right::ALL
+            .into_iter()
+            .filter(|it| !it.is_for_drains() && tested.contains_key(it) == is_tested);
+        Vec::from_iter(rights.map(Right::verb)).join(", ")
+    };
+    Ok(match verbs(false).as_str() {
+        "" => format!("allowed to {}", verbs(true)),
+        others => format!(
+            "allowed to {}; not tested, since no instance here needs it: {others}",
+            verbs(true)
+        ),
+    })
+}
+
+fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) -> Checked {
+    let tenancy = tenancy.ok_or("the host's instances could not be listed")?;
+    let fits = |server: &Server, name: &String| {
+        server.id.eq_ignore_ascii_case(name) || server.name == *name
+    };
+    for name in named {
+        match tenancy
+            .residents()
+            .filter(|server| fits(server, name))
+            .count()
+        {
+            0 => return Err(format!("{name} is not on this host")),
+            1 => {}
+            count => {
+                return Err(format!(
+                    "{count} instances are named {name}; give their UUIDs"
+                ));
+            }
+        }
+    }
+    let chosen = tenancy
+        .residents()
+        .filter(|server| named.iter().any(|name| fits(server, name)));
+    let chosen = BTreeSet::from_iter(chosen.map(|server| server.id.clone()));
+    only(tenancy, &chosen)?;
+    let prospects = tenancy.prospects(&turn.case.policy);
+    if let Some((name, why)) = prospects
+        .iter()
+        .find_map(|one| Some((&one.name, one.exclusion.as_ref()?)))
+    {
+        return Err(format!("{name} would stay down: {why}"));
+    }
+    match (chosen.len(), turn.case.nova.targets) {
+        (0, _) => Ok("the host is empty, so only fencing is rehearsed".to_owned()),
+        (_, 0) => Err("no other host is up and enabled".to_owned()),
+        (count, targets) => Ok(format!("{count} to evacuate; target hosts: {targets}")),
+    }
+}
+
+/// Fails if the host has an instance or an active guest that is not in `chosen`.
+fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
+    let servers = tenancy
+        .residents()
+        .filter(|server| !chosen.contains(&server.id));
+    let guests = tenancy.own_guests().filter(|guest| {
+        let is_resident = tenancy
+            .server(&guest.instance)
+            .is_some_and(|one| tenancy.is_here(one));
+        guest.state != GuestState::Stopped && !is_resident
+    });
+    let others = servers
+        .map(|server| &server.name)
+        .chain(guests.map(|guest| &guest.instance));
+    match Vec::from_iter(others.map(String::as_str)).as_slice() {
+        [] => Ok(()),
+        others => Err(format!("not named for the drill: {}", name_list(others))),
+    }
+}
+
+/// Runs the `failed` phase of a drill. Waits until the host's Nova service is disabled, and checks that no new instance has
+/// arrived on the host.
+pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
+    turn.poll_services(Pace::URGENT);
+    if turn.timer.held(incident.phase_since) >= PREPARE_TIMEOUT {
+        return turn.abort_drill(
+            incident,
+            "the host or Nova was not ready in time".to_owned(),
+        );
+    }
+    if !turn
+        .fresh_service()
+        .is_some_and(|service| service.is_disabled_for(incident.id))
+    {
+        turn.watch.survey = None;
+        return;
+    }
+    turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let Some(tenancy) = survey.as_ref().and_then(|one| turn.tenancy(&name, one)) else {
+        return;
+    };
+    let is_ready = turn.finding.verdict == Verdict::Healthy
+        && turn.may_act()
+        && relevant_gates(turn).all(|gate| gate.is_open);
+    match only(tenancy, &drill.instances).and_then(|()| cluster(turn, 1)) {
+        Err(why) => turn.abort_drill(incident, why),
+        Ok(_) if is_ready => turn.enter(
+            incident,
+            Phase::Fencing,
+            "the host is closed to new instances",
+        ),
+        Ok(_) => {}
+    }
+}

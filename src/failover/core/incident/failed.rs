@@ -1,0 +1,252 @@
+//! The `failed` phase: waits for the grace period and the gates, or for the host to come back.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::guests::ledger;
+use crate::failover::core::host::observing;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Assessment, Cause, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident, Mode, NeedCode,
+    Opener, Phase, Power, Verdict,
+};
+
+/// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
+const HOLD_AFTER: Duration = seconds(5);
+
+/// Delay after which an incident is escalated to an operator if OpenStack is still unavailable.
+const OPENSTACK_WAIT: Duration = seconds(30);
+
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let verdict = turn.finding.verdict;
+    // A power-off that this incident requested does not count as a power loss.
+    let is_own_power_off = verdict == Verdict::FailedPoweredOff && !incident.levels_off.is_empty();
+    if verdict.is_failure() && !is_own_power_off {
+        incident.verdict = verdict;
+    }
+    if turn.must_be_fenced() {
+        incident.returned_at = None;
+        consider_fencing(turn, incident);
+    } else {
+        turn.watch.held_by.clear();
+        consider_cancelling(turn, incident);
+    }
+}
+
+/// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
+pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let (name, survey) = (turn.case.name.clone(), turn.watch.survey().cloned());
+    if let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) {
+        incident
+            .migration_floor
+            .get_or_insert(tenancy.last_evacuation());
+        ledger::enter_guests(turn, incident, tenancy);
+        let lost = turn.case.host.lost_disks();
+        turn.case.stakes = Some(tenancy.stakes(&turn.case.policy, &lost, Some(incident)));
+    }
+    if let Some(pace) = observing::gather(turn, Some(incident)) {
+        ledger::survey(turn, Some(incident), pace);
+    }
+}
+
+impl Turn<'_> {
+    /// Whether the host has failed, or may run guests that someone has evacuated.
+    pub(crate) fn must_be_fenced(&self) -> bool {
+        self.finding.verdict.is_failure() || self.case.has_duplicates()
+    }
+
+    /// Handles a repeated failure, or one during a drain, by returning the same incident to the `failed` phase. Reusing
+    /// the incident lets the decider recognise its own earlier changes in Nova.
+    pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
+        incident.boot_id.clone_from(&self.case.host.boot_id);
+        incident
+            .instances
+            .retain(|_, one| one.is_cold && one.is_in_flight());
+        incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
+        incident
+            .ledger
+            .values_mut()
+            .for_each(|it| *it = Entry::new(Goal::Start, it.since));
+        incident.failed_at = self.failed_at();
+        incident.drill = None;
+        if !incident.resumes_drain() {
+            incident.drain = None;
+        }
+        incident.reserves.retain(|it| !it.is_released);
+        (incident.approval, incident.fenced_at) = (None, None);
+        (incident.kdump_at, incident.migration_floor) = (None, None);
+        self.watch.survey = None;
+        self.case.stakes = None;
+        self.enter(incident, Phase::Failed, why);
+    }
+}
+
+fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let assessment = turn.case.assess();
+    if assessment.mode == Mode::Observe {
+        return observe(turn, incident, &assessment);
+    }
+    if !assessment.is_due() {
+        if let Some(grace) = assessment.grace.filter(|it| !it.detail.is_empty()) {
+            turn.wait(format!("the grace period has not ended ({})", grace.detail));
+        }
+        return;
+    }
+    if assessment.closed_gates().next().is_some() {
+        if log_hold(turn, incident, &assessment) {
+            list_needs(turn, incident, &assessment);
+        }
+        return;
+    }
+    if !is_evidence_fresh(turn, incident) {
+        return turn.wait("Nova or the fence device has not answered the last check");
+    }
+    let why = match turn.case.has_duplicates() {
+        true => "Nova has evacuated guests that may still run on the host",
+        false => "the grace period has ended and all gates are open",
+    };
+    if turn.may_act() {
+        turn.enter(incident, Phase::Fencing, why);
+    }
+}
+
+/// Refreshes the stale evidence behind the verdict and the gates. Returns whether all of it is recent.
+fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    turn.poll_services(Pace::URGENT);
+    ledger::survey(turn, Some(incident), Pace::URGENT);
+    let level = turn.case.levels().next().cloned();
+    let level = level.filter(|_| turn.finding.verdict == Verdict::FailedPoweredOff);
+    if let Some(level) = &level {
+        turn.poll_power(level, Pace::URGENT);
+    }
+    turn.fresh_service().is_some()
+        && turn.fresh_survey().is_some()
+        && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
+}
+
+/// In `observe` mode, records that `auto` mode would have fenced the host now. A gate that is closed only because of
+/// missing configuration is treated as open.
+fn observe(turn: &mut Turn<'_>, incident: &mut Incident, assessment: &Assessment) {
+    if !assessment.is_due() || incident.would_fence_at.is_some() {
+        return;
+    }
+    let is_assumed = |gate: &GateReport| gate.opened_by == Some(Opener::Configuration);
+    if !assessment.closed_gates().all(is_assumed) {
+        log_hold(turn, incident, assessment);
+        return;
+    }
+    incident.would_fence_at = Some(turn.timer.now);
+    let mut message = "auto mode would fence the host now".to_owned();
+    if !assessment.missing.is_empty() {
+        message += &format!("; facts lacking: {}", assessment.missing.join("; "));
+    }
+    turn.log(EventKind::WouldFence, message);
+}
+
+/// Journals a change of the closed gates. Returns false while it is too early to report them.
+fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -> bool {
+    if turn.timer.age(incident.opened_at) < HOLD_AFTER {
+        return false;
+    }
+    let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
+    if closed != turn.watch.held_by {
+        turn.watch.held_by = closed;
+        let reasons = assessment
+            .closed_gates()
+            .map(|gate| format!("{} ({})", gate.gate, gate.detail));
+        let reasons = Vec::from_iter(reasons).join(", ");
+        turn.log(
+            EventKind::Held,
+            format!("not fencing; closed gates: {reasons}"),
+        );
+    }
+    true
+}
+
+fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
+    if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
+        // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
+        return;
+    }
+    let (id, host) = (incident.id, &incident.host);
+    let is_openstack_down =
+        turn.case.nova.error.is_some() && turn.timer.age(incident.opened_at) >= OPENSTACK_WAIT;
+    let mut approvable = Vec::new();
+    for gate in assessment.closed_gates() {
+        let Some(cause) = gate.cause else { continue };
+        match cause {
+            _ if gate.opened_by == Some(Opener::Approval) => {
+                approvable.push(format!("{}: {}", gate.gate, cause.summary()));
+            }
+            _ if gate.gate == Gate::Identity && gate.opened_by != Some(Opener::Waiting) => {
+                let message = format!(
+                    "the host cannot be fenced without {}; or power it off and run `compute-ha confirm-off {id} --reason 'powered off by hand'`",
+                    gate.remedy
+                );
+                turn.need_for(NeedCode::Identity, Some(cause), message);
+            }
+            Cause::OpenStackUnavailable if is_openstack_down => {
+                let message = format!(
+                    "the host is not fenced while OpenStack is unavailable; `compute-ha explain {host}` has the error"
+                );
+                turn.need(NeedCode::NovaRefuses, message);
+            }
+            Cause::OwnHost => turn.refer_own_host(),
+            Cause::PowerOffLimit => turn.report_power_off_limit(),
+            Cause::StopFile => turn.report_suspension(),
+            _ => {}
+        }
+    }
+    if !approvable.is_empty() {
+        let message = format!(
+            "fencing needs approval ({}); check `compute-ha explain {host}`, then run `compute-ha approve {id}`",
+            approvable.join("; ")
+        );
+        turn.need(NeedCode::Approval, message);
+    }
+}
+
+fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let Some(healthy_since) = turn
+        .watch
+        .healthy_since
+        .filter(|_| turn.case.host.is_healthy())
+    else {
+        return;
+    };
+    let returned_at = *incident.returned_at.get_or_insert(healthy_since);
+    let outage = between(incident.failed_at, returned_at).as_secs();
+    let has_rebooted = incident.owes_guests() || turn.has_rebooted(incident.boot_id.as_ref());
+    if !has_rebooted && turn.timer.held(healthy_since) < turn.case.policy.cancel_after {
+        return;
+    }
+    let is_observing = turn.case.mode() == Mode::Observe;
+    let survey = turn.watch.survey.as_ref().filter(|it| it.result.is_ok());
+    let is_surveyed =
+        survey.is_some_and(|it| turn.timer.age(it.sent_at) <= turn.timer.age(healthy_since));
+    if turn.case.decider.has_nova && !(is_surveyed || turn.is_unknown_to_nova() || is_observing) {
+        return turn.wait("Nova has not shown whether someone has evacuated the host's guests");
+    }
+    if turn.has_new_boot() {
+        return turn.wait("the agent has not listed its guests since the reboot");
+    }
+    let how = if has_rebooted {
+        "rebooted and came back"
+    } else {
+        "came back"
+    };
+    let why = format!("the host {how} by itself after {outage} s");
+    ledger::take_return(turn, incident, has_rebooted);
+    let has_changed =
+        incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
+    match has_changed
+        || incident.owes_guests()
+        || !incident.instances.is_empty()
+        || incident.resumes_drain()
+    {
+        true => turn.enter(incident, Phase::Releasing, &why),
+        false => turn.close(incident, Ending::Cancelled, why),
+    }
+}

@@ -1,0 +1,151 @@
+//! Checks, before each power-off or blocklist request, that the fence is still justified.
+//!
+//! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
+//! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::failed;
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::fence::{fencing, storage_fence};
+use crate::failover::core::guests::ledger;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Cause, Guest, GuestState, Incident, InstanceState, NeedCode, Opener, Phase, Service,
+    Verdict,
+};
+
+/// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
+const NOVA_WAIT: Duration = seconds(30);
+
+/// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
+pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let mut attempts = turn.watch.attempts.keys();
+    if attempts.any(|it| matches!(it, Action::PowerOff { .. } | Action::Blocklist { .. })) {
+        return true;
+    }
+    let is_paused =
+        fencing::next_level(turn).is_none() && storage_fence::due_level(turn, incident).is_none();
+
+    if incident.fenced_at.is_none() && incident.blocklist.is_none() {
+        incident.drill.is_some() || is_still_due(turn, incident, is_paused)
+    } else {
+        is_paused || turn.is_fence_recent() || protects_a_disk(turn, incident)
+    }
+}
+
+/// Whether a fence that has never been confirmed is still due. Nothing has been evacuated yet, so the verdict, the
+/// grace period and the gates still apply.
+fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -> bool {
+    failed::gather(turn, incident);
+    let assessment = turn.case.assess();
+    if !assessment.is_due() {
+        // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
+        let host = &turn.case.host;
+        let is_undecided =
+            assessment.verdict == Verdict::Unknown || assessment.verdict.is_failure();
+        if is_undecided && host.is_silent() && !host.answers_pings() {
+            turn.wait("the host has fallen silent, and does not count as dead yet");
+            return is_paused;
+        }
+        let why = format!(
+            "no fence was confirmed, and the verdict is now {}",
+            assessment.verdict
+        );
+        turn.enter(incident, Phase::Failed, &why);
+        return false;
+    }
+    let mut is_open = true;
+    for gate in assessment.closed_gates().filter(|_| !is_paused) {
+        let Some(cause) = gate.cause else { continue };
+        if gate.opened_by != Some(Opener::Waiting) && cause != Cause::StopFile {
+            let why = format!("no fence was confirmed, and {}", cause.summary());
+            turn.enter(incident, Phase::Failed, &why);
+            return false;
+        }
+        turn.wait(cause.summary());
+        is_open = false;
+    }
+    is_open
+}
+
+/// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
+/// running a guest that was evacuated.
+fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
+    let pace = match turn.may_act() {
+        true => Pace::URGENT,
+        false => Pace::Urgent(seconds(30)),
+    };
+    turn.poll_services(pace);
+    ledger::survey(turn, Some(incident), pace);
+    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    let Some((tenancy, service)) = tenancy.zip(turn.fresh_service()) else {
+        return without_nova(turn, incident);
+    };
+    // The decider has powered this host on in vain, and nobody has returned it to service.
+    let has_stayed_down = incident.tried_return_at.is_some()
+        && service.is_forced_down
+        && !turn.case.host.is_healthy();
+    if has_stayed_down || may_run_evacuated_guest(incident, tenancy, service) {
+        return true;
+    }
+    let phase = match &incident.blocklist {
+        None => Phase::Releasing,
+        // A blocklisted host's guests have lost their disks, and only a reboot terminates them.
+        Some(it) if turn.has_rebooted(it.boot_id.as_ref()) => Phase::Recovering,
+        Some(_) if !service.is_forced_down && !incident.instances.is_empty() => Phase::Recovering,
+        Some(_) => return true,
+    };
+    (incident.fence, incident.levels_off) = (None, Vec::new());
+    let why = "the host is running again, and has none of the evacuated guests";
+    turn.enter(incident, phase, why);
+    false
+}
+
+/// Whether the host may still run an evacuated guest. nova-compute completes an evacuation when it has destroyed the
+/// old guest, and only then can `forced_down` be cleared.
+fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
+    let may_arrive = (incident.instances.values())
+        .any(|one| one.is_in_flight() || one.state == InstanceState::Unanswered);
+    let has_left = |guest: &Guest| {
+        let server = tenancy.server(&guest.instance);
+        is_evacuated(incident, guest) && !server.is_some_and(|it| tenancy.is_here(it))
+    };
+    !tenancy.is_cleaned_up()
+        || service.is_forced_down && (may_arrive || tenancy.own_guests().any(has_left))
+}
+
+/// Decides whether to repeat the fence when Nova's data is unavailable. The fence is then justified only if the agent
+/// reports an evacuated guest as active.
+fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    turn.wait("Nova has not shown whether the host has evacuated guests");
+    if turn.case.nova.error.is_none() && turn.service().is_some() {
+        return false;
+    }
+    turn.poll_guests();
+    let list = turn.guests_since(incident.phase_since);
+    let mut guests = list
+        .iter()
+        .filter(|it| it.is_complete)
+        .flat_map(|it| &it.guests);
+    if guests.any(|guest| is_evacuated(incident, guest)) {
+        return true;
+    }
+    if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
+        let message = "the fenced host is running, and Nova does not show whether someone has returned it to service; unless they have, power it off";
+        turn.need(NeedCode::NovaRefuses, message);
+    }
+    false
+}
+
+/// Whether a guest is active although this incident has requested or observed its evacuation.
+fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
+    let instance = incident.instances.get(&guest.instance);
+    guest.is_current
+        && guest.state != GuestState::Stopped
+        && instance.is_some_and(|one| one.destination.is_some() || one.is_in_flight())
+}

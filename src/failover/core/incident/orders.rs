@@ -1,0 +1,301 @@
+//! Validates and applies operator commands. A refused command changes nothing.
+//!
+//! Pure: no I/O and no clock.
+
+use super::recovering;
+use crate::failover::core::drain::drain_order;
+use crate::failover::core::fence::fencing;
+use crate::failover::core::guests::instances;
+use crate::failover::core::turn::Turn;
+use crate::failover::core::{
+    Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Mode, NeedCode, Order, Phase,
+    Policy, Stored,
+};
+use crate::model::{HostNames, Resolved, UtcTime};
+
+/// Returns the hosts to which a command applies, or the reason why the command is refused.
+pub(crate) fn hosts(
+    order: &Order,
+    (policy, facts, stored): (&Policy, &Facts, &Stored),
+    now: UtcTime,
+) -> Result<Vec<String>, String> {
+    let open = |id: &u64| {
+        let incident = stored
+            .incidents
+            .values()
+            .find(|incident| incident.id == *id);
+        incident.ok_or_else(|| match (1..=stored.fleet.last_incident).contains(id) {
+            true => format!("incident {id} is closed"),
+            false => format!("there is no incident {id}"),
+        })
+    };
+    let active = |id: &u64| match open(id)? {
+        incident if policy.mode_of(&incident.cluster) == Mode::Observe => {
+            Err(format!("incident {id} is in a cluster in observe mode"))
+        }
+        incident => Ok(incident),
+    };
+    let host = match order {
+        Order::RefreshCoverage => return Ok(Vec::new()),
+        Order::Approve { incidents, .. } if incidents.is_empty() => {
+            return Err("no incident was named".to_owned());
+        }
+        Order::Approve { until, .. } if *until <= now => {
+            return Err("the approval has already expired".to_owned());
+        }
+        Order::Approve { incidents, .. } => {
+            return incidents
+                .iter()
+                .map(|id| approvable(active(id)?, now))
+                .collect();
+        }
+        Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
+            compute_host(facts, host)?
+        }
+        Order::Drain(drain) => compute_host(facts, &drain.host)?,
+        Order::ConfirmOff { incident } | Order::Recover { incident, .. } => {
+            active(incident)?.host.clone()
+        }
+        Order::Drill(drill) => compute_host(facts, &drill.host)?,
+        Order::Abandon { incident } => open(incident)?.host.clone(),
+    };
+    Ok(vec![host])
+}
+
+fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
+    match HostNames::from_iter(facts.hosts.keys().map(String::as_str)).resolve(name) {
+        Resolved::Host(host) if facts.hosts.get(host).is_some_and(|one| one.is_compute) => {
+            Ok(host.to_owned())
+        }
+        Resolved::Host(host) => Err(format!(
+            "{host} only probes other hosts and is never fenced"
+        )),
+        Resolved::Ambiguous(hosts) => Err(format!("{name} could be {}", hosts.join(" or "))),
+        Resolved::Unknown => Err(format!("no agent reports as {name}")),
+    }
+}
+
+fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
+    let can_retry = incident.instances.values().any(|one| one.is_retryable(now))
+        && (incident.phase == Phase::Evacuating || incident.is_returning_stranded());
+    let can_start = incident
+        .needs
+        .iter()
+        .any(|it| it.code == NeedCode::NotRunning);
+    match matches!(incident.phase, Phase::Failed | Phase::Degraded) || can_retry || can_start {
+        true => Ok(incident.host.clone()),
+        false => Err(format!(
+            "incident {} is {} and has nothing to approve",
+            incident.id, incident.phase
+        )),
+    }
+}
+
+/// Applies a command other than `Explain`, `Drill` and `Drain` to the turn's host, and describes the result.
+pub(crate) fn apply(
+    turn: &mut Turn<'_>,
+    incident: Option<&mut Incident>,
+    command: &Command,
+) -> Result<String, String> {
+    let incident = incident.filter(|incident| incident.closed.is_none());
+    match (&command.order, incident) {
+        (Order::ConfirmIdentity { .. }, _) => confirm_identity(turn, &command.by),
+        (Order::EndDrain { .. }, incident) => drain_order::end(turn, incident, &command.by),
+        (Order::Recover { .. }, Some(incident)) if incident.is_draining() => {
+            drain_order::end(turn, Some(incident), &command.by)
+        }
+        (Order::Approve { until, .. }, Some(incident)) => approve(turn, incident, command, *until),
+        (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
+        (Order::Recover { accepts_disks, .. }, Some(incident)) => {
+            recover(turn, incident, &command.by, *accepts_disks)
+        }
+        (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
+        _ => Err("the incident has just been closed".to_owned()),
+    }
+}
+
+fn approve(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    command: &Command,
+    until: UtcTime,
+) -> Result<String, String> {
+    let (id, host) = (incident.id, &incident.host);
+    if matches!(incident.phase, Phase::Failed | Phase::Degraded) {
+        let verb = if incident.is_draining() {
+            "draining"
+        } else {
+            "fencing"
+        };
+        let (by, reason) = (command.by.clone(), command.reason.clone());
+        incident.approval = Some(Approval {
+            by,
+            reason,
+            at: turn.timer.now,
+            until,
+        });
+        return Ok(format!(
+            "incident {id}: {verb} {host} is approved until {} UTC",
+            until.to_second_text()
+        ));
+    }
+    let (now, survey) = (turn.timer.now, turn.watch.survey().cloned());
+    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(host, it));
+    let tenancy =
+        tenancy.ok_or("Nova has not listed the host's instances; check it, and try again")?;
+    let is_returning = incident.is_returning_stranded();
+    let mut instances = Vec::from_iter(incident.instances.iter_mut());
+    let is_evacuating =
+        incident.phase == Phase::Evacuating || is_returning && !turn.case.host.is_alive();
+    instances.retain(|(_, one)| is_evacuating && one.is_retryable(now));
+    if instances.is_empty()
+        && incident
+            .needs
+            .iter()
+            .all(|it| it.code != NeedCode::NotRunning)
+    {
+        return Err(format!(
+            "{host} is back, and starts its instances after its probation"
+        ));
+    }
+    let what = match instances.is_empty() {
+        true => "starts of the guests",
+        false => "evacuations",
+    };
+    for (id, instance) in &instances {
+        if let Some(copy) = tenancy.copies(id).next() {
+            return Err(format!(
+                "{} last reported {} as {}; destroy that copy first",
+                copy.host, instance.name, copy.state
+            ));
+        }
+    }
+    for (id, instance) in instances {
+        (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
+        instance.is_approved = true;
+        let change = instance.retry(id, tenancy);
+        instances::apply(turn, (id, instance), change);
+    }
+    for entry in incident
+        .ledger
+        .values_mut()
+        .filter(|it| it.goal == Goal::Start)
+    {
+        entry.is_approved = true;
+    }
+    Ok(format!(
+        "incident {id}: the {what} from {host} will be retried"
+    ))
+}
+
+fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result<String, String> {
+    let (id, host) = (incident.id, incident.host.clone());
+    let is_only_blocklisted = incident.is_storage_fenced() && incident.phase != Phase::Recovering;
+    if !matches!(incident.phase, Phase::Failed | Phase::Fencing) && !is_only_blocklisted {
+        return Err(format!(
+            "incident {id} is {} and needs no confirmation",
+            incident.phase
+        ));
+    }
+    if let Some(sign) = fencing::evidence_of_running(turn, incident) {
+        return Err(format!("{host} is not off: {sign}"));
+    }
+    fencing::confirm(turn, incident, FencedBy::Operator(by.to_owned()));
+    Ok(format!(
+        "incident {id}: {host} is confirmed off; its instances will be evacuated"
+    ))
+}
+
+fn recover(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    by: &str,
+    accepts_disks: bool,
+) -> Result<String, String> {
+    let (id, host) = (incident.id, incident.host.clone());
+    if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
+        return Err(match incident.phase {
+            Phase::Failed | Phase::Fencing => {
+                format!("{host} has not been fenced, so there is nothing to recover")
+            }
+            Phase::Fenced => format!("the evacuation of {host} has not begun"),
+            _ => format!("{host} is already being returned to service"),
+        });
+    }
+    let mut accepted = incident.clone();
+    for instance in accepted.instances.values_mut() {
+        instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
+    }
+    // The next phase checks again with a fresh survey.
+    let tenancy = turn
+        .watch
+        .survey()
+        .and_then(|survey| turn.tenancy(&host, survey));
+    if let Some(blocker) =
+        tenancy.and_then(|tenancy| recovering::power_on_blocker(&accepted, tenancy))
+    {
+        return Err(format!("{host} must stay off: {blocker}"));
+    }
+    *incident = accepted;
+    turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
+    let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
+    let how = if has_device {
+        "will be powered on"
+    } else {
+        "has no verified fence device, so power it on by hand"
+    };
+    Ok(format!(
+        "incident {id}: {host} {how}; it is enabled once its storage is stable"
+    ))
+}
+
+fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
+    // A drained host may be switched off when its maintenance ends.
+    turn.case.record.is_abandoned = !incident.is_draining() || turn.case.record.has_maintenance;
+    drain_order::decline(turn, incident);
+    turn.close(incident, Ending::Abandoned, format!("ordered by {by}"));
+    let (id, host) = (incident.id, &incident.host);
+    let mut text = format!(
+        "incident {id} is abandoned; the power and the Nova service of {host} stay as they are"
+    );
+    if let Some(blocklist) = &incident.blocklist {
+        text += &format!(
+            ", and so do the blocklist entries for {}",
+            blocklist.describe()
+        );
+    }
+    if turn.case.record.has_maintenance {
+        text += "; the drain's maintenance ends";
+    }
+    text
+}
+
+fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
+    let case = &mut turn.case;
+    let mut problems = case.record.device_problems.iter();
+    let wrong = problems
+        .find(|(level, problem)| problem.is_wrong_device && case.devices.levels.contains(level));
+    if let Some((level, problem)) = wrong {
+        return Err(format!(
+            "{level} {}; correct the fence devices file",
+            problem.message
+        ));
+    }
+    if case.devices.levels.is_empty() {
+        return Err(format!("no fence device is configured for {}", case.name));
+    }
+    for level in case.devices.all_levels() {
+        if !case.record.is_verified(level, &case.host) {
+            case.record.verify(level, &case.host, Some(by), case.at);
+        }
+    }
+    let describe = |level: &String| match case.record.uuid_remark(level) {
+        Some(remark) => format!("{level} ({remark})"),
+        None => level.clone(),
+    };
+    Ok(format!(
+        "{} is confirmed to be controlled by {}",
+        case.name,
+        Vec::from_iter(case.devices.all_levels().map(describe)).join(" and ")
+    ))
+}

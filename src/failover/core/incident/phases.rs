@@ -1,0 +1,336 @@
+//! Opens incidents and moves them through their phases.
+//!
+//! ```text
+//! failed → fencing → fenced → evacuating → evacuated → recovering → releasing → closed
+//!    │        ↑────────┴──────────┴───────────┘                        ↑
+//!    └─────────────────────────────────────────────────────────────────┘
+//! ```
+//!
+//! - `failed` → `fencing`: the grace period has ended and all gates are open.
+//! - `failed` → `releasing`: the host came back by itself. An incident for a mere reboot begins there.
+//! - `fencing` → `failed`: no fence was confirmed, and the verdict or a gate has changed.
+//! - `fencing` → `releasing`: a host that was fenced is running, and has none of the evacuated guests.
+//! - `fencing` → `fenced`: a device or an operator confirmed that the host is off, or Ceph that it is blocklisted.
+//! - `fenced` → `evacuating`: its Nova service is forced down.
+//! - `evacuating` → `evacuated`: two surveys show nothing left to do.
+//! - back to `fencing`: a host that was off is running again, or a blocklist entry is missing.
+//! - back to `fenced`: a host that was only blocklisted is confirmed off.
+//! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered, or instances can run nowhere else.
+//! - `recovering` → `releasing`: the host has booted and passed its probation.
+//! - `releasing` → `failed`: it has failed again.
+//!
+//! `draining` describes the phases of a drain.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::watchdog::UNFENCED_MAX;
+use super::{drill, failed, justification, recovering, releasing, watchdog};
+use crate::failover::core::data::timer::{backoff, seconds};
+use crate::failover::core::drain::draining;
+use crate::failover::core::fence::{fencing, storage_fence};
+use crate::failover::core::guests::{evacuating, ledger, reserves};
+use crate::failover::core::host::wanted;
+use crate::failover::core::judge::grace;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{Action, EventKind, Incident, Ledger, Mode, NeedCode, Phase, Verdict};
+use crate::model::UtcTime;
+
+/// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
+pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
+    let case = &turn.case;
+    // Any other host was surveyed only for a query, which must change nothing.
+    let is_observed = turn.finding.verdict.is_failure()
+        || case.host.is_silent()
+        || turn.watch.service_down_at.is_some();
+    if case.record.is_abandoned || !is_observed || !turn.needs_incident() {
+        return None;
+    }
+    let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
+    let incident = turn.new_incident(id, verdict.unwrap_or(Verdict::Unknown));
+    let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
+    let message = match case.has_duplicates() {
+        true => format!("{message}; Nova has evacuated guests that may still run on the host"),
+        false => message,
+    };
+    let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
+    let message = match grace {
+        Some(seconds @ 1..) => format!("{message}; the grace period ends in {seconds} s"),
+        _ => message,
+    };
+    turn.log(EventKind::Opened, message);
+    Some(incident)
+}
+
+/// Schedules a restart of the guests that a reboot has stopped. Uses the host's open incident, or opens a new one.
+pub(crate) fn resume(
+    turn: &mut Turn<'_>,
+    (incident, id): (&mut Option<Incident>, u64),
+    stopped: BTreeSet<String>,
+) {
+    let incident = incident.get_or_insert_with(|| {
+        let message = format!("rebooted: guests that were running: {}", stopped.len());
+        turn.log(EventKind::Opened, message);
+        Incident {
+            phase: Phase::Releasing,
+            returned_at: Some(turn.timer.now),
+            ..turn.new_incident(id, Verdict::Rebooted)
+        }
+    });
+    ledger::take_reboot(incident, stopped, turn.timer.now);
+    // An earlier survey may still show these guests as running.
+    turn.watch.survey = None;
+}
+
+/// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.is_handing_over()
+        && (turn.finding.verdict.is_failure() || incident.phase == Phase::Fencing)
+    {
+        turn.read(Action::HandOver, Pace::URGENT);
+    }
+    for _ in Phase::ALL {
+        let phase = incident.phase;
+        turn.needs.clear();
+        turn.waits.clear();
+        run_phase(turn, incident);
+        if incident.phase == phase {
+            break;
+        }
+    }
+    reserves::advance(turn, incident);
+    if !matches!(
+        incident.phase,
+        Phase::Failed | Phase::Evacuated | Phase::Degraded | Phase::Drained
+    ) {
+        turn.report_suspension();
+        if let Some(cause) = turn.case.inability() {
+            turn.waits = BTreeSet::from([cause.summary().to_owned()]);
+        }
+    }
+    watchdog::check(turn, incident);
+}
+
+fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let phase = incident.phase;
+    incident.drain.take_if(|_| incident.fenced_at.is_some());
+    let is_fenced = matches!(phase, Phase::Fenced | Phase::Evacuating | Phase::Evacuated);
+    if is_fenced && incident.is_storage_fenced() {
+        if storage_fence::maintain(turn, incident) && justification::holds(turn, incident) {
+            fencing::try_power(turn, incident);
+        }
+        if incident.phase != phase {
+            return;
+        }
+    } else if is_fenced && let Some(sign) = fencing::evidence_of_running(turn, incident) {
+        return fencing::repeat(
+            turn,
+            incident,
+            &format!("the fenced host is running: {sign}"),
+        );
+    }
+    if phase == Phase::Releasing && turn.finding.verdict.is_failure() {
+        return turn.fail_again(incident, "the host has failed again");
+    }
+    let is_as_wanted = wanted::reconcile(turn, incident);
+    match incident.phase {
+        Phase::Failed => match incident
+            .drill
+            .clone()
+            .filter(|_| !turn.finding.verdict.is_failure())
+        {
+            Some(drill) => drill::prepare(turn, incident, &drill),
+            None => {
+                // A real failure supersedes a drill.
+                incident.drill = None;
+                turn.refresh(Some(incident));
+                failed::advance(turn, incident);
+            }
+        },
+        Phase::Fencing => {
+            evacuating::take_answers(turn, incident);
+            fence(turn, incident);
+        }
+        Phase::Fenced => {
+            if is_as_wanted {
+                turn.enter(
+                    incident,
+                    Phase::Evacuating,
+                    "the Nova service is forced down",
+                );
+            } else {
+                // Meanwhile, read what the first evacuation request needs.
+                let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
+                ledger::survey(turn, Some(incident), pace);
+                if let Some(level) = fencing::watched_level(turn, incident) {
+                    turn.poll_power(&level, pace);
+                }
+            }
+        }
+        Phase::Evacuating => {
+            evacuating::advance(turn, incident, is_as_wanted);
+            recovering::return_if_stranded(turn, incident);
+        }
+        Phase::Evacuated => keep_off(turn, incident),
+        Phase::Recovering => recovering::advance(turn, incident),
+        Phase::Releasing => releasing::advance(turn, incident, is_as_wanted),
+        Phase::Degraded | Phase::Draining | Phase::Drained => draining::advance(turn, incident),
+    }
+}
+
+/// Tries the verified power levels in order and then the storage level, until a level confirms the fence.
+fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if turn.case.is_own_host() {
+        return turn.refer_own_host();
+    }
+    if justification::holds(turn, incident) {
+        match storage_fence::due_level(turn, incident) {
+            Some(level) => storage_fence::try_level(turn, incident, &level),
+            None => fencing::try_power(turn, incident),
+        }
+    }
+    fencing::report_failure(turn, incident);
+}
+
+fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let waited = turn.timer.held(incident.phase_since);
+    if let Some(level) = fencing::watched_level(turn, incident) {
+        turn.poll_power(&level, Pace::Routine(backoff(waited).max(seconds(10))));
+    }
+    let is_due = turn
+        .case
+        .policy
+        .auto_recover_after
+        .is_some_and(|after| waited >= after);
+    if incident.drill.is_some() {
+        turn.enter(
+            incident,
+            Phase::Recovering,
+            "the drill brings the host back",
+        );
+    } else if is_due
+        && turn.may_act()
+        && turn.case.host.excuse.is_none()
+        && !recovering::would_start_copies(turn, incident)
+    {
+        turn.enter(incident, Phase::Recovering, "automatic recovery is due");
+    } else {
+        if is_due && turn.watch.survey().is_none() {
+            ledger::survey(turn, Some(incident), Pace::URGENT);
+        }
+        evacuating::review(turn, incident);
+    }
+}
+
+impl Turn<'_> {
+    pub(crate) fn new_incident(&self, id: u64, verdict: Verdict) -> Incident {
+        let (case, now) = (&self.case, self.timer.now);
+        Incident {
+            id,
+            host: case.name.clone(),
+            cluster: case.host.cluster.clone(),
+            verdict,
+            failed_at: self.failed_at(),
+            opened_at: now,
+            phase: Phase::Failed,
+            phase_since: now,
+            needs: Vec::new(),
+            approval: None,
+            boot_id: self.watch.boot_id.clone(),
+            ledger: Ledger::new(),
+            running: BTreeSet::new(),
+            needs_starts: false,
+            tried_return_at: None,
+            has_disabled: false,
+            has_forced_down: false,
+            would_fence_at: None,
+            returned_at: None,
+            fenced_at: None,
+            kdump_at: None,
+            levels_off: Vec::new(),
+            blocklist: None,
+            fence: None,
+            migration_floor: None,
+            instances: BTreeMap::new(),
+            drill: None,
+            drain: None,
+            reserves: Vec::new(),
+            closed: None,
+        }
+    }
+
+    pub(crate) fn needs_incident(&self) -> bool {
+        self.must_be_fenced()
+            || self.is_unreachable() && self.has_waited(UNFENCED_MAX)
+            || self.has_lost_its_agent()
+    }
+
+    /// Whether the host responds again after what may have been a reboot, but its agent has stayed silent. Only the
+    /// agent can tell which guests to start.
+    pub(crate) fn has_lost_its_agent(&self) -> bool {
+        let is_agent_down = |(verdict, since)| {
+            verdict == Verdict::AgentDown && self.timer.has_passed(since, UNFENCED_MAX)
+        };
+        self.watch.may_have_rebooted
+            && self.watch.verdict.is_some_and(is_agent_down)
+            && self.case.host.answers_pings()
+            && !self.watch.is_empty
+            && self.case.mode() != Mode::Observe
+    }
+
+    pub(crate) fn failed_at(&self) -> UtcTime {
+        let since = self.case.trouble_since().unwrap_or(self.watch.since);
+        since.min(self.timer.now)
+    }
+
+    /// Whether the host is silent and answers no pings, but the evidence is insufficient for a verdict.
+    fn is_unreachable(&self) -> bool {
+        let host = &self.case.host;
+        self.finding.verdict == Verdict::Unknown && host.is_silent() && !host.answers_pings()
+    }
+
+    /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
+    pub(crate) fn has_waited(&self, period: Duration) -> bool {
+        let since = self.watch.down_since;
+        since.is_some_and(|at| self.timer.has_passed(at, period))
+            && !self.watch.is_empty
+            && self.case.mode() != Mode::Observe
+    }
+
+    pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
+        boot_id
+            .zip(self.case.host.boot_id.as_ref())
+            .is_some_and(|(then, now)| then != now)
+    }
+
+    /// Whether this is the decider's own host and another decider can take over.
+    pub(crate) fn is_handing_over(&self) -> bool {
+        self.case.is_own_host()
+            && self.case.mode() != Mode::Observe
+            && !self.case.decider.standbys.is_empty()
+    }
+
+    pub(crate) fn refer_own_host(&mut self) {
+        if !self.is_handing_over() {
+            let message =
+                "the only decider runs on this host and never fences it; start one on another host";
+            self.need(NeedCode::OwnHost, message);
+        }
+    }
+
+    pub(crate) fn report_suspension(&mut self) {
+        if self.case.decider.is_stopped {
+            self.need(
+                NeedCode::Suspended,
+                "the stop file suspends all changes; remove it to continue",
+            );
+        } else if self.case.mode() == Mode::Observe {
+            self.need(
+                NeedCode::Suspended,
+                "observe mode suspends all changes; change the mode, or abandon the incident",
+            );
+        }
+    }
+}

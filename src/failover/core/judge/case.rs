@@ -1,0 +1,271 @@
+//! Defines `Case`, the data about one host that the verdict table and the gates evaluate.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::census::Peers;
+use crate::failover::core::data::timer::{Timer, between, seconds};
+use crate::failover::core::{
+    Approval, Cause, Decider, Devices, Heartbeat, History, Host, HostCrash, HostRecord, Listing,
+    Mode, Policy, Power, ProbeResult, ServiceReport, Stakes, Storage,
+};
+use crate::model::{UtcTime, is_same_host};
+
+/// Maximum age of the evidence on which an effect may be based.
+pub(crate) const EVIDENCE_AGE_MAX: Duration = seconds(3);
+
+/// The whole input of one assessment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Case {
+    pub at: UtcTime,
+    pub policy: Policy,
+    pub decider: Decider,
+    pub name: String,
+    pub host: Host,
+    pub devices: Devices,
+    pub record: HostRecord,
+    pub peers: Peers,
+    pub nova: NovaView,
+    /// The latest power state that the host's first verified fence level reported.
+    pub power: Option<Power>,
+    /// A crash that the host's verified BMC has recorded since its last check.
+    #[serde(default)]
+    pub crash: Option<HostCrash>,
+    /// When the host last answered a ping, if that was during the current failure.
+    pub answered_at: Option<UtcTime>,
+    /// The instances that fencing would recover or stop; None until a survey has succeeded.
+    pub stakes: Option<Stakes>,
+    pub kdump: KdumpWait,
+    /// When the host's cluster entered `auto` mode.
+    pub auto_since: Option<UtcTime>,
+    pub incident: Option<IncidentView>,
+}
+
+/// The host's state according to Nova's service list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NovaView {
+    pub listing: Option<Listing>,
+    /// Why the latest listing or survey failed.
+    pub error: Option<String>,
+    pub history: Option<History>,
+    /// The latest report of another host's service.
+    pub other_report: Option<ServiceReport>,
+    /// When Nova services resumed reporting after an outage that affected all services.
+    #[serde(default)]
+    pub resumed_at: Option<UtcTime>,
+    /// The number of other hosts that are up and enabled.
+    pub targets: usize,
+    /// The number of reserved hosts that a failover could enable.
+    #[serde(default)]
+    pub reserves: usize,
+}
+
+/// The state of the wait for a kdump notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum KdumpWait {
+    /// No notice is expected, none arrived, or the notices have stopped.
+    Over,
+    Listening,
+    /// Notices have been arriving since this time.
+    Dumping(UtcTime),
+}
+
+/// The parts of an incident that the gates use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IncidentView {
+    pub id: u64,
+    pub failed_at: UtcTime,
+    pub approval: Option<Approval>,
+    pub has_forced_down: bool,
+    /// Whether the host is being returned to service while a previous leader's last request may still be in flight.
+    pub is_unsettled: bool,
+    /// The fence level that a drill tests.
+    #[serde(default)]
+    pub drill_level: Option<String>,
+}
+
+impl Case {
+    /// Whether the host is silent but went on running after its agent's last report.
+    pub(crate) fn has_outlived_its_agent(&self) -> bool {
+        let Heartbeat::Silent { since } = self.host.heartbeat else {
+            return false;
+        };
+        let report = self.nova.history.as_ref().and_then(|it| it.report);
+        self.host.is_agent_stopped
+            || report.is_some_and(|it| between(since, it.after.sent_at) > self.stale_period())
+    }
+
+    pub(crate) fn timer(&self) -> Timer {
+        Timer {
+            now: self.at,
+            continuous_since: self.decider.continuous_since,
+        }
+    }
+
+    pub(crate) fn mode(&self) -> Mode {
+        self.policy.mode_of(&self.host.cluster)
+    }
+
+    pub(crate) fn is_own_host(&self) -> bool {
+        is_same_host(&self.decider.host, &self.name)
+    }
+
+    /// Returns who approved the fence. An external evacuation of the host's guests counts as approval, except in
+    /// `approve` mode. For a host that responds, it does so only once the second copy has been seen.
+    pub(crate) fn approver(&self) -> Option<&str> {
+        let approval = self.incident.as_ref()?.approval.as_ref();
+        let responds = self.host.is_alive() || self.host.answers_pings();
+        let is_evacuated = self.has_duplicates() && (!responds || self.has_second_copy());
+        match approval.filter(|it| it.at <= self.at && self.at < it.until) {
+            Some(approval) => Some(&approval.by),
+            None => {
+                (is_evacuated && self.mode() != Mode::Approve).then_some("an evacuation in Nova")
+            }
+        }
+    }
+
+    /// Whether the host may still run guests that Nova has evacuated.
+    pub(crate) fn has_duplicates(&self) -> bool {
+        self.host.excuse.is_none() && self.stakes.is_some_and(|it| it.duplicates > 0)
+    }
+
+    /// Whether another host reports one of those guests as active.
+    pub(crate) fn has_second_copy(&self) -> bool {
+        self.stakes.is_some_and(|it| it.second_copies > 0)
+    }
+
+    /// Whether the host may be running and this decider has reached its hourly limit of power-offs.
+    pub(crate) fn exceeds_power_off_limit(&self) -> bool {
+        let hosts = &self.decider.powered_off;
+        self.power != Some(Power::Off)
+            && !hosts.contains(&self.name)
+            && hosts.len() >= self.policy.power_offs_per_hour as usize
+    }
+
+    pub(crate) fn observers_required(&self) -> usize {
+        self.peers.observers_required.max(1)
+    }
+
+    /// Whether the host is short of observers that report it unreachable, and silent observers account for the
+    /// shortfall.
+    pub(crate) fn has_lost_an_observer(&self) -> bool {
+        let (found, required) = (self.unreachable_since().len(), self.observers_required());
+        (1..required).contains(&found) && found + self.peers.observers_silent >= required
+    }
+
+    /// When the host's current failure began.
+    pub(crate) fn trouble_since(&self) -> Option<UtcTime> {
+        match (&self.host.heartbeat, self.host.storage) {
+            (Heartbeat::Silent { since }, _) => Some(*since),
+            (Heartbeat::Alive, Storage::Lost { since, .. }) => {
+                self.peers.lost_since.or(Some(since))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the host has lost a storage service or path, and a witness regained access only after that loss. If so,
+    /// the host may just be the last to recover from a shared outage.
+    pub(crate) fn is_recovering_late(&self) -> bool {
+        let Storage::Lost { since, .. } = self.host.storage else {
+            return false;
+        };
+        !self.host.lost_storage.is_empty()
+            && self.peers.witnesses.iter().any(|one| one.since > since)
+    }
+
+    /// Returns the usable fence levels in order: first the level that a drill tests, then the verified levels.
+    pub(crate) fn levels(&self) -> impl Iterator<Item = &String> {
+        let drilled = self
+            .incident
+            .as_ref()
+            .and_then(|one| one.drill_level.as_ref());
+        let levels = self
+            .devices
+            .levels
+            .iter()
+            .filter(move |level| Some(*level) != drilled);
+        let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
+        drilled
+            .filter(|level| !self.record.is_wrong(level))
+            .into_iter()
+            .chain(verified)
+    }
+
+    /// Returns the time at which each observer first found the host unreachable, earliest first.
+    pub(crate) fn unreachable_since(&self) -> Vec<UtcTime> {
+        let down = self
+            .host
+            .probes
+            .iter()
+            .filter_map(|probe| match probe.result {
+                ProbeResult::Down { since, .. } => Some(since),
+                ProbeResult::Answers | ProbeResult::Unknown => None,
+            });
+        let mut times = Vec::from_iter(down);
+        times.sort();
+        times
+    }
+
+    /// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report
+    /// to Nova, and the times at which the first two observers found it unreachable.
+    pub(crate) fn last_signs(&self) -> Vec<UtcTime> {
+        let history = self.nova.history.as_ref();
+        let reported = history.and_then(|history| Some(history.report?.after.sent_at));
+        let unreachable = self.unreachable_since().into_iter().take(2);
+        unreachable
+            .chain(self.answered_at)
+            .chain(reported)
+            .collect()
+    }
+
+    /// How long Nova's service listings have shown no new report from the host's service.
+    pub(crate) fn service_still_for(&self) -> Option<Duration> {
+        let (history, listing) = self.nova.history.as_ref().zip(self.nova.listing)?;
+        let unseen = self.timer().age(listing.sent_at);
+        Some(
+            self.timer()
+                .held(history.still_since)
+                .saturating_sub(unseen),
+        )
+    }
+
+    /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.
+    pub(crate) fn is_service_stale(&self, period: Duration) -> bool {
+        let (Some(history), Some(listing), Some(other)) = (
+            &self.nova.history,
+            self.nova.listing,
+            self.nova.other_report,
+        ) else {
+            return false;
+        };
+        // Services reconnect one by one after an outage of the message broker.
+        let resumed_for = self.nova.resumed_at.map(|at| self.timer().age(at));
+        self.service_still_for() >= Some(period)
+            && resumed_for.is_none_or(|it| it >= period)
+            && other.after.at >= history.still_since.min(listing.at)
+            && between(other.seen_at, listing.at) <= 2 * self.policy.nova_report_interval
+    }
+
+    /// How long a Nova service must be silent to count as stopped.
+    pub(crate) fn stale_period(&self) -> Duration {
+        3 * self.policy.nova_report_interval
+    }
+
+    /// Returns the cause that prevents any action on this host, regardless of the host's state.
+    pub(crate) fn inability(&self) -> Option<Cause> {
+        if self.decider.lease.is_none() {
+            Some(Cause::NoLease)
+        } else if self.incident.as_ref().is_some_and(|one| one.is_unsettled) {
+            Some(Cause::Unsettled)
+        } else if self.timer().age(self.decider.read_at) > EVIDENCE_AGE_MAX {
+            Some(Cause::StaleEvidence)
+        } else {
+            None
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Assembles one host's case from the facts and the state.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::case::{Case, NovaView};
+use super::census::Census;
+use crate::failover::core::data::timer::{Timer, seconds};
+use crate::failover::core::memory::faulty_paths::FaultyPaths;
+use crate::failover::core::memory::outages::has_companion;
+use crate::failover::core::memory::targets;
+use crate::failover::core::memory::watch::Watch;
+use crate::failover::core::survey::tenancy::{Fences, Surroundings, Tenancy};
+use crate::failover::core::{
+    Decider, Excuse, Facts, Heartbeat, Host, Hosting, Incident, Phase, Policy, State, Storage,
+};
+
+/// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
+/// The maximum matters if the clock was set back.
+const SETTLE_SLACK: Duration = seconds(60);
+
+/// The data that all hosts share during one step.
+pub(crate) struct Context<'a> {
+    pub(crate) policy: &'a Policy,
+    pub(crate) facts: &'a Facts,
+    /// This decider. Its list of standbys is reduced to those that run on a different, healthy host.
+    pub(crate) decider: Decider,
+    pub(crate) census: Census<'a>,
+    pub(crate) timer: Timer,
+}
+
+impl Context<'_> {
+    /// Builds the host's case. Also returns its `Watch`, which is taken out of the state while the host is processed.
+    pub(crate) fn prepare(
+        &self,
+        state: &mut State,
+        name: &str,
+        incident: Option<&Incident>,
+    ) -> (Watch, Case) {
+        let Context {
+            policy,
+            facts,
+            timer,
+            ..
+        } = *self;
+        let mut host = facts
+            .hosts
+            .get(name)
+            .cloned()
+            .unwrap_or_else(|| forgotten(incident, timer));
+        if incident.is_some_and(|it| it.phase == Phase::Drained) {
+            // The stored maintenance window may be an operator's, and expire.
+            host.excuse = Some(Excuse::Maintenance);
+        }
+        let watch = state.watches.remove(name);
+        let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
+        watch.observe(&host, timer.now);
+        watch.losses.update(&host, timer.now);
+        match policy.drain_mode {
+            Some(_) => watch.faulty_paths.update(&host, timer),
+            None => watch.faulty_paths = FaultyPaths::default(),
+        }
+        if let Some(began) = watch.follow_outage(&host, incident) {
+            state.returns.add((&host.cluster, name), began, timer.now);
+        }
+        let mut peers = self.census.peers(name, &host);
+        let returns = state.returns.of(&host.cluster);
+        peers.returned_at = returns.map(|(_, at)| *at);
+        peers.has_companion = watch.down_since.is_some_and(|began| {
+            self.census.has_companion(name, &host, began)
+                || returns.is_some_and(|(ended, _)| has_companion(ended, name, began))
+        });
+        self.census.add_witnesses(&mut peers, &host, &watch.losses);
+        let devices = facts.devices.get(name).cloned().unwrap_or_default();
+        let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
+        let history = state.services.by_host.get(name);
+        let survey = history.zip(watch.survey());
+        let (preflight, targets) = (watch.preflight(), &state.services.targets);
+        let around = Surroundings {
+            preflight: preflight.as_deref(),
+            targets,
+            hosting: Some(&host.hosting),
+            fences: Some(Fences::of(&state.stored)),
+        };
+        let tenancy =
+            survey.and_then(|(it, survey)| Tenancy::new(name, &it.service.host, survey, around));
+        let stakes = tenancy.map(|it| it.stakes(policy, &host.lost_disks(), incident));
+        watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
+        let survey_error = watch
+            .survey
+            .as_ref()
+            .and_then(|survey| survey.result.as_ref().err());
+        let level = devices
+            .levels
+            .iter()
+            .find(|level| record.is_verified(level, &host));
+        let power = level.and_then(|level| watch.power.get(level));
+        let silent_since = match host.heartbeat {
+            Heartbeat::Silent { since } => Some(since),
+            _ => None,
+        };
+        let power =
+            power.filter(|reading| silent_since.is_some_and(|since| reading.sent_at >= since));
+        let mark = record.valid_log_mark(&host, &devices);
+        let crash = mark
+            .zip(watch.bmc_log.as_ref())
+            .and_then(|(mark, reading)| mark.crash(reading, timer));
+        let case = Case {
+            at: timer.now,
+            policy: policy.clone(),
+            decider: self.decider.clone(),
+            name: name.to_owned(),
+            peers,
+            nova: NovaView {
+                listing: state.services.listing,
+                error: state
+                    .nova_error()
+                    .map(str::to_owned)
+                    .or(survey_error.map(ToString::to_string)),
+                history: history.cloned(),
+                other_report: state.services.other_report(name),
+                resumed_at: state.services.resumed_at,
+                targets: targets.count(&host.hosting, history.map(|it| &it.service)),
+                reserves: history.map_or(0, |it| {
+                    targets::matching_reserves(
+                        state.services.reserves(),
+                        &facts.hosts,
+                        (&host, &it.service),
+                    )
+                    .len()
+                }),
+            },
+            power: power.and_then(|reading| reading.result.clone().ok()),
+            crash,
+            answered_at: watch.answered_at,
+            stakes,
+            kdump: watch.kdump_wait(&devices, incident),
+            auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
+            incident: None,
+            host,
+            devices,
+            record,
+        };
+        (watch, case)
+    }
+
+    /// Whether a previous leader may still be acting on this incident. Every effect is journalled under an incident
+    /// first, so only incidents that the previous leader left open qualify.
+    pub(crate) fn is_inherited(&self, state: &State, incident: &Incident) -> bool {
+        let (timer, lease) = (self.timer, self.decider.lease);
+        let limit = 2 * self.policy.longest_effect() + SETTLE_SLACK;
+        incident.id <= state.inherited
+            && lease.is_some_and(|lease| timer.now < lease.settled_at)
+            && timer.held(state.started_at.unwrap_or(timer.now)) < limit
+    }
+}
+
+/// Returns a placeholder for a host that `compute-ha forget` has removed.
+fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
+    Host {
+        read_at: timer.now,
+        cluster: incident
+            .map(|incident| incident.cluster.clone())
+            .unwrap_or_default(),
+        is_compute: true,
+        domains: Vec::new(),
+        roles: Vec::new(),
+        heartbeat: Heartbeat::Unusable {
+            reason: "forgotten".to_owned(),
+        },
+        excuse: None,
+        is_agent_stopped: false,
+        boot_id: None,
+        system_uuid: None,
+        addresses: Vec::new(),
+        storage: Storage::Unknown,
+        lost_storage: Vec::new(),
+        gateways: Vec::new(),
+        probes: Vec::new(),
+        hosting: Hosting::default(),
+    }
+}

@@ -1,0 +1,340 @@
+//! The gates, all of which must be open before a failed host is fenced.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::case::{Case, EVIDENCE_AGE_MAX};
+use crate::failover::core::data::timer::seconds;
+use crate::failover::core::{Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict};
+
+/// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
+/// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
+type Check = fn(&Case, Verdict) -> Result<String, Closed>;
+
+const GATES: [(Gate, Check); 9] = [
+    (Gate::Startup, startup),
+    (Gate::SelfCheck, self_check),
+    (Gate::Identity, identity),
+    (Gate::MassFailure, mass_failure),
+    (Gate::ConvergedRole, converged_role),
+    (Gate::Flapping, flapping),
+    (Gate::ForeignChange, foreign_change),
+    (Gate::Benefit, benefit),
+    (Gate::Operator, operator),
+];
+
+/// Fencing needs approval once a host was fenced this many times within `FLAPPING_PERIOD`.
+const FENCES_MAX: usize = 2;
+pub(crate) const FLAPPING_PERIOD: Duration = seconds(24 * 3600);
+
+/// Nova counts as unresponsive when its last service listing is older than this. The value equals two idle poll
+/// intervals.
+const LISTING_AGE_MAX: Duration = seconds(60);
+
+struct Closed {
+    cause: Cause,
+    detail: String,
+}
+
+/// Closes a gate, with the cause's summary as the detail.
+fn closed<T>(cause: Cause) -> Result<T, Closed> {
+    closed_with(cause, cause.summary())
+}
+
+fn closed_with<T>(cause: Cause, detail: impl Into<String>) -> Result<T, Closed> {
+    let detail = detail.into();
+    Err(Closed { cause, detail })
+}
+
+pub(crate) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
+    let report = |(gate, check): (Gate, Check)| {
+        let (detail, cause) = match (check(case, verdict), case.approver()) {
+            (Ok(detail), _) => (detail, None),
+            (Err(closed), Some(by)) if closed.cause.remedy().is_none() => {
+                (format!("{}; approved by {by}", closed.detail), None)
+            }
+            (Err(closed), _) => (closed.detail, Some(closed.cause)),
+        };
+        let (opened_by, remedy) = cause.map(|cause| remedy(case, cause)).unzip();
+        GateReport {
+            gate,
+            is_open: cause.is_none(),
+            detail,
+            cause,
+            opened_by,
+            remedy: remedy.unwrap_or_default(),
+        }
+    };
+    GATES.map(report).into()
+}
+
+fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
+    match (cause.remedy(), &case.incident) {
+        (Some((opener, how)), _) => (opener, how.replace("HOST", &case.name)),
+        (None, Some(incident)) => (
+            Opener::Approval,
+            format!("compute-ha approve {}", incident.id),
+        ),
+        (None, None) => (Opener::Approval, "an operator's approval".to_owned()),
+    }
+}
+
+fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    let held = case.timer().held(case.decider.continuous_since);
+    let (have, need) = (held.as_secs(), case.policy.startup.as_secs());
+    let mut detail = format!("{have} s of continuous evidence, {need} s required");
+    match held < case.policy.startup {
+        true if verdict == Verdict::FailedPoweredOff => detail += "; the host is already off",
+        true => return closed_with(Cause::StartupPeriod, detail),
+        false => {}
+    }
+    let failed_at = case.incident.as_ref().map(|incident| incident.failed_at);
+    match failed_at.zip(case.auto_since) {
+        Some((failed_at, auto_since)) if failed_at < auto_since => closed(Cause::FailedBeforeAuto),
+        _ => Ok(detail),
+    }
+}
+
+fn self_check(case: &Case, _: Verdict) -> Result<String, Closed> {
+    let timer = case.timer();
+    if let Some(cause) = case.inability() {
+        return closed(cause);
+    }
+    let witnesses = case.peers.witnesses.iter().map(|witness| witness.read_at);
+    let mut reads = witnesses.chain([case.host.read_at]);
+    if reads.any(|read_at| timer.age(read_at) > EVIDENCE_AGE_MAX) {
+        let detail = "the evidence about the host or a witness is more than 3 s old";
+        return closed_with(Cause::StaleEvidence, detail);
+    }
+    if case.is_own_host() {
+        return closed(Cause::OwnHost);
+    }
+    if !case.decider.has_nova {
+        return closed(Cause::NoCredentials);
+    }
+    match (&case.nova.error, case.nova.listing) {
+        (None, Some(listing)) if listing.is_recent(timer, LISTING_AGE_MAX) => Ok(format!(
+            "lease held, evidence current, Nova answered {} s ago",
+            timer.age(listing.at).as_secs()
+        )),
+        (error, _) => {
+            let error = error.as_deref().unwrap_or("no answer yet");
+            let detail = format!("OpenStack is unavailable: {error}");
+            closed_with(Cause::OpenStackUnavailable, detail)
+        }
+    }
+}
+
+/// Closes the calling gate until Nova's service list is available.
+fn require_listing(case: &Case) -> Result<(), Closed> {
+    match (case.decider.has_nova, case.nova.listing) {
+        (false, _) => closed(Cause::NoCredentials),
+        (true, None) => closed_with(Cause::AwaitingNova, "no service list yet"),
+        (true, Some(_)) => Ok(()),
+    }
+}
+
+fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
+    let levels = &case.devices.levels;
+    let (verified, all) = (case.levels().count(), levels.len());
+    if all == 0 {
+        return closed(Cause::NoFenceDevice);
+    }
+    let problems = case.record.device_problems.iter();
+    let problems = problems.map(|(level, problem)| format!("; {level}: {}", problem.message));
+    let detail = format!(
+        "{verified} of {all} fence levels verified{}",
+        String::from_iter(problems)
+    );
+    if verified == 0 {
+        return match levels.iter().all(|level| case.record.is_wrong(level)) {
+            true => closed_with(Cause::WrongFenceDevice, detail),
+            false => closed_with(Cause::IdentityUnverified, detail),
+        };
+    }
+    require_listing(case)?;
+    match &case.nova.history {
+        Some(history) => Ok(format!("Nova service {}; {detail}", history.service.host)),
+        None => closed(Cause::NoNovaService),
+    }
+}
+
+fn mass_failure(case: &Case, _: Verdict) -> Result<String, Closed> {
+    if case.exceeds_power_off_limit() {
+        let count = case.decider.powered_off.len();
+        let detail = format!("this decider has powered off {count} hosts within an hour");
+        return closed_with(Cause::PowerOffLimit, detail);
+    }
+    let (failed, size) = (case.peers.failed, case.peers.cluster_size);
+    let allowed = case.policy.failures_allowed(size);
+    let detail =
+        format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
+    match failed > allowed {
+        true => closed_with(Cause::MassFailure, detail),
+        false => Ok(detail),
+    }
+}
+
+fn converged_role(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    match &case.peers.role_down {
+        _ if case.host.roles.is_empty() => Ok("the host has no storage or control role".to_owned()),
+        _ if verdict == Verdict::FailedPoweredOff => Ok("the host is already off".to_owned()),
+        _ if verdict == Verdict::FailedDead => {
+            Ok("the host answers on no network, so it is in no quorum".to_owned())
+        }
+        Some((role, other)) => {
+            let detail = format!("{other}, another {role} node, is down");
+            closed_with(Cause::RoleDown, detail)
+        }
+        None => Ok(format!(
+            "no other {} node is down",
+            case.host.roles.join(" or ")
+        )),
+    }
+}
+
+fn flapping(case: &Case, _: Verdict) -> Result<String, Closed> {
+    let fences = case.record.fences.iter();
+    let count = fences
+        .filter(|fence| case.timer().is_within(fence.at, FLAPPING_PERIOD))
+        .count();
+    let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
+    match count >= FENCES_MAX {
+        true => closed_with(Cause::Flapping, detail),
+        false => Ok(detail),
+    }
+}
+
+fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    require_listing(case)?;
+    let Some(history) = &case.nova.history else {
+        return Ok("the host has no Nova service".to_owned());
+    };
+    let (service, incident) = (&history.service, case.incident.as_ref());
+    if service.is_forced_down && !incident.is_some_and(|incident| incident.has_forced_down) {
+        return closed(Cause::ForcedDown);
+    }
+    if service.is_open() || incident.is_some_and(|it| service.is_disabled_for(it.id)) {
+        return Ok("no one else disabled its Nova service or forced it down".to_owned());
+    }
+    let reason = service.disabled_reason.as_deref();
+    let reason = reason.unwrap_or("no reason given");
+    let failed_at = incident.map(|it| it.failed_at).or(case.trouble_since());
+    // A drill must disable the service itself, so a service that someone else disabled always blocks a drill.
+    if verdict == Verdict::Drill || failed_at.is_some_and(|at| history.disabled_no_later > Some(at))
+    {
+        let detail = format!("{} ({reason})", Cause::Disabled.summary());
+        return closed_with(Cause::Disabled, detail);
+    }
+    Ok(format!(
+        "its Nova service was disabled before any failure ({reason})"
+    ))
+}
+
+fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    require_listing(case)?;
+    let Some(stakes) = case.stakes else {
+        return closed_with(Cause::AwaitingNova, "its instances have not been listed");
+    };
+    // Fencing a host that is already off does no harm, so it need not wait for the permission test. Each evacuation
+    // request waits for that test anyway.
+    let is_off = verdict == Verdict::FailedPoweredOff;
+    if stakes.is_unchecked && !is_off {
+        let detail = "the rights that its instances need have not been tested";
+        return closed_with(Cause::AwaitingNova, detail);
+    }
+    let (recoverable, targets) = (stakes.recoverable, case.nova.targets);
+    let mut detail = format!(
+        "{recoverable} of {} instances can be evacuated; target hosts: {targets}",
+        stakes.instances
+    );
+    if case.nova.reserves > 0 {
+        detail += &format!("; reserved hosts: {}", case.nova.reserves);
+    }
+    if stakes.without_rights > 0 {
+        detail += &format!("; without proven rights: {}", stakes.without_rights);
+    }
+    match recoverable {
+        // Until the fence, its last report of a migrating guest would block that guest's evacuation.
+        _ if is_off && stakes.incoming > 0 => {
+            Ok(format!("{detail}; a live migration to it was cut short"))
+        }
+        0 if stakes.without_rights > 0 => closed_with(Cause::MissingRights, detail),
+        _ if targets + case.nova.reserves == 0 && recoverable > 0 => {
+            closed_with(Cause::NoTarget, detail)
+        }
+        0 => closed_with(Cause::NothingEvacuable, detail),
+        _ if stakes.stopped == recoverable && !is_off => {
+            closed_with(Cause::NothingRunning, format!("{detail}; none was running"))
+        }
+        _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, stakes, detail),
+        _ => Ok(detail),
+    }
+}
+
+/// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
+/// be working.
+fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
+    let rescued = (stakes.recoverable).saturating_sub(stakes.independent + stakes.stopped);
+    match (stakes.unaffected, rescued) {
+        (0, 0) => {
+            let detail = format!("{detail}; none needs the lost storage");
+            return closed_with(Cause::NothingAffected, detail);
+        }
+        (0, _) => return Ok(detail),
+        _ => {}
+    }
+    let mut detail = format!(
+        "{detail}; running guests that may not need the lost storage: {}",
+        stakes.unaffected
+    );
+    if stakes.never_stop > 0 {
+        detail += &format!(", of which {} must never be stopped", stakes.never_stop);
+    } else if rescued > stakes.unaffected {
+        let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
+        let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(held);
+        if wait.is_zero() {
+            return Ok(format!("{detail}; more are recovered than stopped"));
+        }
+        detail += &format!("; proceeds without approval in {} s", wait.as_secs() + 1);
+    }
+    closed_with(Cause::UnaffectedGuests, detail)
+}
+
+fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
+    if case.decider.is_stopped {
+        return closed(Cause::StopFile);
+    }
+    check_evidence(case, verdict)?;
+    match case.mode() {
+        Mode::Approve => closed(Cause::ApproveMode),
+        Mode::Observe | Mode::Auto => Ok("no approval is required".to_owned()),
+    }
+}
+
+/// Fails if the evidence for a verdict is too weak to act on without approval.
+fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
+    let (observers, required) = (case.unreachable_since().len(), case.observers_required());
+    let is_probed_on_storage = (case.host.probes.iter())
+        .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
+    match verdict {
+        Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
+            closed(Cause::PingsFiltered)
+        }
+        Verdict::FailedStorage => Ok(()),
+        _ if !verdict.is_failure() && case.has_duplicates() && !case.has_second_copy() => {
+            closed(Cause::CopyUnseen)
+        }
+        _ if !verdict.is_failure() => Ok(()),
+        _ if case.host.is_agent_stopped => closed(Cause::AgentStopped),
+        Verdict::Hung if !case.policy.fence_hung_hosts => closed(Cause::Hung),
+        Verdict::FailedDead if observers < required && !case.has_lost_an_observer() => {
+            let detail =
+                format!("only {observers} of {required} required observers confirm the failure");
+            closed_with(Cause::TooFewObservers, detail)
+        }
+        Verdict::FailedDead if !is_probed_on_storage => closed(Cause::NoStorageObserver),
+        _ => Ok(()),
+    }
+}

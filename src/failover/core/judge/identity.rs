@@ -1,0 +1,316 @@
+//! Checks fence devices while their host is healthy, and records which devices are known to control that host.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{Timer, seconds};
+use crate::failover::core::{
+    DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
+    Verification,
+};
+use crate::model::UtcTime;
+
+const CHECK_EVERY: Duration = seconds(3600);
+const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
+
+/// The delay before a device that reported off is checked again. A host that has just lost power still counts as
+/// running for some seconds, so one such report is inconclusive.
+const RECHECK_OFF_AFTER: Duration = seconds(30);
+
+impl DeviceProblem {
+    fn new(message: String, is_wrong_device: bool) -> DeviceProblem {
+        DeviceProblem {
+            message,
+            is_wrong_device,
+            reports_off: false,
+        }
+    }
+
+    /// A device that reports off while its host runs.
+    pub(crate) fn off(is_proven: bool) -> DeviceProblem {
+        let message = match is_proven {
+            true => "reports power off while the host is running",
+            false => "reported power off while the host was running; checking again",
+        };
+        DeviceProblem {
+            reports_off: true,
+            ..DeviceProblem::new(message.to_owned(), is_proven)
+        }
+    }
+}
+
+impl HostRecord {
+    pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
+        self.verified.get(level).is_some_and(|verification| {
+            let uuids = verification
+                .system_uuid
+                .as_ref()
+                .zip(host.system_uuid.as_ref());
+            uuids.is_none_or(|(then, now)| then == now)
+        })
+    }
+
+    /// Returns the mark in the BMC's log, if that BMC is verified and the host has not rebooted since.
+    pub(crate) fn valid_log_mark(&self, host: &Host, devices: &Devices) -> Option<&LogMark> {
+        self.log_mark.as_deref().filter(|mark| {
+            mark.boot_id == host.boot_id
+                && devices.levels.contains(&mark.level)
+                && self.is_verified(&mark.level, host)
+        })
+    }
+
+    pub(crate) fn is_wrong(&self, level: &str) -> bool {
+        self.device_problems
+            .get(level)
+            .is_some_and(|problem| problem.is_wrong_device)
+    }
+
+    pub(crate) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
+        let mut problems = self.device_problems.values();
+        let period = match problems.len() {
+            0 => CHECK_EVERY,
+            _ if problems.any(|it| it.reports_off && !it.is_wrong_device) => RECHECK_OFF_AFTER,
+            _ => RECHECK_PROBLEM_EVERY,
+        };
+        self.checked_at.is_none_or(|at| timer.age(at) >= period)
+            || !self.checked.iter().eq(subject(host, devices))
+            || self
+                .log_mark
+                .as_ref()
+                .is_some_and(|it| it.boot_id != host.boot_id)
+    }
+
+    /// Records the result of checking a running host's fence devices. Returns a description of each change.
+    pub(crate) fn record_check(
+        &mut self,
+        (facts, name, host, devices): (&Facts, &str, &Host, &Devices),
+        checks: &[LevelCheck],
+        now: UtcTime,
+    ) -> Vec<String> {
+        self.checked_at = Some(now);
+        // Record the levels that were actually checked. If the configuration changed during the check, the mismatch
+        // triggers another check.
+        let levels = checks.iter().map(|check| &check.level);
+        self.checked = levels.chain(evidence(host, devices)).cloned().collect();
+        let is_configured = |level: &String| devices.all_levels().any(|one| one == level);
+        self.verified.retain(|level, _| is_configured(level));
+        self.device_problems.retain(|level, _| is_configured(level));
+        self.unrelated_uuids.retain(|level, _| is_configured(level));
+        // Some vendors use the same system UUID in every machine, so only a unique UUID verifies a device.
+        let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
+        let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
+        let mut changes = Vec::new();
+        for check in checks
+            .iter()
+            .filter(|one| devices.levels.contains(&one.level))
+        {
+            let level = &check.level;
+            let owner = other_owner(check, host, facts);
+            let problem = self.problem(check, owner);
+            let is_match = problem.is_none() && uuids_match(check, host) == Some(true);
+            changes.extend(self.set_problem(level, problem));
+            if owner.is_none() {
+                changes.extend(self.note_uuid(check, host));
+            }
+            if is_match && !self.is_verified(level, host) && is_unique() {
+                self.verify(level, host, None, now);
+                changes.push(format!("{level} verified by its system UUID"));
+            }
+        }
+        self.log_mark = checks.iter().find_map(|check| {
+            Some(Box::new(LogMark {
+                log: check.log.clone()?,
+                level: check.level.clone(),
+                boot_id: host.boot_id.clone(),
+            }))
+        });
+        if let Some(level) = &devices.storage
+            && let Some(check) = checks.iter().find(|check| check.level == level.id)
+        {
+            changes.extend(self.record_storage_check((facts, name, host), level, check, now));
+        }
+        changes
+    }
+
+    fn record_storage_check(
+        &mut self,
+        (facts, name, host): (&Facts, &str, &Host),
+        level: &StorageLevel,
+        check: &LevelCheck,
+        now: UtcTime,
+    ) -> Vec<String> {
+        let message = match &check.ceph {
+            None => check.power.clone().err(),
+            Some(cluster) => level.problem((name, host), facts, cluster).or_else(|| {
+                let address = *level.clients(host).intersection(&cluster.blocked).next()?;
+                Some(format!(
+                    "{address} is blocklisted, although the host has no incident"
+                ))
+            }),
+        };
+        let is_sound = message.is_none();
+        let problem = message.map(|message| DeviceProblem::new(message, false));
+        let mut changes = Vec::from_iter(self.set_problem(&level.id, problem));
+        if self.unconfirmed(level, host).is_some() {
+            self.verified.remove(&level.id);
+        } else if is_sound && !self.is_verified(&level.id, host) {
+            self.verify(&level.id, host, None, now);
+            changes.push(format!("{} verified by the agent's addresses", level.id));
+        }
+        changes
+    }
+
+    /// Records a device's system UUID if it matches no host. A mismatch alone is inconclusive, because some BMCs report
+    /// a UUID of their own. A change of that UUID, however, may indicate a different device.
+    fn note_uuid(&mut self, check: &LevelCheck, host: &Host) -> Option<String> {
+        let (level, device_uuid) = (&check.level, check.system_uuid.as_ref()?);
+        if uuids_match(check, host)? {
+            self.unrelated_uuids.remove(level);
+            return None;
+        }
+        if self
+            .unrelated_uuids
+            .insert(level.clone(), device_uuid.clone())
+            .as_ref()
+            == Some(device_uuid)
+        {
+            return None;
+        }
+        self.verified.remove(level);
+        Some(format!(
+            "{level} needs confirm-identity: {}",
+            self.uuid_remark(level)?
+        ))
+    }
+
+    /// Returns a warning for the operator who confirms a level whose UUID matches no host.
+    pub(crate) fn uuid_remark(&self, level: &str) -> Option<String> {
+        let uuid = self.unrelated_uuids.get(level)?;
+        Some(format!(
+            "it reports system UUID {uuid}, which is neither this host's nor another known host's"
+        ))
+    }
+
+    /// Returns the problem that a check found. `owner` is another host whose UUID the level reports.
+    fn problem(&self, check: &LevelCheck, owner: Option<&String>) -> Option<DeviceProblem> {
+        let old = self.device_problems.get(&check.level);
+        if let Some((owner, uuid)) = owner.zip(check.system_uuid.as_ref()) {
+            let message = format!("reports system UUID {uuid}, which belongs to {owner}");
+            return Some(DeviceProblem::new(message, true));
+        }
+        match &check.power {
+            Err(_) if self.is_wrong(&check.level) => old.cloned(),
+            Err(error) => Some(DeviceProblem::new(error.clone(), false)),
+            Ok(Power::Off) => {
+                let mut problem = DeviceProblem::off(old.is_some_and(|it| it.reports_off));
+                if !check.outlets_off.is_empty() {
+                    problem.message += &format!(" ({})", check.outlets_off.join(", "));
+                }
+                Some(problem)
+            }
+            Ok(Power::On) => None,
+        }
+    }
+
+    /// Sets or clears a level's problem, and describes the change.
+    pub(crate) fn set_problem(
+        &mut self,
+        level: &str,
+        problem: Option<DeviceProblem>,
+    ) -> Option<String> {
+        let Some(problem) = problem else {
+            self.device_problems.remove(level)?;
+            return Some(format!("{level} passed its check again"));
+        };
+        if problem.is_wrong_device {
+            self.verified.remove(level);
+        }
+        let old = self
+            .device_problems
+            .insert(level.to_owned(), problem.clone());
+        // Report only the first failure of an outage, because the error text may differ on every check.
+        let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
+        is_new.then(|| format!("{level} failed its check: {}", problem.message))
+    }
+
+    pub(crate) fn verify(&mut self, level: &str, host: &Host, by: Option<&str>, at: UtcTime) {
+        let (by, system_uuid) = (by.map(str::to_owned), host.system_uuid.clone());
+        self.verified.insert(
+            level.to_owned(),
+            Verification {
+                at,
+                by,
+                system_uuid,
+            },
+        );
+    }
+}
+
+/// Returns the inputs of a device check: the levels and the agent's data.
+fn subject<'a>(host: &'a Host, devices: &'a Devices) -> impl Iterator<Item = &'a String> {
+    devices.all_levels().chain(evidence(host, devices))
+}
+
+/// Returns the agent's data against which the levels are verified: addresses and system UUID.
+fn evidence<'a>(host: &'a Host, devices: &Devices) -> impl Iterator<Item = &'a String> {
+    let addresses = devices.storage.as_ref().map(|_| &host.addresses);
+    addresses.into_iter().flatten().chain(&host.system_uuid)
+}
+
+/// Returns the other host whose system UUID this host's fence level reports.
+fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<&'a String> {
+    if uuids_match(check, host) == Some(true) {
+        return None;
+    }
+    let device_uuid = byte_orders(check.system_uuid.as_ref()?)?;
+    let has_uuid = |other: &Host| {
+        let uuid = other.system_uuid.as_deref().and_then(bytes);
+        uuid.is_some_and(|uuid| device_uuid.contains(&uuid))
+    };
+    facts
+        .hosts
+        .iter()
+        .find(|(_, other)| has_uuid(other))
+        .map(|(name, _)| name)
+}
+
+/// Whether the device and the host report the same system UUID; None unless both report one.
+fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
+    is_same_uuid(check.system_uuid.as_ref()?, host.system_uuid.as_ref()?)
+}
+
+/// Whether a BMC's UUID is a host's system UUID, in any byte order; None if either is malformed.
+pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
+    Some(byte_orders(of_bmc)?.contains(&bytes(of_host)?))
+}
+
+/// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,
+/// and IPMI reverses all 16 bytes.
+fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
+    let (given, reversed) = bytes(uuid).map(|it| (it, reversed(it)))?;
+    Some([
+        given,
+        fields_swapped(given),
+        reversed,
+        fields_swapped(reversed),
+    ])
+}
+
+fn bytes(uuid: &str) -> Option<[u8; 16]> {
+    let digits = uuid.replace('-', "");
+    let number = u128::from_str_radix(&digits, 16).ok();
+    number.filter(|_| digits.len() == 32).map(u128::to_be_bytes)
+}
+
+fn reversed(mut uuid: [u8; 16]) -> [u8; 16] {
+    uuid.reverse();
+    uuid
+}
+
+fn fields_swapped(mut uuid: [u8; 16]) -> [u8; 16] {
+    for (left, right) in [(0, 3), (1, 2), (4, 5), (6, 7)] {
+        uuid.swap(left, right);
+    }
+    uuid
+}

@@ -1,0 +1,13 @@
+//! Decides whether a host has failed, and whether it may be fenced.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod assessment;
+pub(super) mod case;
+pub(super) mod census;
+pub(super) mod context;
+pub(super) mod crash_proof;
+pub(super) mod gates;
+pub(super) mod grace;
+pub(super) mod identity;
+pub(super) mod verdict;

@@ -1,0 +1,220 @@
+//! The verdict table: the first matching row wins.
+//!
+//! The table is not configurable, because the simulation results are valid only for this exact table.
+//!
+//! Pure: no I/O and no clock.
+
+use std::time::Duration;
+
+use super::case::Case;
+use super::census::LOST_ROUNDS;
+use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::{Excuse, Heartbeat, Power, Storage, Verdict};
+use crate::model::UtcTime;
+use crate::model::storage_probe::backend;
+
+/// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several
+/// seconds apart.
+const NOTICE_PERIOD: Duration = seconds(10);
+
+/// One row of the verdict table. If the row matches, it returns its verdict and the supporting evidence.
+type Row = fn(&Case) -> Option<(Verdict, String)>;
+
+const ROWS: [Row; 9] = [
+    not_evaluated,
+    storage_failed,
+    shared_storage_outage,
+    healthy_or_suspect,
+    no_storage_reading,
+    powered_off,
+    dead,
+    hung,
+    agent_down,
+];
+
+/// The result of the table.
+#[derive(Debug, Clone)]
+pub(crate) struct Finding {
+    pub(crate) row: u8,
+    pub(crate) verdict: Verdict,
+    pub(crate) evidence: String,
+}
+
+pub(crate) fn find(case: &Case) -> Finding {
+    let mut rows = (1..).zip(ROWS);
+    let matched = rows.find_map(|(number, row)| Some((number, row(case)?)));
+    let (row, (verdict, evidence)) = matched.unwrap_or_else(|| (10, unknown(case)));
+    Finding {
+        row,
+        verdict,
+        evidence,
+    }
+}
+
+fn not_evaluated(case: &Case) -> Option<(Verdict, String)> {
+    let reason = match (case.host.excuse, &case.host.heartbeat) {
+        (Some(Excuse::Maintenance), _) => "in maintenance".to_owned(),
+        (Some(Excuse::Reboot), _) => "announced a reboot".to_owned(),
+        (Some(Excuse::Poweroff), _) => "announced a power-off with no guest running".to_owned(),
+        (None, Heartbeat::Unusable { reason }) => {
+            format!("its readings cannot be trusted ({reason})")
+        }
+        (None, _) => return None,
+    };
+    Some((Verdict::NotEvaluated, reason))
+}
+
+/// Returns when a reporting host lost its storage, if enough polls have failed.
+fn lost_since(case: &Case) -> Option<UtcTime> {
+    match case.host.storage {
+        Storage::Lost { since, rounds, .. } if case.host.is_alive() => {
+            suspicion(case, rounds).is_none().then_some(since)
+        }
+        _ => None,
+    }
+}
+
+/// Returns why the failed polls do not count as a storage loss; None if they do.
+fn suspicion(case: &Case, rounds: u32) -> Option<String> {
+    if rounds < LOST_ROUNDS {
+        return Some(format!("storage lost in {rounds} of {LOST_ROUNDS} polls"));
+    }
+    if let Some(service) = case.host.ping_veto() {
+        return Some(format!("pings are lost, but {} responds", service.address));
+    }
+    let age = case.timer().age(case.trouble_since()?);
+    (!case.host.lost_storage.is_empty() && age < NOTICE_PERIOD).then(|| {
+        let (have, need) = (age.as_secs(), NOTICE_PERIOD.as_secs());
+        format!("storage lost for {have} s; other hosts have {need} s to notice it too")
+    })
+}
+
+/// Describes the loss, with the failed services or path and the guests that confirm it.
+fn loss(case: &Case, since: UtcTime) -> String {
+    let seconds = between(since, case.at).as_secs();
+    let mut details = Vec::new();
+    if !case.host.lost_storage.is_empty() {
+        let names = case.host.lost_gateways().map(|one| one.address.as_str());
+        let names = names.filter(|name| case.peers.lost_backend.as_deref() == Some(backend(name)));
+        details.extend(names.map(str::to_owned));
+    }
+    let paused = case
+        .stakes
+        .map(|stakes| stakes.io_errors)
+        .filter(|count| *count > 0);
+    details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
+    match details.is_empty() {
+        true => format!("storage lost for {seconds} s"),
+        false => format!("storage lost for {seconds} s ({})", details.join(", ")),
+    }
+}
+
+fn storage_failed(case: &Case) -> Option<(Verdict, String)> {
+    let (since, witnesses) = (lost_since(case)?, &case.peers.witnesses);
+    (witnesses.len() >= case.peers.witnesses_required.max(1)).then(|| {
+        let names = Vec::from_iter(witnesses.iter().map(|one| one.host.as_str())).join(" and ");
+        let evidence = format!("{}, but reachable from {names}", loss(case, since));
+        (Verdict::FailedStorage, evidence)
+    })
+}
+
+fn shared_storage_outage(case: &Case) -> Option<(Verdict, String)> {
+    let loss = loss(case, lost_since(case)?);
+    let (found, required) = (case.peers.witnesses.len(), case.peers.witnesses_required);
+    let evidence = format!("{loss}; {found} of {required} required witnesses reach it");
+    Some((Verdict::SharedStorageOutage, evidence))
+}
+
+fn healthy_or_suspect(case: &Case) -> Option<(Verdict, String)> {
+    match case.host.storage {
+        _ if !case.host.is_alive() => None,
+        Storage::Reachable { .. } => Some((Verdict::Healthy, "storage reachable".to_owned())),
+        Storage::Lost { rounds, .. } => Some((Verdict::Suspect, suspicion(case, rounds)?)),
+        Storage::Unknown => None,
+    }
+}
+
+fn no_storage_reading(case: &Case) -> Option<(Verdict, String)> {
+    let evidence = || "heartbeats arrive, but there is no storage reading".to_owned();
+    case.host.is_alive().then(|| (Verdict::Unknown, evidence()))
+}
+
+/// Matches a host whose fence device reports off. A host that answers pings never matches, regardless of what its BMC
+/// reports.
+fn powered_off(case: &Case) -> Option<(Verdict, String)> {
+    let is_off = case.power == Some(Power::Off) && !case.host.answers_pings();
+    is_off.then(|| (Verdict::FailedPoweredOff, silence(case)))
+}
+
+/// Matches a host that is unreachable and whose Nova service has stopped reporting, or whose BMC has recorded
+/// its crash.
+///
+/// If only one of two required observers confirms this, the operator gate requires approval. Without Nova credentials,
+/// the row matches on the probes alone, so that `observe` mode records the failure. The self-check gate is closed in
+/// that case.
+fn dead(case: &Case) -> Option<(Verdict, String)> {
+    let is_unreachable = !case.unreachable_since().is_empty() && !case.host.answers_pings();
+    let is_stale = !case.decider.has_nova || case.is_service_stale(case.stale_period());
+    (is_unreachable && (is_stale || case.proven_crash().is_some()))
+        .then(|| (Verdict::FailedDead, silence(case)))
+}
+
+fn hung(case: &Case) -> Option<(Verdict, String)> {
+    let is_hung = case.host.answers_pings() && case.is_service_stale(case.policy.hung_after);
+    is_hung.then(|| (Verdict::Hung, silence(case)))
+}
+
+fn agent_down(case: &Case) -> Option<(Verdict, String)> {
+    is_service_alive(case).then(|| (Verdict::AgentDown, silence(case)))
+}
+
+fn unknown(case: &Case) -> (Verdict, String) {
+    (Verdict::Unknown, silence(case))
+}
+
+/// Whether the host's Nova service has reported since its agent fell silent, and still reports.
+fn is_service_alive(case: &Case) -> bool {
+    let report = case
+        .nova
+        .history
+        .as_ref()
+        .and_then(|history| history.report);
+    report.is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
+        && case.service_still_for() < Some(case.stale_period())
+}
+
+/// All the evidence about a silent host.
+fn silence(case: &Case) -> String {
+    let since = case.trouble_since().unwrap_or(case.at);
+    let seconds = between(since, case.at).as_secs();
+    let mut parts = vec![format!("silent for {seconds} s")];
+    parts.push(
+        match (case.unreachable_since().len(), case.host.probes.len()) {
+            _ if case.host.answers_pings() => "answers pings".to_owned(),
+            (_, 0) => "no observer probes it".to_owned(),
+            (down, all) => format!("unreachable from {down} of {all} observers"),
+        },
+    );
+    parts.extend(
+        case.power
+            .map(|power| format!("its fence device reports power {power}")),
+    );
+    parts.extend(case.proven_crash().map(|kind| kind.describe().to_owned()));
+    let is_significant =
+        |still: &_| is_service_alive(case) || *still > case.policy.nova_report_interval;
+    parts.extend(
+        case.service_still_for()
+            .filter(is_significant)
+            .map(|still| {
+                let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
+                if is_service_alive(case) {
+                    format!("its Nova service reported about {seconds} s ago")
+                } else if is_stale && !case.is_service_stale(case.stale_period()) {
+                    format!("no report to Nova for {seconds} s, but none from other hosts either")
+                } else {
+                    format!("no report to Nova for {seconds} s")
+                }
+            }),
+    );
+    parts.join("; ")
+}

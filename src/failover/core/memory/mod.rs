@@ -1,0 +1,16 @@
+//! What the leader remembers between steps. A new leader rebuilds it from the stored records and new reads.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod clock_jump;
+pub(super) mod faulty_paths;
+pub(super) mod legacy;
+pub(super) mod notable;
+pub(super) mod outages;
+pub(super) mod requests;
+pub(super) mod services;
+pub(super) mod state;
+pub(super) mod storage_loss;
+pub(super) mod targets;
+pub(super) mod waits;
+pub(super) mod watch;

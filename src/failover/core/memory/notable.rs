@@ -1,0 +1,51 @@
+//! Finds the hosts that a step must process. A scan of a large fleet takes milliseconds, so this is a step's only full
+//! scan.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+
+use crate::failover::core::{Decider, Facts, Host, Storage};
+use crate::model::{UtcTime, is_same_host};
+
+/// The hosts that are unhealthy or were read recently, and the cluster sizes.
+pub(crate) struct Notable<'a> {
+    /// The hosts, sorted by name, with at least one from each cluster.
+    pub(crate) hosts: Vec<(&'a String, &'a Host)>,
+    /// The number of compute hosts in each cluster.
+    pub(crate) cluster_sizes: BTreeMap<Option<&'a str>, usize>,
+}
+
+impl<'a> Notable<'a> {
+    /// Scans the fleet. If `read_since` is None, all hosts count as recently read.
+    pub(crate) fn find(facts: &'a Facts, read_since: Option<UtcTime>) -> Notable<'a> {
+        // The clock may have been set back.
+        let since = read_since.map(|at| at.min(facts.decider.read_at));
+        let mut cluster_sizes = BTreeMap::new();
+        let hosts = facts.hosts.iter().filter(|(_, host)| {
+            let clusters = cluster_sizes.len();
+            *cluster_sizes.entry(host.cluster_key()).or_default() += usize::from(host.is_compute);
+            cluster_sizes.len() > clusters
+                || Some(host.read_at) >= since
+                || !host.is_healthy()
+                || matches!(host.storage, Storage::Lost { .. })
+                || host.excuse.is_some()
+        });
+        Notable {
+            hosts: hosts.collect(),
+            cluster_sizes,
+        }
+    }
+
+    /// Returns `decider` with only the standbys that are worth handing over to. Standbys on the decider's own host or
+    /// on an unhealthy host are removed.
+    pub(crate) fn with_usable_standbys(&self, decider: &Decider) -> Decider {
+        let mut usable = decider.clone();
+        usable.standbys.retain(|standby| {
+            let mut troubled = self.hosts.iter().filter(|(_, host)| !host.is_healthy());
+            !is_same_host(standby, &decider.host)
+                && !troubled.any(|(name, _)| is_same_host(name, standby))
+        });
+        usable
+    }
+}

@@ -1,0 +1,141 @@
+//! Numbers requests, matches replies to them, and times out those that get none.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{Timer, seconds};
+use crate::failover::core::{
+    Action, CELL_WAIT, Failure, FailureKind, KDUMP_WAIT, Outcome, Policy, Reply, Request,
+};
+use crate::model::UtcTime;
+
+/// How long to wait for a reply beyond the executor's own timeout.
+const REPLY_SLACK: Duration = seconds(10);
+
+/// The requests that await a reply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Requests {
+    last_id: u64,
+    pending: BTreeMap<u64, (Request, UtcTime)>,
+}
+
+/// The result of a request. Requests are ordered by ID, because timestamps are unreliable after a clock jump.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Finished<T> {
+    pub(crate) id: u64,
+    pub(crate) sent_at: UtcTime,
+    pub(crate) at: UtcTime,
+    pub(crate) result: Result<T, Failure>,
+}
+
+impl Requests {
+    /// Returns the latest request ID. Every later request has a greater ID.
+    pub(crate) fn mark(&self) -> u64 {
+        self.last_id
+    }
+
+    pub(crate) fn send(
+        &mut self,
+        (host, incident): (&str, Option<u64>),
+        action: Action,
+        now: UtcTime,
+    ) -> Request {
+        self.last_id += 1;
+        let request = Request {
+            id: self.last_id,
+            host: host.to_owned(),
+            incident,
+            action,
+        };
+        self.pending.insert(request.id, (request.clone(), now));
+        request
+    }
+
+    /// The pending requests with the same kind of action.
+    pub(crate) fn like<'a>(&'a self, action: &Action) -> impl Iterator<Item = &'a Request> + 'a {
+        let kind = discriminant(action);
+        let pending = self.pending.values().map(|(request, _)| request);
+        pending.filter(move |request| discriminant(&request.action) == kind)
+    }
+
+    /// Whether an effect on this host awaits its reply.
+    pub(crate) fn has_effect(&self, host: &str) -> bool {
+        let mut pending = self.pending.values();
+        pending.any(|(request, _)| request.host == host && request.action.is_effect())
+    }
+
+    /// Removes and returns the requests that were answered or have timed out. A reply that matches no pending request
+    /// is dropped.
+    pub(crate) fn finish<'a>(
+        &mut self,
+        replies: &'a [Reply],
+        policy: &Policy,
+        timer: Timer,
+    ) -> Vec<(Request, Finished<&'a Outcome>)> {
+        let mut results = BTreeMap::new();
+        for (id, (request, sent_at)) in &self.pending {
+            if timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK {
+                let kind = FailureKind::Unknown;
+                let message = "no reply".to_owned();
+                results.insert(*id, Err(Failure { kind, message }));
+            }
+        }
+        for reply in replies {
+            results.insert(reply.id, reply.result.as_ref().map_err(Failure::clone));
+        }
+        let finished = results.into_iter().filter_map(|(id, result)| {
+            let (request, sent_at) = self.pending.remove(&id)?;
+            let at = timer.now;
+            Some((
+                request,
+                Finished {
+                    id,
+                    sent_at,
+                    at,
+                    result,
+                },
+            ))
+        });
+        finished.collect()
+    }
+}
+
+impl<O> Finished<O> {
+    /// Extracts the expected kind of outcome. Any other kind is a failure.
+    pub(crate) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
+        let unexpected = || Failure {
+            kind: FailureKind::Unknown,
+            message: "unexpected reply".to_owned(),
+        };
+        let result = self.result;
+        Finished {
+            id: self.id,
+            sent_at: self.sent_at,
+            at: self.at,
+            result: result.and_then(|outcome| extract(outcome).ok_or_else(unexpected)),
+        }
+    }
+}
+
+fn timeout(action: &Action, policy: &Policy) -> Duration {
+    match action {
+        Action::AwaitKdump => KDUMP_WAIT,
+        Action::CheckDevices
+        | Action::PowerStatus { .. }
+        | Action::ReadBmcLog { .. }
+        | Action::EvictCephClients { .. }
+        | Action::InspectCeph { .. }
+        | Action::ReadBlocklist { .. }
+        | Action::Blocklist { .. }
+        | Action::Unblocklist { .. }
+        | Action::PowerOff { .. }
+        | Action::PowerOn { .. } => policy.fence_timeout,
+        Action::ListServices => policy.api_timeout + CELL_WAIT,
+        Action::Survey { .. } => policy.api_timeout + 2 * CELL_WAIT,
+        Action::MeasureRoom => 2 * policy.api_timeout,
+        _ => policy.api_timeout,
+    }
+}

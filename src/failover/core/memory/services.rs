@@ -1,0 +1,259 @@
+//! Tracks Nova's service list to determine which compute services still report.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::requests::Finished;
+use super::targets::Targets;
+use crate::failover::core::data::sorted::seek;
+use crate::failover::core::data::timer::{Timer, between};
+use crate::failover::core::{Host, Service};
+use crate::model::UtcTime;
+
+/// The prefix of the `disabled_reason` that nova-compute sets when it disables itself after losing its libvirt
+/// connection.
+const NOVA_OWN_REASON: &str = "AUTO: ";
+
+/// The history of all services.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Services {
+    pub(crate) by_host: BTreeMap<String, History>,
+    /// The latest listing that succeeded.
+    pub(crate) listing: Option<Listing>,
+    /// When the latest attempt ended, and its error.
+    pub(crate) attempt: Option<(UtcTime, Option<String>)>,
+    /// Listings up to this request ID may predate one of the decider's changes.
+    pub(crate) changed: u64,
+    /// The agents without a Nova service; empty before the first listing.
+    pub(crate) unknown_agents: BTreeSet<String>,
+    /// The total number of agents when agents and services were last matched.
+    agents: usize,
+    /// When a listing last showed a report of any service.
+    reported_at: Option<UtcTime>,
+    /// When service reports resumed after a period without any.
+    pub(crate) resumed_at: Option<UtcTime>,
+    /// The two services that reported most recently.
+    reporters: Vec<(String, ServiceReport)>,
+    pub(crate) targets: Targets,
+    /// The agents whose services are reserved.
+    reserved: Vec<String>,
+    /// The agents whose services are down while some host is up, so that Nova would evacuate them. Sorted.
+    pub(crate) evacuable: Vec<String>,
+}
+
+/// The request ID and times of one service listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Listing {
+    pub id: u64,
+    pub sent_at: UtcTime,
+    pub at: UtcTime,
+}
+
+/// The observed history of one Nova service.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct History {
+    pub service: Service,
+    /// The service has not reported since this time.
+    pub still_since: UtcTime,
+    /// The service's latest report, if one was seen.
+    pub report: Option<ServiceReport>,
+    /// If the service is disabled, an upper bound for the time at which it was disabled.
+    #[serde(default)]
+    pub disabled_no_later: Option<UtcTime>,
+}
+
+/// A report that a service made between two listings.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ServiceReport {
+    /// The last listing that did not show this report.
+    pub after: Listing,
+    pub seen_at: UtcTime,
+}
+
+impl Listing {
+    /// Whether the listing is recent. A slow listing stays valid until the next listing has had time to arrive.
+    /// Otherwise a hung cell, which slows every listing, would block all failovers.
+    pub(crate) fn is_recent(self, timer: Timer, age_max: Duration) -> bool {
+        timer.age(self.at) <= age_max.max(2 * between(self.sent_at, self.at))
+    }
+}
+
+impl Services {
+    /// Records a listing. The histories are updated in place, because copying a large listing would take most of a
+    /// step.
+    pub(crate) fn record(
+        &mut self,
+        finished: Finished<&BTreeMap<String, Service>>,
+        hosts: &BTreeMap<String, Host>,
+        report_interval: Duration,
+    ) {
+        let Finished {
+            id,
+            sent_at,
+            at,
+            result,
+        } = finished;
+        let error = result.as_ref().err().map(ToString::to_string);
+        let attempted_at = self.attempt.replace((at, error)).map_or(at, |(at, _)| at);
+        let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
+        let Ok(services) = result else { return };
+        let previous = self.listing.replace(Listing { id, sent_at, at });
+        if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
+            self.by_host.retain(|host, _| services.contains_key(host));
+            for (host, service) in services {
+                self.by_host
+                    .entry(host.clone())
+                    .or_insert_with(|| History::new(service, at));
+            }
+            self.match_agents(hosts);
+        }
+        let mut reporters = [None; 2];
+        for ((name, history), service) in self.by_host.iter_mut().zip(services.values()) {
+            if history.update(service, previous, at) {
+                self.targets.update(name, service, hosts.get(name));
+            }
+            if let Some(report) = history.report.filter(|it| Some(it.after) == previous) {
+                let [latest, _] = reporters;
+                reporters = [Some((name, report)), latest];
+            }
+        }
+        let reserved = services.iter().filter(|(_, it)| it.is_reserved());
+        self.reserved = reserved.map(|(name, _)| name.clone()).collect();
+        let has_target = services.values().any(Service::is_target);
+        let down = services
+            .iter()
+            .filter(|(name, it)| has_target && !it.is_up && hosts.contains_key(*name));
+        self.evacuable = down.map(|(name, _)| name.clone()).collect();
+        for (name, report) in reporters.into_iter().rev().flatten() {
+            self.reporters.retain(|(other, _)| other != name);
+            self.reporters.insert(0, (name.clone(), report));
+            self.reporters.truncate(2);
+        }
+        if reporters.iter().any(Option::is_some) {
+            self.reported_at = Some(at);
+            if quiet_for >= 2 * report_interval {
+                self.resumed_at = Some(at);
+            }
+        }
+    }
+
+    /// Tracks added and removed agents, and updates the evacuation targets from the healthy hosts in `changed`.
+    pub(crate) fn follow_agents(
+        &mut self,
+        hosts: &BTreeMap<String, Host>,
+        changed: &[(&String, &Host)],
+    ) {
+        if self.listing.is_none() {
+            return;
+        }
+        if self.agents != hosts.len() {
+            return self.match_agents(hosts);
+        }
+        for &(name, host) in changed.iter().filter(|(_, host)| host.is_healthy()) {
+            match self.by_host.get(name) {
+                Some(history) => self.targets.update(name, &history.service, Some(host)),
+                None => self.unknown_agents.extend([name.clone()]),
+            }
+        }
+    }
+
+    fn match_agents(&mut self, hosts: &BTreeMap<String, Host>) {
+        let mut services = self.by_host.iter().peekable();
+        let unknown = (hosts.keys()).filter(|name| seek(&mut services, name).is_none());
+        self.unknown_agents = unknown.cloned().collect();
+        let services = self.by_host.iter().map(|(name, it)| (name, &it.service));
+        self.targets = Targets::new(services, hosts);
+        self.agents = hosts.len();
+    }
+
+    pub(crate) fn is_evacuable(&self, host: &String) -> bool {
+        self.evacuable.binary_search(host).is_ok()
+    }
+
+    pub(crate) fn reserves(&self) -> impl Iterator<Item = (&String, &Service)> {
+        let listed = |name| Some((name, &self.by_host.get(name)?.service));
+        self.reserved.iter().filter_map(listed)
+    }
+
+    /// The latest report of any other host's service.
+    pub(crate) fn other_report(&self, host: &str) -> Option<ServiceReport> {
+        let other = self.reporters.iter().find(|(name, _)| name != host);
+        other.map(|(_, report)| *report)
+    }
+
+    /// Whether the latest listing was requested after the decider's latest change had completed.
+    pub(crate) fn shows_own_changes(&self) -> bool {
+        self.listing
+            .is_some_and(|listing| listing.id > self.changed)
+    }
+}
+
+impl History {
+    fn new(service: &Service, now: UtcTime) -> History {
+        History {
+            service: service.clone(),
+            still_since: now,
+            report: None,
+            disabled_no_later: None,
+        }
+    }
+
+    /// Applies a newly listed record. Returns whether anything but `updated_at` has changed.
+    fn update(&mut self, service: &Service, previous: Option<Listing>, now: UtcTime) -> bool {
+        let updated_at = std::mem::replace(&mut self.service.updated_at, service.updated_at);
+        let has_changed = self.service != *service;
+        if has_changed && self.service.id != service.id {
+            *self = History::new(service, now);
+        } else if let Some(after) = previous
+            && updated_at != service.updated_at
+            && !is_edited(&self.service, service)
+        {
+            self.still_since = now;
+            self.report = Some(ServiceReport {
+                after,
+                seen_at: now,
+            });
+        }
+        // Disabling the service also updated `updated_at`.
+        let changed_at = service.updated_at.map_or(now, |at| at.min(now));
+        self.disabled_no_later =
+            (!service.is_open()).then(|| self.disabled_no_later.unwrap_or(changed_at));
+        if has_changed {
+            self.service = service.clone();
+        }
+        has_changed
+    }
+}
+
+/// Whether the service was changed through the API. Nova also updates `updated_at` when a service is disabled or forced
+/// down, which is no evidence that the host is running.
+fn is_edited(old: &Service, new: &Service) -> bool {
+    old.is_enabled != new.is_enabled
+        || old.is_forced_down != new.is_forced_down
+        || old.disabled_reason != new.disabled_reason
+}
+
+/// The reason that marks a service as disabled for this incident.
+pub(crate) fn disabled_reason(incident: u64) -> String {
+    format!("ceilometer-ha: incident {incident}")
+}
+
+impl Service {
+    pub(crate) fn is_target(&self) -> bool {
+        self.is_enabled && self.is_up && !self.is_forced_down
+    }
+
+    /// Whether the service is enabled, or will enable itself when libvirt recovers.
+    pub(crate) fn is_open(&self) -> bool {
+        let reason = self.disabled_reason.as_deref();
+        self.is_enabled || reason.is_some_and(|reason| reason.starts_with(NOVA_OWN_REASON))
+    }
+
+    pub(crate) fn is_disabled_for(&self, incident: u64) -> bool {
+        !self.is_enabled && self.disabled_reason == Some(disabled_reason(incident))
+    }
+}

@@ -1,0 +1,79 @@
+//! Defines the state that one step hands to the next.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::legacy;
+use super::outages::Returns;
+use super::requests::Requests;
+use super::services::Services;
+use super::watch::Watch;
+use crate::failover::core::{Crash, Stored};
+use crate::model::UtcTime;
+
+/// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct State {
+    pub(crate) stored: Stored,
+    /// Incidents up to this ID were opened by an earlier leader.
+    pub(crate) inherited: u64,
+    /// The time of the first step.
+    pub(crate) started_at: Option<UtcTime>,
+    /// Hosts whose evidence was read before this time have already been checked for a new boot ID.
+    pub(crate) read_at: Option<UtcTime>,
+    pub(crate) requests: Requests,
+    pub(crate) services: Services,
+    pub(crate) watches: BTreeMap<String, Watch>,
+    /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
+    pub(crate) fenced_or_abandoned: BTreeSet<String>,
+    /// The hosts on which an earlier leader has left work outside an incident. The first step takes them.
+    pub(crate) unfinished: Vec<String>,
+    /// The index of the host batch that the last step assessed. Hosts are assessed in batches during a mass outage.
+    pub(crate) rotation: usize,
+    pub(crate) returns: Returns,
+    /// When crashed guests were last listed, and the result.
+    pub(crate) crashes: Option<(UtcTime, Vec<Crash>)>,
+    /// The last time that a search for due device checks found none.
+    pub(crate) devices_idle_at: Option<UtcTime>,
+    /// The host at which the search for due device checks resumes; empty to start from the first.
+    pub(crate) devices_searched_from: String,
+}
+
+impl State {
+    /// The state of a new leader.
+    pub fn restore(mut stored: Stored) -> State {
+        legacy::upgrade(&mut stored);
+        let marked = (stored.hosts.iter()).filter(|(_, it)| it.is_fenced_or_abandoned());
+        let unfinished = (stored.hosts.iter()).filter(|(_, it)| it.has_work());
+        State {
+            unfinished: unfinished.map(|(name, _)| name.clone()).collect(),
+            fenced_or_abandoned: marked.map(|(name, _)| name.clone()).collect(),
+            inherited: stored.fleet.last_incident,
+            stored,
+            ..State::default()
+        }
+    }
+
+    /// Returns the records that the database holds once the last report is committed.
+    pub fn stored(&self) -> &Stored {
+        &self.stored
+    }
+
+    /// Returns the listed crashes that have not been handled yet.
+    pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
+        let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
+        crashes.filter(|crash| {
+            !self
+                .stored
+                .hosts
+                .get(&crash.host)
+                .is_some_and(|record| record.has_handled(crash))
+        })
+    }
+
+    /// Why the latest attempt to list Nova's services failed.
+    pub fn nova_error(&self) -> Option<&str> {
+        self.services.attempt.as_ref()?.1.as_deref()
+    }
+}

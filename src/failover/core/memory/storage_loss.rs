@@ -1,0 +1,152 @@
+//! Determines which of a host's storage backends are lost, since when, and which disks depend on them.
+//!
+//! The agent applies `storage_quorum`, so a failed service counts only if `lost_storage` names its backend.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::failover::core::{Gateway, Host, Storage};
+use crate::model::UtcTime;
+use crate::model::storage_probe::{
+    self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
+};
+
+/// The time at which each storage backend of one host was lost.
+///
+/// The agent's readings cannot supply these times. `storage_connectivity` stays 0 while the set of lost backends
+/// changes, so a new outage would inherit the elapsed grace period of an older outage. The age of a probe's status is
+/// also unsuitable, because it restarts when a timeout changes to an error.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Losses(BTreeMap<String, UtcTime>);
+
+impl Losses {
+    pub(crate) fn update(&mut self, host: &Host, now: UtcTime) {
+        let lost_at = match host.storage {
+            Storage::Lost { since, .. } => since,
+            Storage::Reachable { .. } => return self.0.clear(),
+            Storage::Unknown => return,
+        };
+        let backends = BTreeSet::from_iter(host.lost_gateways().map(|one| backend(&one.address)));
+        let is_only_cause = self.0.is_empty() && backends.len() == 1;
+        if !backends.is_empty() {
+            self.0.retain(|name, _| backends.contains(name.as_str()));
+        }
+        for name in backends {
+            let first = if is_only_cause { lost_at } else { now };
+            let since = self.0.entry(name.to_owned()).or_insert(first);
+            // The clock may have been set back.
+            *since = lost_at.max(now.min(*since));
+        }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&str, UtcTime)> {
+        self.0.iter().map(|(name, since)| (name.as_str(), *since))
+    }
+}
+
+impl Gateway {
+    /// Whether the probe's target is on the host itself, and so shows nothing about shared storage.
+    pub(crate) fn is_local(&self) -> bool {
+        (self.source.as_ref()).is_some_and(|source| source.starts_with(LOCAL_DISK))
+    }
+
+    fn kind(&self) -> ProbeKind {
+        ProbeKind::of(&self.address)
+    }
+}
+
+impl Host {
+    /// Whether the host's storage is probed only by ping, with no service or path probe.
+    pub(crate) fn relies_on_ping(&self) -> bool {
+        !self.gateways.is_empty() && self.gateways.iter().all(|one| is_ping(&one.address))
+    }
+
+    /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
+    /// them.
+    pub(crate) fn ping_veto(&self) -> Option<&Gateway> {
+        let mut responding = self
+            .gateways
+            .iter()
+            .filter(|one| one.up_since.is_some() && !one.is_local());
+        responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
+    }
+
+    /// Whether only pings show the storage loss, while the host's readings or an observer's pings still cross the
+    /// storage network.
+    pub(crate) fn may_have_filtered_pings(&self) -> bool {
+        let is_reached = self.probes.iter().any(|it| it.answers_on_storage);
+        matches!(self.storage, Storage::Lost { is_doubtful, .. }
+            if is_doubtful || is_reached && self.lost_storage.is_empty())
+    }
+
+    /// Returns the failed probes that caused the "lost" verdict.
+    pub(crate) fn lost_gateways(&self) -> impl Iterator<Item = &Gateway> {
+        self.gateways.iter().filter(|one| match one.kind() {
+            ProbeKind::Ping => self.lost_storage.is_empty() && one.up_since.is_none(),
+            kind => one.is_lost && self.is_backend_lost(kind),
+        })
+    }
+
+    fn is_backend_lost(&self, kind: ProbeKind) -> bool {
+        let mut entries = self.lost_storage.iter();
+        match kind.disk_prefix() {
+            // An entry without the final colon comes from a path.
+            Some(prefix) => entries.any(|entry| entry.starts_with(prefix) && entry.ends_with(':')),
+            // A failed path probe can also produce the entry `*`.
+            None if kind == ProbeKind::Tcp => {
+                entries.any(|entry| entry == ANY_STORAGE)
+                    && !(self.has_lost_path() && self.responds(kind))
+            }
+            None => !self.lost_storage.is_empty(),
+        }
+    }
+
+    fn has_lost_path(&self) -> bool {
+        (self.gateways.iter()).any(|one| one.is_lost && one.kind() == ProbeKind::Path)
+    }
+
+    fn responds(&self, kind: ProbeKind) -> bool {
+        (self.gateways.iter())
+            .any(|one| one.up_since.is_some() && !one.is_local() && one.kind() == kind)
+    }
+
+    /// Returns the disks that depend on the lost storage. If `lost_storage` is empty, returns all shared disks.
+    ///
+    /// A loss of unidentified storage is interpreted narrowly, because a guest that counts as affected is stopped
+    /// without approval. A failed path on such storage does not mark identified disks as lost. A failed TCP or ping
+    /// probe does not mark the disks of a responding service as lost.
+    pub(crate) fn lost_disks(&self) -> LostDisks<'_> {
+        let mut entries = Vec::from_iter(self.lost_storage.iter().map(String::as_str));
+        if entries.is_empty() {
+            return LostDisks::shared();
+        }
+        if entries.contains(&ANY_STORAGE) {
+            entries.retain(|entry| *entry != ANY_STORAGE);
+            entries.extend(self.has_lost_path().then_some(UNKNOWN_DISK));
+            let is_ping_lost =
+                (self.gateways.iter()).any(|one| one.is_lost && is_ping(&one.address));
+            if is_ping_lost || self.lost_gateways().any(|one| one.kind() == ProbeKind::Tcp) {
+                let services = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi].into_iter();
+                let unproven = services.filter(|kind| !self.responds(*kind));
+                unproven.for_each(|kind| entries.extend(kind.disk_prefix()));
+            }
+        }
+        LostDisks(entries)
+    }
+}
+
+/// Patterns for the disks that are unavailable.
+#[derive(Debug, Clone)]
+pub(crate) struct LostDisks<'a>(Vec<&'a str>);
+
+impl LostDisks<'_> {
+    /// All shared disks.
+    pub(crate) fn shared() -> Self {
+        LostDisks(SHARED_DISKS.into())
+    }
+
+    pub(crate) fn contains(&self, disk: &str) -> bool {
+        (self.0.iter()).any(|lost| storage_probe::depends_on(disk, lost))
+    }
+}

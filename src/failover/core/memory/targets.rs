@@ -1,0 +1,203 @@
+//! Tracks the hosts that could receive instances, and which of them have an instance's storage.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::failover::core::data::sorted::seek;
+use crate::failover::core::{Guest, Host, Hosting, Service};
+
+/// The hosts that are up and enabled, grouped by cell and storage. The group with the key None holds the hosts that
+/// have no agent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Targets(BTreeMap<Option<Hosting>, Group>);
+
+/// Targets in order of their agents' names.
+type Group = Vec<Target>;
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Target {
+    pub(crate) agent: String,
+    /// The host's name in Nova.
+    pub(crate) host: String,
+    pub(crate) zone: Option<String>,
+}
+
+/// The evacuation targets for one host's instances: the other hosts in its cell.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Candidates<'a> {
+    pub(crate) targets: &'a Targets,
+    pub(crate) nova_host: &'a str,
+    /// The source host's cell and storage; None if it has no agent.
+    pub(crate) hosting: Option<&'a Hosting>,
+}
+
+/// Whether a host has a guest's storage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Fit {
+    Has,
+    Lacks,
+    Unknown,
+}
+
+impl Targets {
+    /// Builds the targets from `services`, which must be sorted by agent name.
+    pub(crate) fn new<'a>(
+        services: impl Iterator<Item = (&'a String, &'a Service)>,
+        hosts: &BTreeMap<String, Host>,
+    ) -> Targets {
+        let mut hosts = hosts.iter().peekable();
+        let mut groups: BTreeMap<Option<&Hosting>, Group> = BTreeMap::new();
+        for (name, service) in services {
+            if let Some((hosting, target)) = Target::of(name, service, seek(&mut hosts, name)) {
+                groups.entry(hosting).or_default().push(target);
+            }
+        }
+        let groups = groups.into_iter();
+        Targets(groups.map(|(key, group)| (key.cloned(), group)).collect())
+    }
+
+    /// Applies a change of one service or its host.
+    pub(crate) fn update(&mut self, name: &str, service: &Service, host: Option<&Host>) {
+        let find = |group: &Group| group.binary_search_by_key(&name, |it| &it.agent);
+        let target = Target::of(name, service, host);
+        let target = target.map(|(hosting, target)| (hosting.cloned(), target));
+        if let Some((hosting, target)) = &target
+            && let Some(group) = self.0.get(hosting)
+            && find(group).is_ok_and(|place| group.get(place) == Some(target))
+        {
+            return;
+        }
+        self.0.retain(|_, group| {
+            if let Ok(place) = find(group) {
+                group.remove(place);
+            }
+            !group.is_empty()
+        });
+        if let Some((hosting, target)) = target {
+            let group = self.0.entry(hosting).or_default();
+            group.insert(group.partition_point(|it| *it.agent < *name), target);
+        }
+    }
+
+    /// Counts the other hosts that could receive this host's instances. A host without an agent may be in any cell.
+    pub(crate) fn count(&self, hosting: &Hosting, service: Option<&Service>) -> usize {
+        let in_cell: usize = self.in_cell(Some(hosting)).map(|(_, it)| it.len()).sum();
+        in_cell.saturating_sub(usize::from(service.is_some_and(Service::is_target)))
+    }
+
+    fn in_cell<'a>(
+        &'a self,
+        hosting: Option<&'a Hosting>,
+    ) -> impl Iterator<Item = (&'a Option<Hosting>, &'a Group)> {
+        self.0.iter().filter(move |(other, _)| {
+            let both = hosting.zip(other.as_ref());
+            both.is_none_or(|(one, other)| one.cell == other.cell)
+        })
+    }
+}
+
+impl Target {
+    /// Returns the target and the key of its group, if the service can receive instances.
+    fn of<'a>(
+        name: &str,
+        service: &Service,
+        host: Option<&'a Host>,
+    ) -> Option<(Option<&'a Hosting>, Target)> {
+        let hosting = host.filter(|it| it.is_compute).map(|it| &it.hosting);
+        let target = Target {
+            agent: name.to_owned(),
+            host: service.host.clone(),
+            zone: service.zone.clone(),
+        };
+        let is_target = service.is_target() && (hosting.is_some() || !service.may_be_ironic);
+        is_target.then_some((hosting, target))
+    }
+}
+
+impl<'a> Candidates<'a> {
+    pub(crate) fn all(self) -> impl Iterator<Item = &'a Target> {
+        self.with_hosting(|_| true)
+    }
+
+    /// Returns the candidates whose storage has the given `fit` for the guest.
+    pub(crate) fn that(self, fit: Fit, guest: &'a Guest) -> impl Iterator<Item = &'a Target> {
+        self.with_hosting(move |hosting| self.fit(hosting, guest) == fit)
+    }
+
+    fn with_hosting(
+        self,
+        accepts: impl Fn(Option<&Hosting>) -> bool,
+    ) -> impl Iterator<Item = &'a Target> {
+        let groups = self.targets.in_cell(self.hosting);
+        let groups = groups.filter(move |(hosting, _)| accepts(hosting.as_ref()));
+        let targets = groups.flat_map(|(_, group)| group);
+        targets.filter(move |target| !target.host.eq_ignore_ascii_case(self.nova_host))
+    }
+
+    /// Whether some candidate lacks the guest's storage. Unless the request names a target, the scheduler might choose
+    /// that host, which would rebuild a disk from the image.
+    pub(crate) fn are_mixed(self, guest: &'a Guest) -> bool {
+        self.that(Fit::Lacks, guest).next().is_some()
+    }
+
+    fn fit(self, target: Option<&Hosting>, guest: &Guest) -> Fit {
+        let mut stores = guest.shared_stores().peekable();
+        if stores.peek().is_none() {
+            return Fit::Has;
+        }
+        let Some(target) = target.filter(|it| !it.nova_storage.is_empty()) else {
+            return Fit::Unknown;
+        };
+        let source = self.hosting.and_then(|it| it.ceph_fsid.as_ref());
+        let clusters = source.zip(target.ceph_fsid.as_ref());
+        let is_same_cluster = clusters.is_none_or(|(one, other)| one == other);
+        match is_same_cluster && stores.all(|store| target.nova_storage.contains(store)) {
+            true => Fit::Has,
+            false => Fit::Lacks,
+        }
+    }
+}
+
+impl Service {
+    pub(crate) fn is_reserved(&self) -> bool {
+        let reason = self.disabled_reason.as_deref().filter(|_| !self.is_enabled);
+        reason.is_some_and(|it| it.to_ascii_lowercase().contains("reserved"))
+            && self.is_up
+            && !self.is_forced_down
+    }
+
+    fn shared_aggregates(&self, other: &Service) -> usize {
+        self.aggregates.intersection(&other.aggregates).count()
+    }
+}
+
+/// Returns the reserved hosts that could stand in for a failed one, best first. They are healthy, in its cell, and in
+/// its zone or one of its aggregates.
+pub(crate) fn matching_reserves<'a>(
+    services: impl Iterator<Item = (&'a String, &'a Service)>,
+    hosts: &BTreeMap<String, Host>,
+    (failed, failed_service): (&Host, &Service),
+) -> Vec<(&'a String, &'a Service)> {
+    let mut found = Vec::from_iter(services.filter(|(name, service)| {
+        let is_usable = |it: &Host| {
+            it.is_healthy() && it.excuse.is_none() && it.hosting.cell == failed.hosting.cell
+        };
+        service.is_reserved()
+            && service.id != failed_service.id
+            && (service.zone == failed_service.zone
+                || service.shared_aggregates(failed_service) > 0)
+            && hosts.get(*name).is_some_and(is_usable)
+    }));
+    found.sort_by_key(|(name, service)| {
+        let is_other_cluster = hosts
+            .get(*name)
+            .is_none_or(|it| it.cluster != failed.cluster);
+        (
+            is_other_cluster,
+            Reverse(service.shared_aggregates(failed_service)),
+        )
+    });
+    found
+}

@@ -1,0 +1,32 @@
+//! Decides when to journal the reason why an incident waits: once per phase, if the wait persists.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::failover::core::data::timer::{between, seconds};
+use crate::model::UtcTime;
+
+/// How long a wait must last to be journalled. Shorter waits are ordinary request latency.
+const LOG_AFTER: Duration = seconds(5);
+
+/// The waits of one phase, by their reasons.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Waits {
+    since: BTreeMap<String, UtcTime>,
+    logged: BTreeSet<String>,
+}
+
+impl Waits {
+    /// Records this step's wait reasons, and returns those to journal.
+    pub(crate) fn update(&mut self, reasons: BTreeSet<String>, now: UtcTime) -> Vec<String> {
+        self.since.retain(|reason, _| reasons.contains(reason));
+        let is_due = |reason: &String| {
+            !self.logged.contains(reason)
+                && between(*self.since.entry(reason.clone()).or_insert(now), now) >= LOG_AFTER
+                && self.logged.insert(reason.clone())
+        };
+        reasons.into_iter().filter(is_due).collect()
+    }
+}

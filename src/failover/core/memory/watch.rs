@@ -1,0 +1,237 @@
+//! Holds the volatile state of a host that is not healthy. A new leader rebuilds it by repeating the reads.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use super::faulty_paths::FaultyPaths;
+use super::requests::Finished;
+use super::storage_loss::Losses;
+use super::waits::Waits;
+use crate::failover::core::data::timer::{POWER_AGE_MAX, between};
+use crate::failover::core::{
+    Action, BmcLog, CephCluster, Gate, GuestList, Outcome, Power, Preflight, Resources, Survey,
+    Verdict,
+};
+use crate::model::UtcTime;
+
+/// The volatile state of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Watch {
+    pub(crate) since: UtcTime,
+    /// The host's boot ID when the failure began.
+    pub(crate) boot_id: Option<String>,
+    /// When the host's current outage began. A gap in the evidence does not end an outage.
+    pub(crate) down_since: Option<UtcTime>,
+    /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
+    pub(crate) may_have_rebooted: bool,
+    /// When Nova last showed the host's service as down, if that was recent.
+    pub(crate) service_down_at: Option<UtcTime>,
+    /// When the incident last had a need other than the watchdog's.
+    pub(crate) needed_at: Option<UtcTime>,
+    /// Whether a survey has shown that the host has no instances.
+    pub(crate) is_empty: bool,
+    /// When a new boot was first seen. It is set only until the guests to restart are known.
+    pub(crate) booted_at: Option<UtcTime>,
+    /// When a device, Ceph or an operator last confirmed to this leader that the host is fenced.
+    pub(crate) confirmed_at: Option<UtcTime>,
+    pub(crate) waits: Waits,
+    /// The latest verdict and the time at which it was first reached.
+    pub(crate) verdict: Option<(Verdict, UtcTime)>,
+    /// The latest verdict in the journal.
+    pub(crate) logged: Verdict,
+    /// The gates that were closed when closed gates were last journalled.
+    pub(crate) held_by: Vec<Gate>,
+    pub(crate) healthy_since: Option<UtcTime>,
+    /// When a ping was last answered.
+    pub(crate) answered_at: Option<UtcTime>,
+    pub(crate) losses: Losses,
+    pub(crate) faulty_paths: FaultyPaths,
+    pub(crate) power: BTreeMap<String, Finished<Power>>,
+    /// By level, when the current series of "off" readings began.
+    pub(crate) off_since: BTreeMap<String, UtcTime>,
+    pub(crate) bmc_log: Option<Finished<BmcLog>>,
+    pub(crate) ceph: Option<Finished<CephCluster>>,
+    pub(crate) blocked: Option<Finished<BTreeSet<IpAddr>>>,
+    pub(crate) survey: Option<Finished<Survey>>,
+    /// The additional instances that were requested in `survey`.
+    pub(crate) surveyed: Vec<String>,
+    pub(crate) guests: Option<Finished<GuestList>>,
+    pub(crate) kdump: Option<Finished<bool>>,
+    /// The latest attempt at each effect.
+    pub(crate) attempts: BTreeMap<Action, Attempt>,
+    /// Reads with a request ID up to this value were sent before the incident's current phase began.
+    pub(crate) phase_mark: u64,
+    /// Like `phase_mark`, except that reads since the fence was confirmed remain valid for the evacuation.
+    pub(crate) read_mark: u64,
+    pub(crate) round: FenceRound,
+    /// The survey that first showed nothing left to evacuate.
+    pub(crate) settled_survey: Option<u64>,
+    /// The number of target hosts in the previous step.
+    pub(crate) targets: Option<usize>,
+    /// When `explain` began to wait for a survey.
+    pub(crate) explaining_since: Option<UtcTime>,
+    /// When the checks of a drain started.
+    pub(crate) planning_since: Option<UtcTime>,
+    pub(crate) room: Option<Finished<BTreeMap<String, Resources>>>,
+    /// When the checks of a drill started.
+    pub(crate) drill_since: Option<UtcTime>,
+    pub(crate) rights: Option<Finished<Arc<Preflight>>>,
+}
+
+/// An effect that was sent.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) enum Attempt {
+    Pending,
+    /// The result, and the last request ID at the time the effect ended.
+    Ended(Finished<()>, u64),
+}
+
+/// One pass through a host's fence levels.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct FenceRound {
+    /// The levels that failed in this round, with the reason.
+    pub(crate) failed: Vec<(String, String)>,
+    /// When the current level first reported off after its `off`. Unlike `Watch::off_since`, this dates a contradiction.
+    pub(crate) off_at: Option<UtcTime>,
+    /// When the last remaining level of this round failed.
+    pub(crate) exhausted_at: Option<UtcTime>,
+    /// Whether this or an earlier round failed.
+    pub(crate) has_failed: bool,
+    /// Whether the storage level precedes the power levels.
+    pub(crate) is_storage_first: bool,
+}
+
+impl Watch {
+    pub(crate) fn new(now: UtcTime, boot_id: Option<String>) -> Watch {
+        Watch {
+            since: now,
+            boot_id,
+            down_since: None,
+            may_have_rebooted: false,
+            service_down_at: None,
+            needed_at: None,
+            is_empty: false,
+            booted_at: None,
+            confirmed_at: None,
+            waits: Waits::default(),
+            verdict: None,
+            logged: Verdict::Healthy,
+            held_by: Vec::new(),
+            healthy_since: None,
+            answered_at: None,
+            losses: Losses::default(),
+            faulty_paths: FaultyPaths::default(),
+            power: BTreeMap::new(),
+            off_since: BTreeMap::new(),
+            bmc_log: None,
+            ceph: None,
+            blocked: None,
+            survey: None,
+            surveyed: Vec::new(),
+            guests: None,
+            kdump: None,
+            attempts: BTreeMap::new(),
+            phase_mark: 0,
+            read_mark: 0,
+            round: FenceRound::default(),
+            settled_survey: None,
+            targets: None,
+            explaining_since: None,
+            planning_since: None,
+            room: None,
+            drill_since: None,
+            rights: None,
+        }
+    }
+
+    /// Stores the result of an action on this host. `mark` is the last request ID so far.
+    pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>, mark: u64) {
+        match action {
+            Action::Survey { instances, .. } => {
+                self.surveyed = instances;
+                self.survey = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Survey(survey) => Some(survey),
+                    _ => None,
+                }));
+            }
+            Action::ListGuests => {
+                self.guests = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Guests(list) => Some(list),
+                    _ => None,
+                }));
+            }
+            Action::PowerStatus { level } => {
+                let reading = finished.narrow(|outcome| match outcome {
+                    Outcome::Power(power) => Some(power),
+                    _ => None,
+                });
+                if reading.result == Ok(Power::Off) {
+                    self.confirmed_at = Some(reading.at);
+                }
+                let previous = self.power.get(&level);
+                let is_continued =
+                    previous.is_some_and(|it| between(it.at, reading.sent_at) <= POWER_AGE_MAX);
+                let since = self.off_since.remove(&level).filter(|_| is_continued);
+                if reading.result == Ok(Power::Off) {
+                    self.off_since
+                        .insert(level.clone(), since.unwrap_or(reading.at));
+                }
+                self.power.insert(level, reading);
+            }
+            Action::ReadBmcLog { .. } => {
+                self.bmc_log = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::BmcLog(log) => Some(log),
+                    _ => None,
+                }));
+            }
+            Action::InspectCeph { .. } => {
+                self.ceph = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Ceph(cluster) => Some(cluster),
+                    _ => None,
+                }));
+            }
+            Action::ReadBlocklist { .. } => {
+                self.blocked = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Blocked(addresses) => Some(addresses),
+                    _ => None,
+                }));
+            }
+            Action::AwaitKdump => {
+                self.kdump = Some(finished.narrow(|outcome| Some(outcome == Outcome::Kdump(true))));
+            }
+            Action::CheckRights { .. } => {
+                self.rights = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Preflight(preflight) => Some(Arc::new(preflight)),
+                    _ => None,
+                }));
+            }
+            Action::MeasureRoom => {
+                self.room = Some(finished.narrow(|outcome| match outcome {
+                    Outcome::Room(free) => Some(free),
+                    _ => None,
+                }));
+            }
+            effect => {
+                if let Some(attempt) = self.attempts.get_mut(&effect) {
+                    *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        self.verdict.map(|(verdict, _)| verdict)
+    }
+
+    pub(crate) fn preflight(&self) -> Option<Arc<Preflight>> {
+        self.rights.as_ref()?.result.clone().ok()
+    }
+
+    /// The latest survey, if it succeeded.
+    pub(crate) fn survey(&self) -> Option<&Survey> {
+        self.survey.as_ref()?.result.as_ref().ok()
+    }
+}

@@ -1,0 +1,78 @@
+//! Infers from Nova and the agents whether an instance's owner wants it to run.
+//!
+//! Pure: no I/O and no clock.
+
+use super::tenancy::Tenancy;
+use crate::failover::core::data::timer::between;
+use crate::failover::core::{Entry, Guest, GuestState, SHUTDOWN_SLACK, Server};
+use crate::model::{UtcTime, is_same_host};
+
+/// The states in which Nova expects no guest.
+const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
+
+impl<'a> Tenancy<'a> {
+    /// Whether the instance ran when its host's trouble began. A user's later stop is not considered.
+    pub(crate) fn was_running(self, server: &Server, failed_at: UtcTime) -> bool {
+        let is_victim = |guest: &Guest| {
+            // A later `since` may only mark the end of a gap in the readings.
+            let distance = between(guest.since, failed_at).max(between(failed_at, guest.since));
+            guest.is_active() || distance <= SHUTDOWN_SLACK
+        };
+        server.vm_state == "active"
+            || self.own_guest(&server.id).is_some_and(is_victim)
+            || self.is_in_use(server)
+            || self.is_owed_elsewhere(server)
+    }
+
+    /// Whether Nova expects the instance to run, or a guest runs or may run although Nova has it in error.
+    pub(crate) fn is_in_use(self, server: &Server) -> bool {
+        let reports = || self.guests.iter().filter(|it| it.instance == server.id);
+        let may_have_strayed =
+            |host: &String| !self.polled_at.contains_key(host) && server.vm_state == "error";
+        !server.is_stopped_or_stopping()
+            && !server.is_unwanted()
+            && (server.vm_state == "active"
+                || reports().any(|it| it.is_current && it.is_active())
+                || self.stray_hosts(server, u64::MAX).any(may_have_strayed))
+    }
+
+    /// Whether another incident still has to get the guest running.
+    fn is_owed_elsewhere(self, server: &Server) -> bool {
+        let mut incidents = self.fences.iter().flat_map(|it| it.incidents.values());
+        incidents.any(|it| it.ledger.get(&server.id).is_some_and(Entry::should_run))
+    }
+
+    /// The report of the host on which Nova has the instance.
+    pub(crate) fn guest_at_home(self, server: &Server) -> Option<&'a Guest> {
+        if self.is_here(server) {
+            return self.own_guest(&server.id);
+        }
+        let host = server.host.as_deref()?;
+        let is_at_home = |it: &&Guest| it.instance == server.id && is_same_host(&it.host, host);
+        self.guests.iter().find(is_at_home)
+    }
+}
+
+impl Guest {
+    pub(crate) fn is_active(&self) -> bool {
+        self.state != GuestState::Stopped
+    }
+}
+
+impl Server {
+    pub(crate) fn is_stopped_or_stopping(&self) -> bool {
+        self.vm_state == "stopped" || self.task_state.as_deref() == Some("powering-off")
+    }
+
+    /// Whether a user has ordered a start or a reboot that Nova has not completed.
+    pub(crate) fn is_starting(&self) -> bool {
+        (self.task_state.as_ref()).is_some_and(|it| it == "powering-on" || it.starts_with("reboot"))
+    }
+
+    /// Whether a user has stopped the instance or put it aside. Nova also stops an instance when its guest is down, and
+    /// only the action history distinguishes the two cases.
+    pub(crate) fn is_unwanted(&self) -> bool {
+        let is_stopped = self.is_stopped_or_stopping() && self.is_stopped_by_user == Some(true);
+        (is_stopped || DORMANT_STATES.contains(&self.vm_state.as_str())) && !self.is_starting()
+    }
+}

@@ -1,0 +1,299 @@
+//! Interprets Nova's migration records, which Nova sometimes leaves open after a migration has ended.
+//!
+//! If nova-conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
+//! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
+//! state is consistent with it.
+//!
+//! Pure: no I/O and no clock.
+
+use super::tenancy::Tenancy;
+use crate::failover::core::{Guest, GuestState, Migration, Server};
+use crate::model::UtcTime;
+
+/// The statuses of a migration that took effect.
+const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
+
+/// The terminal statuses of a migration that failed. Any status in neither list, recognised or not, counts as open.
+const FAILURES: [&str; 3] = ["error", "failed", "cancelled"];
+
+impl Migration {
+    /// Whether the migration is still in progress, according to its status.
+    pub fn is_open(&self) -> bool {
+        !self.has_succeeded() && !self.has_failed()
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        FAILURES.contains(&self.status.as_str())
+    }
+
+    pub(crate) fn has_succeeded(&self) -> bool {
+        SUCCESSES.contains(&self.status.as_str())
+    }
+
+    pub(crate) fn is_evacuation(&self) -> bool {
+        self.kind == "evacuation"
+    }
+
+    fn is_live(&self) -> bool {
+        self.kind == "live-migration"
+    }
+
+    /// Whether this is an evacuation that no host has started.
+    pub(crate) fn is_unclaimed(&self) -> bool {
+        self.is_evacuation() && self.status == "accepted"
+    }
+}
+
+impl Server {
+    /// Whether the instance is in `error` without a task: Nova has given up on it, or an administrator has reset its
+    /// state.
+    pub(crate) fn is_idle_in_error(&self) -> bool {
+        self.vm_state == "error" && self.task_state.is_none()
+    }
+}
+
+impl<'a> Tenancy<'a> {
+    /// The evacuations away from the host.
+    pub(crate) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
+        let rows = self.migrations.iter();
+        rows.filter(move |row| row.is_evacuation() && self.is_host(row.source.as_deref()))
+    }
+
+    pub(crate) fn evacuations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
+        self.evacuations().filter(move |row| row.instance == id)
+    }
+
+    /// Returns an unfinished evacuation from the host. A record that Nova left in `accepted` is ignored once its
+    /// instance is on another host.
+    pub(crate) fn open_evacuation(self) -> Option<&'a Migration> {
+        self.evacuations().find(|row| {
+            let is_here = self
+                .server(&row.instance)
+                .is_some_and(|it| self.is_here(it));
+            row.is_open() && (is_here || !row.is_unclaimed())
+        })
+    }
+
+    /// Whether nova-compute has destroyed the old guest of every evacuation from the host.
+    pub(crate) fn is_cleaned_up(self) -> bool {
+        self.open_evacuation().is_none() && !self.evacuations().any(|row| row.status == "done")
+    }
+
+    /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
+    pub(crate) fn is_duplicated(self, guest: &Guest) -> bool {
+        let server = self.server(&guest.instance);
+        let is_under_way = |row: &Migration| match server.filter(|it| self.is_here(it)) {
+            Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
+            // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
+            None => row.is_open() && !row.is_unclaimed() || row.status == "done",
+        };
+        // Nova can leave a record `done` or `accepted` although the instance has since come back, or is on its way.
+        let is_superseded = |row: &Migration| {
+            let mut later = self
+                .migrations
+                .iter()
+                .filter(|it| it.instance == row.instance && it.id > row.id);
+            later.any(|it| self.is_host(it.destination.as_deref()) && !it.has_failed())
+        };
+        let mut rows = self.evacuations_of(&guest.instance);
+        guest.is_active() && rows.any(|row| is_under_way(row) && !is_superseded(row))
+    }
+
+    /// Whether the migration is a live migration that can no longer start a guest on its destination. `since` is a time
+    /// by which all guests on the source host had stopped.
+    pub(crate) fn is_cut_short(self, row: &Migration, server: &Server, since: UtcTime) -> bool {
+        let target = row.destination.as_ref();
+        let has_no_guest = |host: &String| self.has_listed(host, since) || self.is_fenced_off(host);
+        row.is_live() && (server.task_state.is_none() || target.is_none_or(has_no_guest))
+    }
+
+    pub(crate) fn is_fenced_off(self, nova_host: &str) -> bool {
+        let incident = self.fences.and_then(|it| it.incident_on(nova_host));
+        incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
+    }
+
+    /// The live migrations to the host that are open or may have left a guest on it, and whose source has an incident.
+    pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
+        self.migrations.iter().filter(move |row| {
+            let source = self.fences.zip(row.source.as_deref());
+            let has_guest = || {
+                self.own_guest(&row.instance)
+                    .is_some_and(|it| it.state != GuestState::Stopped)
+            };
+            row.is_live()
+                && self.is_host(row.destination.as_deref())
+                && (row.is_open() || row.has_failed() && has_guest())
+                && source.is_some_and(|(fences, host)| fences.incident_on(host).is_some())
+        })
+    }
+
+    pub(crate) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {
+        let rows = self.migrations.iter().filter(|row| row.instance == id);
+        rows.max_by_key(|row| row.id)
+    }
+
+    /// Whether a migration of the instance has succeeded, not counting evacuations.
+    pub(crate) fn was_migrated(self, id: &str) -> bool {
+        let mut rows = self.migrations.iter().filter(|row| row.instance == id);
+        rows.any(|row| row.has_succeeded() && !row.is_evacuation())
+    }
+
+    /// Returns the instance's last live migration, unless it or a later migration has succeeded.
+    pub(crate) fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
+        let rows = self.migrations.iter().filter(|row| row.instance == id);
+        let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
+        let last = relevant.max_by_key(|row| row.id);
+        last.filter(|row| !row.has_succeeded())
+    }
+
+    /// Returns the destination of a live migration that was never rolled back, if the scheduler could choose it again.
+    ///
+    /// The instance's ports are still plugged there. Neutron may then report them before an evacuation to that host
+    /// starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
+    pub(crate) fn interrupted_destination(self, id: &str) -> Option<&'a String> {
+        let row = self.unsuccessful_live_migration(id)?;
+        let host = row.destination.as_ref().filter(|_| row.is_open())?;
+        let mut candidates = self.candidates().all();
+        candidates.any(|it| it.host == *host).then_some(host)
+    }
+
+    /// Returns the hosts on which the migrations since the last successful one may have left a guest. Evacuations with
+    /// an ID up to `given_up` are ignored.
+    pub(crate) fn stray_hosts(
+        self,
+        server: &Server,
+        given_up: u64,
+    ) -> impl Iterator<Item = &'a String> {
+        let rows = move || {
+            self.migrations
+                .iter()
+                .filter(|row| row.instance == server.id)
+        };
+        let last_success = rows().filter(|it| it.has_succeeded()).map(|it| it.id).max();
+        let unsuccessful = rows().filter(move |row| {
+            let has_begun = row.is_evacuation() && row.status == "failed" && row.id > given_up;
+            Some(row.id) > last_success && (row.is_live() || has_begun)
+        });
+        let hosts = unsuccessful.filter_map(|row| row.destination.as_ref());
+        hosts.filter(|host| Some(*host) != server.host.as_ref())
+    }
+
+    /// The migrations to the host that Nova lists as open.
+    pub(crate) fn open_arrivals(self) -> impl Iterator<Item = &'a Migration> {
+        let rows = self.migrations.iter();
+        rows.filter(move |row| row.is_open() && self.is_host(row.destination.as_deref()))
+    }
+
+    pub(crate) fn has_listed(self, host: &str, since: UtcTime) -> bool {
+        self.polled_at.get(host).is_some_and(|at| *at > since)
+    }
+
+    /// Returns the highest evacuation ID. Other migrations are ignored, because a migration from another cell has an ID
+    /// from that cell's sequence.
+    pub(crate) fn last_evacuation(self) -> u64 {
+        self.evacuations().map(|row| row.id).max().unwrap_or(0)
+    }
+
+    pub(crate) fn last_evacuation_of(self, id: &str) -> u64 {
+        self.evacuations_of(id).map(|row| row.id).max().unwrap_or(0)
+    }
+
+    /// The migrations that Nova may still be working on.
+    pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
+        let rows = move || {
+            self.migrations
+                .iter()
+                .filter(|row| row.instance == server.id)
+        };
+        rows().filter(move |row| {
+            let has_left = server.task_state.is_none() && row.source != server.host;
+            let is_stale = server.is_idle_in_error()
+                || row.is_unclaimed() && has_left
+                || rows().any(|later| later.id > row.id && later.has_succeeded());
+            row.is_open() && !is_stale
+        })
+    }
+
+    /// Returns the instance's latest migration if it is an unresolved evacuation: one that is still open, or that
+    /// failed and left the instance in `error`.
+    pub(crate) fn unresolved_evacuation(self, server: &Server) -> Option<&'a Migration> {
+        self.last_migration_of(&server.id).filter(|row| {
+            let has_failed = row.status == "failed" && server.vm_state == "error";
+            row.is_evacuation() && (row.is_open() || has_failed)
+        })
+    }
+
+    /// Whether the instance has moved to another host. Nova updates the migration, the host and the task in any order,
+    /// so all three must agree.
+    pub(crate) fn has_moved(self, server: &Server, newest: Option<&Migration>) -> bool {
+        let is_confirmed = match newest {
+            Some(row) if row.has_succeeded() => row.destination == server.host,
+            Some(row) if !row.is_unclaimed() => false,
+            // Nova recorded the move in an older migration record, or the instance was moved by other means.
+            _ => self.open_migrations(server).next().is_none(),
+        };
+        is_confirmed
+            && server.task_state.is_none()
+            && server.host.is_some()
+            && !self.is_here(server)
+    }
+
+    /// Whether the instance is known to have no active copy on another host. Every target host that may have started it
+    /// must have listed its guests after `since`.
+    pub(crate) fn has_no_copy(self, id: &'a str, since: UtcTime) -> bool {
+        let is_begun = |row: &&Migration| row.status == "failed" || row.is_open();
+        let begun = self.evacuations_of(id).filter(is_begun);
+        let mut targets = begun.filter_map(|row| row.destination.as_ref());
+        self.copies(id).next().is_none() && targets.all(|host| self.has_listed(host, since))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::failover::core::memory::targets::Targets;
+
+    #[test]
+    fn an_instance_has_moved_only_when_migration_host_and_task_agree() {
+        for (status, host, task, expected) in [
+            ("done", "target", None, true),
+            ("completed", "target", None, true),
+            ("pre-migrating", "target", None, false),
+            ("done", "source", None, false),
+            ("done", "third", None, false),
+            ("done", "target", Some("rebuild_spawning"), false),
+            ("accepted", "target", None, true),
+            ("accepted", "source", None, false),
+        ] {
+            let server = Server {
+                host: Some(host.to_owned()),
+                task_state: task.map(str::to_owned),
+                ..Server::default()
+            };
+            let row = Migration {
+                id: 1,
+                instance: server.id.clone(),
+                kind: "evacuation".to_owned(),
+                status: status.to_owned(),
+                source: Some("source".to_owned()),
+                destination: Some("target".to_owned()),
+            };
+            let tenancy = Tenancy {
+                host: "source",
+                nova_host: "source",
+                servers: &[],
+                migrations: std::slice::from_ref(&row),
+                guests: &[],
+                polled_at: &BTreeMap::new(),
+                preflight: None,
+                targets: &Targets::default(),
+                hosting: None,
+                fences: None,
+            };
+            let actual = tenancy.has_moved(&server, Some(&row));
+            assert_eq!(actual, expected, "{status} {host} {task:?}");
+        }
+    }
+}

@@ -1,0 +1,11 @@
+//! Interprets one survey: a host's instances in Nova, their migrations, and the agents' reports of their guests.
+//!
+//! Pure: no I/O and no clock.
+
+pub(super) mod disks;
+pub(super) mod intent;
+pub(super) mod migrations;
+pub(super) mod obstacle;
+pub(super) mod sampling;
+pub(super) mod selection;
+pub(super) mod tenancy;

@@ -1,0 +1,128 @@
+//! Decides which permissions an evacuation needs, and on which instances they are tested.
+//!
+//! Pure: no I/O and no clock.
+
+use super::disks;
+use crate::failover::core::{Guest, Policy, Right, Sample, Samples, Server};
+
+/// Maximum number of instances on which a permission is tested. With a single sample, one tenant's broken volume or
+/// port would fail the test for all instances.
+const SAMPLES_MAX: usize = 5;
+
+/// The permissions needed to evacuate an instance.
+pub(crate) fn needed(
+    server: &Server,
+    guest: Option<&Guest>,
+    policy: &Policy,
+) -> impl Iterator<Item = Right> + use<> {
+    let is_rebuilt = policy.evacuate_local_disks && disks::obstacle(server, guest).is_some();
+    let is_encrypted = guest.is_some_and(|guest| guest.devices.has_encrypted_volume);
+    let rights = [
+        (Right::Services, true),
+        (Right::Evacuate, true),
+        (Right::Ports, server.has_ports),
+        (Right::Volumes, !server.volumes.is_empty()),
+        (Right::Images, server.image.is_some() && is_rebuilt),
+        (Right::Keys, !server.volumes.is_empty() && is_encrypted),
+    ];
+    rights
+        .into_iter()
+        .filter_map(|(right, is)| is.then_some(right))
+}
+
+/// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
+/// possible.
+///
+/// Drills and the coverage report set `is_thorough`, which also tests the permissions for Nova's instance operations.
+pub(crate) fn samples<'a>(
+    instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
+    policy: &Policy,
+    is_thorough: bool,
+) -> Samples {
+    let mut samples = Samples::new();
+    for (server, guest) in instances {
+        let is_active = server.vm_state == "active" && server.task_state.is_none();
+        let optional = is_active
+            .then_some(Right::Start)
+            .into_iter()
+            .chain([Right::Actions]);
+        let rights = needed(server, guest, policy).chain(optional);
+        for right in rights.filter(|right| is_thorough || right.is_always_tested()) {
+            add(samples.entry(right).or_default(), server);
+        }
+    }
+    samples
+}
+
+/// Chooses instances for each right that can be tested without the agents' reports of their disks.
+pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
+    let mut samples = samples(
+        servers.clone().map(|it| (it, None)),
+        &Policy::default(),
+        true,
+    );
+    servers.for_each(|it| add(samples.entry(Right::Migrate).or_default(), it));
+    samples
+}
+
+/// Chooses sample instances for each permission that migrating `instances` needs.
+pub(crate) fn drain_samples<'a>(
+    instances: impl Iterator<Item = (&'a Server, Option<&'a Guest>)>,
+    policy: &Policy,
+) -> Samples {
+    let mut migrated = Vec::new();
+    let mut samples = samples(
+        instances.inspect(|(it, _)| add(&mut migrated, it)),
+        policy,
+        false,
+    );
+    if !migrated.is_empty() {
+        samples.extend([Right::Migrate, Right::CleanUp].map(|it| (it, migrated.clone())));
+    }
+    samples
+}
+
+/// Adds a sample. If the list is full, an instance from a new project replaces a sample whose project occurs more than
+/// once.
+fn add(samples: &mut Vec<Sample>, server: &Server) {
+    if samples.len() == SAMPLES_MAX {
+        let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
+        let is_new = count(&server.project) == 0;
+        match samples
+            .iter()
+            .rposition(|it| is_new && count(&it.project) > 1)
+        {
+            Some(index) => drop(samples.remove(index)),
+            None => return,
+        }
+    }
+    samples.push(Sample {
+        instance: server.id.clone(),
+        project: server.project.clone(),
+        image: server.image.clone(),
+        volumes: server.volumes.clone(),
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn samples_include_small_projects_when_one_project_has_many_instances() {
+        let projects = ["big"; 20].into_iter().chain(["a", "big", "b"]);
+        let servers = Vec::from_iter(projects.map(|project| Server {
+            project: project.to_owned(),
+            has_ports: true,
+            ..Server::default()
+        }));
+        let samples = samples(
+            servers.iter().map(|it| (it, None)),
+            &Policy::default(),
+            false,
+        );
+        let chosen = Vec::from_iter(samples[&Right::Ports].iter().map(|it| &*it.project));
+        assert_eq!(chosen, ["big", "big", "big", "a", "b"]);
+        assert!(!samples.contains_key(&Right::Volumes));
+    }
+}

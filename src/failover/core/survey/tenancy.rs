@@ -1,0 +1,425 @@
+//! Decides which instances may be evacuated, and computes the benefit and cost of fencing their host.
+//!
+//! Pure: no I/O and no clock.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::obstacle::Obstacle;
+use super::selection::{OptOut, boolean};
+use super::{disks, sampling};
+use crate::failover::core::memory::storage_loss::LostDisks;
+use crate::failover::core::memory::targets::{Candidates, Fit, Targets};
+use crate::failover::core::{
+    Entry, FencedBy, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy,
+    Preflight, Prospect, Right, Samples, Server, Stored, Survey,
+};
+use crate::model::{UtcTime, is_same_host};
+
+const PRIORITY_KEY: &str = "ha_priority";
+
+/// InstanceHA's key for the priority, and its default. It limits the value to 1 to 1000.
+const INSTANCEHA_PRIORITY: (&str, i64) = ("instanceha:restart_priority", 500);
+const NEVER_STOP_KEY: &str = "ha_never_stop";
+
+/// The instance states in which Nova accepts an evacuation. It returns HTTP 409 for all other states.
+const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
+
+/// The benefit and cost of fencing a host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Stakes {
+    pub instances: usize,
+    pub recoverable: usize,
+    /// The number of running guests that have no disk on the lost storage but would be stopped by a fence.
+    pub unaffected: usize,
+    /// The number of `unaffected` guests marked `ha_never_stop`. A mark is ignored if it would delay the recovery of
+    /// another project's instances, unless the marked guest belongs to a trusted project.
+    pub never_stop: usize,
+    /// The number of recoverable instances that do not use the lost storage, and so would not benefit from an
+    /// evacuation.
+    #[serde(default)]
+    pub independent: usize,
+    /// The number of guests with I/O errors. They count as affected regardless of their disks.
+    #[serde(default)]
+    pub io_errors: usize,
+    /// The number of instances that would be recoverable if a permission were not missing or unverified.
+    #[serde(default)]
+    pub without_rights: usize,
+    /// Whether a recoverable instance needs a permission that has not been tested yet.
+    #[serde(default)]
+    pub is_unchecked: bool,
+    /// The number of recoverable instances that were not running.
+    #[serde(default)]
+    pub stopped: usize,
+    /// The number of guests that may still be running although Nova has evacuated them.
+    #[serde(default)]
+    pub duplicates: usize,
+    /// The number of `duplicates` that another host reports as active.
+    #[serde(default)]
+    pub second_copies: usize,
+    /// The number of unfinished live migrations to the host, from hosts that have an incident.
+    #[serde(default)]
+    pub incoming: usize,
+}
+
+/// Why an instance is not evacuated.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Exclusion {
+    OptedOut(OptOut),
+    Ineligible(Obstacle),
+}
+
+/// The inputs to a host's evacuation decisions other than its survey.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Surroundings<'a> {
+    pub(crate) preflight: Option<&'a Preflight>,
+    pub(crate) targets: &'a Targets,
+    pub(crate) hosting: Option<&'a Hosting>,
+    pub(crate) fences: Option<Fences<'a>>,
+}
+
+/// The stored records of other hosts' fences.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Fences<'a> {
+    pub(crate) records: &'a BTreeMap<String, HostRecord>,
+    pub(crate) incidents: &'a BTreeMap<String, Incident>,
+}
+
+impl<'a> Fences<'a> {
+    pub(crate) fn of(stored: &'a Stored) -> Self {
+        Fences {
+            records: &stored.hosts,
+            incidents: &stored.incidents,
+        }
+    }
+
+    /// The open incident of a host, by its name in Nova.
+    pub(crate) fn incident_on(self, nova_host: &str) -> Option<&'a Incident> {
+        (self.incidents.values()).find(|it| is_same_host(&it.host, nova_host))
+    }
+
+    /// Whether a fence has terminated the guest since its host last reported it.
+    fn have_ended(self, guest: &Guest) -> bool {
+        let incident = self.incidents.get(&guest.host);
+        let fence = incident.and_then(|it| it.fence.as_ref());
+        match incident.zip(fence.map(|it| &it.by)) {
+            // A storage fence counts only for the guests that were evacuated while it was in place.
+            Some((incident, FencedBy::Storage(_))) => (incident.instances.get(&guest.instance))
+                .is_some_and(|one| one.destination.is_some()),
+            Some(_) => true,
+            None => {
+                let last = self
+                    .records
+                    .get(&guest.host)
+                    .and_then(|it| it.fences.last());
+                last.is_some_and(|fence| fence.at >= guest.since)
+            }
+        }
+    }
+}
+
+/// A view of one host's survey that answers questions about the instances on that host.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Tenancy<'a> {
+    /// The agent's name.
+    pub(crate) host: &'a str,
+    pub(crate) nova_host: &'a str,
+    pub(crate) servers: &'a [Server],
+    pub(crate) migrations: &'a [Migration],
+    pub(crate) guests: &'a [Guest],
+    pub(crate) polled_at: &'a BTreeMap<String, UtcTime>,
+    /// The results of the permission test; None until the test has run.
+    pub(crate) preflight: Option<&'a Preflight>,
+    pub(crate) targets: &'a Targets,
+    /// The host's cell and storage; None if the host has no agent.
+    pub(crate) hosting: Option<&'a Hosting>,
+    pub(crate) fences: Option<Fences<'a>>,
+}
+
+impl<'a> Tenancy<'a> {
+    /// Returns None if the survey did not query Nova.
+    pub(crate) fn new(
+        host: &'a str,
+        nova_host: &'a str,
+        survey: &'a Survey,
+        around: Surroundings<'a>,
+    ) -> Option<Self> {
+        let nova = survey.nova.as_ref()?;
+        Some(Tenancy {
+            host,
+            nova_host,
+            servers: &nova.servers,
+            migrations: &nova.migrations,
+            guests: &survey.guests,
+            polled_at: &survey.polled_at,
+            preflight: around.preflight,
+            targets: around.targets,
+            hosting: around.hosting,
+            fences: around.fences,
+        })
+    }
+
+    pub(crate) fn server(self, id: &str) -> Option<&'a Server> {
+        self.servers.iter().find(|server| server.id == id)
+    }
+
+    pub(crate) fn is_here(self, server: &Server) -> bool {
+        self.is_host(server.host.as_deref())
+    }
+
+    pub(crate) fn is_host(self, name: Option<&str>) -> bool {
+        name.is_some_and(|name| name.eq_ignore_ascii_case(self.nova_host))
+    }
+
+    /// The instances that Nova has on the host.
+    pub(crate) fn residents(self) -> impl Iterator<Item = &'a Server> {
+        self.servers
+            .iter()
+            .filter(move |server| self.is_here(server))
+    }
+
+    /// The guests that the host's agent last reported.
+    pub(crate) fn own_guests(self) -> impl Iterator<Item = &'a Guest> {
+        self.guests
+            .iter()
+            .filter(move |guest| guest.host == self.host)
+    }
+
+    pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
+        self.own_guests().find(|guest| guest.instance == id)
+    }
+
+    /// Returns the reports in which other hosts list the instance as active. A stale report counts until the reporting
+    /// host is fenced.
+    pub(crate) fn copies(self, id: &'a str) -> impl Iterator<Item = &'a Guest> {
+        self.guests.iter().filter(move |guest| {
+            guest.instance == id
+                && guest.host != self.host
+                && guest.state != GuestState::Stopped
+                && (guest.is_current || !self.fences.is_some_and(|it| it.have_ended(guest)))
+        })
+    }
+
+    pub(crate) fn candidates(self) -> Candidates<'a> {
+        Candidates {
+            targets: self.targets,
+            nova_host: self.nova_host,
+            hosting: self.hosting,
+        }
+    }
+
+    /// The permissions needed to evacuate an instance.
+    pub(crate) fn rights(
+        self,
+        server: &Server,
+        policy: &Policy,
+    ) -> impl Iterator<Item = Right> + use<> {
+        sampling::needed(server, self.own_guest(&server.id), policy)
+    }
+
+    /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
+    pub(crate) fn is_checked(self, server: &Server, policy: &Policy) -> bool {
+        let mut rights = self
+            .rights(server, policy)
+            .filter(|it| it.is_always_tested());
+        (self.preflight).is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
+    }
+
+    pub(crate) fn samples(self, policy: &Policy, is_thorough: bool) -> Samples {
+        let residents = self.residents().map(|it| (it, self.own_guest(&it.id)));
+        sampling::samples(residents, policy, is_thorough)
+    }
+
+    pub(crate) fn exclusion(self, server: &Server, policy: &Policy) -> Option<Exclusion> {
+        match server.opt_out(policy) {
+            None => self.obstacle(server, policy).map(Exclusion::Ineligible),
+            Some(OptOut::Unmarked) if server.has_unread_marks => {
+                Some(Exclusion::Ineligible(Obstacle::UnreadMarks))
+            }
+            Some(why) => Some(Exclusion::OptedOut(why)),
+        }
+    }
+
+    /// Returns why the instance cannot be evacuated. The most permanent causes are checked first.
+    fn obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+        let guest = self.own_guest(&server.id);
+        if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
+            return Some(Obstacle::Vtpm);
+        }
+        if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
+            return Some(Obstacle::State(server.vm_state.clone()));
+        }
+        let disk = disks::obstacle(server, guest).filter(|_| !policy.evacuate_local_disks);
+        disk.or_else(|| self.placement_obstacle(server, policy))
+    }
+
+    /// Returns why Nova could not place the instance on another host, by any kind of move.
+    pub(crate) fn placement_obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+        let guest = self.own_guest(&server.id);
+        guest.and_then(|it| self.missing_storage(it)).or_else(|| {
+            let preflight = self.preflight?;
+            if let Some(group) = preflight.group(&server.id).filter(|it| it.is_affine) {
+                return Some(Obstacle::Affinity(group.id.clone()));
+            }
+            let mut rights = self.rights(server, policy);
+            rights.find_map(|it| Some(Obstacle::Right(it, preflight.objection(it)?.clone())))
+        })
+    }
+
+    fn missing_storage(self, guest: &'a Guest) -> Option<Obstacle> {
+        let candidates = self.candidates();
+        let is_missing =
+            candidates.are_mixed(guest) && candidates.that(Fit::Has, guest).next().is_none();
+        let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
+        is_missing.then(|| Obstacle::NoStorage(stores()))
+    }
+
+    pub(crate) fn has_nfs_disk(self, id: &str) -> bool {
+        let mut disks = self.own_guest(id).into_iter().flat_map(Guest::disks);
+        disks.any(|disk| disk.starts_with("nfs:"))
+    }
+
+    /// Computes the benefit and cost of a fence.
+    pub(crate) fn stakes(
+        self,
+        policy: &Policy,
+        lost: &LostDisks<'_>,
+        incident: Option<&Incident>,
+    ) -> Stakes {
+        // Also count the agent's guests, since an empty Nova listing does not prove that the host is empty.
+        let active = self
+            .own_guests()
+            .filter(|guest| guest.state != GuestState::Stopped);
+        let mut stakes = Stakes {
+            instances: self.residents().count().max(active.count()),
+            incoming: self.incoming_migrations().count(),
+            ..Stakes::default()
+        };
+        // The recoverable instances that were running and may need the lost storage, with their projects.
+        let mut rescued = BTreeMap::new();
+        for server in self.residents() {
+            match self.exclusion(server, policy) {
+                None => {
+                    stakes.recoverable += 1;
+                    stakes.is_unchecked |= !self.is_checked(server, policy);
+                    let entry = incident.and_then(|it| it.ledger.get(&server.id));
+                    let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
+                    if entry.map_or_else(|| self.is_in_use(server), is_owed) {
+                        rescued.insert(&server.id, &server.project);
+                    } else {
+                        stakes.stopped += 1;
+                    }
+                }
+                Some(Exclusion::Ineligible(Obstacle::Right(..))) => stakes.without_rights += 1,
+                Some(_) => {}
+            }
+        }
+        let mut marked = Vec::new();
+        for guest in self.own_guests() {
+            if self.is_duplicated(guest) {
+                stakes.duplicates += 1;
+                stakes.second_copies +=
+                    usize::from(self.copies(&guest.instance).any(|it| it.is_current));
+            }
+            if guest.state == GuestState::IoError {
+                stakes.io_errors += 1;
+            } else if !guest.disks().any(|disk| lost.contains(disk)) {
+                stakes.independent += usize::from(rescued.remove(&guest.instance).is_some());
+                if guest.state == GuestState::Running {
+                    stakes.unaffected += 1;
+                    marked.extend(
+                        self.server(&guest.instance)
+                            .filter(|it| it.must_never_stop()),
+                    );
+                }
+            }
+        }
+        marked.retain(|it| {
+            policy.trusted_projects.contains(&it.project)
+                || rescued.values().all(|project| **project == it.project)
+        });
+        stakes.never_stop = marked.len();
+        stakes
+    }
+
+    pub(crate) fn prospects(self, policy: &Policy) -> Vec<Prospect> {
+        let prospect = |server: &Server| Prospect {
+            id: server.id.clone(),
+            name: server.name.clone(),
+            exclusion: self
+                .exclusion(server, policy)
+                .map(|exclusion| match exclusion {
+                    Exclusion::OptedOut(why) => why.to_string(),
+                    Exclusion::Ineligible(reason) => reason.to_string(),
+                }),
+        };
+        self.residents().map(prospect).collect()
+    }
+}
+
+/// Returns each instance's position in the evacuation order. Projects are served round-robin, and `ha_priority` orders
+/// the instances within a project. The priorities of a trusted project also apply across projects.
+pub(crate) fn ranks<'a>(
+    servers: impl Iterator<Item = &'a Server>,
+    policy: &Policy,
+) -> BTreeMap<&'a str, (Reverse<i64>, usize)> {
+    let mut servers =
+        Vec::from_iter(servers.map(|it| (Reverse(it.priority()), &it.id, &it.project)));
+    servers.sort();
+    let mut turns = BTreeMap::new();
+    let ranks = servers.into_iter().map(|(priority, id, project)| {
+        let is_trusted = policy.trusted_projects.contains(project);
+        let priority = if is_trusted { priority } else { Reverse(0) };
+        let turn = turns.entry((project, priority)).or_insert(0);
+        *turn += 1;
+        (id.as_str(), (priority, *turn))
+    });
+    ranks.collect()
+}
+
+impl Guest {
+    fn disks(&self) -> impl Iterator<Item = &String> {
+        self.disks.iter().flatten()
+    }
+}
+
+impl Server {
+    pub(crate) fn priority(&self) -> i64 {
+        let number = |key| self.values(key).find_map(|value| value.parse::<i64>().ok());
+        let (key, default) = INSTANCEHA_PRIORITY;
+        let converted = || Some(number(key)?.clamp(1, 1000) - default);
+        number(PRIORITY_KEY).or_else(converted).unwrap_or(0)
+    }
+
+    /// Whether this instance's priority puts it before `other`. Only a trusted project's priorities count against
+    /// other projects.
+    pub(crate) fn outranks(&self, other: &Server, policy: &Policy) -> bool {
+        let counted = |it: &Server| match self.project == other.project
+            || policy.trusted_projects.contains(&it.project)
+        {
+            true => it.priority(),
+            false => 0,
+        };
+        counted(self) > counted(other)
+    }
+
+    pub(crate) fn is_rebuilding(&self) -> bool {
+        self.task_state
+            .as_ref()
+            .is_some_and(|task| task.starts_with("rebuild"))
+    }
+
+    pub(crate) fn is_deleting(&self) -> bool {
+        self.task_state
+            .as_ref()
+            .is_some_and(|task| task.ends_with("deleting"))
+    }
+
+    /// Whether the instance is marked `ha_never_stop`. Any value except a recognised "false" counts as set.
+    fn must_never_stop(&self) -> bool {
+        self.values(NEVER_STOP_KEY)
+            .any(|value| boolean(value) != Some(false))
+    }
+}

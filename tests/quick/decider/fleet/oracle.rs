@@ -1,0 +1,99 @@
+//! Judges a cloud at rest by its owners' intent. It reads the simulated world and what an operator was told, never the
+//! decider's ledger.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::super::world::World;
+use super::super::world::faults::HostFault;
+use super::super::world::tenant::Intent;
+use super::super::world::trace::Trace;
+
+#[derive(Debug, Default)]
+pub(super) struct Oracle {
+    /// The hosts that each instance has been on during the episode.
+    homes: BTreeMap<String, BTreeSet<String>>,
+    /// The hosts that an administrator has taken over, by `abandon` or a maintenance window.
+    taken_over: BTreeSet<String>,
+}
+
+impl Oracle {
+    pub(super) fn observe(&mut self, world: &World) {
+        for (id, instance) in &world.cloud.nova.instances {
+            if !self
+                .homes
+                .get(id)
+                .is_some_and(|it| it.contains(instance.host()))
+            {
+                let homes = self.homes.entry(id.clone()).or_default();
+                homes.insert(instance.host().to_owned());
+            }
+        }
+        let machines = world.cloud.machines.iter();
+        let excused =
+            machines.filter(|(_, it)| it.faults.has(HostFault::Maintenance) && !it.is_drained);
+        self.taken_over
+            .extend(excused.map(|(host, _)| host.clone()));
+    }
+
+    /// The instances that should work but do not.
+    pub(super) fn down(world: &World) -> impl Iterator<Item = &String> {
+        let cloud = &world.cloud;
+        cloud.nova.instances.iter().filter_map(|(id, it)| {
+            let machine = &cloud.machines[it.host()];
+            (it.owner.intent == Intent::Runs && !(machine.is_working() && machine.may_run(id)))
+                .then_some(id)
+        })
+    }
+
+    /// The instances that run against their owner's wish.
+    pub(super) fn unwanted(world: &World) -> impl Iterator<Item = &String> {
+        let cloud = &world.cloud;
+        cloud.nova.instances.iter().filter_map(|(id, it)| {
+            let machine = &cloud.machines[it.host()];
+            (it.owner.intent == Intent::Off && machine.is_working() && machine.may_run(id))
+                .then_some(id)
+        })
+    }
+
+    /// Returns a guest that is not as its owner wants, and that nobody was told about.
+    pub(super) fn problem(&self, world: &World, trace: &Trace) -> Option<String> {
+        let cloud = &world.cloud;
+        let is_unnoticed = |id: &&String| !self.is_known(world, trace, id);
+        let runs_nowhere = |id: &&String| {
+            !cloud
+                .hosts_running(id)
+                .iter()
+                .any(|it| cloud.machines[*it].is_working())
+        };
+        let down = Self::down(world).filter(runs_nowhere).find(is_unnoticed);
+        let unwanted = Self::unwanted(world).find(is_unnoticed);
+        let mut twice = cloud
+            .nova
+            .instances
+            .keys()
+            .filter(|id| cloud.hosts_writing(id).len() > 1);
+        (down.map(|id| format!("Unnoticed: {id} is down, and no operator is called")))
+            .or(unwanted.map(|id| format!("Unwanted: {id} runs against its owner's wish")))
+            .or(twice
+                .find(is_unnoticed)
+                .map(|id| format!("Twice: {id} runs twice, and no operator is called")))
+    }
+
+    /// Whether an open need or a crash notification concerns the instance, or an administrator has taken its host over.
+    pub(super) fn is_known(&self, world: &World, trace: &Trace, id: &str) -> bool {
+        let name = &world.cloud.nova.instances[id].server.name;
+        let homes = || self.homes.get(id).into_iter().flatten();
+        let is_called = world.database.stored.incidents.iter().any(|(host, it)| {
+            let mut needs = it.needs.iter();
+            needs.any(|need| need.message.contains(name) || homes().any(|it| it == host))
+        });
+        let is_given_up = |(_, line): &(_, String)| {
+            line.contains(&format!("({id}) crashed and")) && !line.ends_with("and runs again")
+        };
+        let is_taken_over = |host: &String| {
+            self.taken_over.contains(host)
+                || !trace.times(&format!("{host} closed abandoned")).is_empty()
+        };
+        is_called || trace.log.iter().any(is_given_up) || homes().any(is_taken_over)
+    }
+}

@@ -1,0 +1,146 @@
+//! Models what an instance's owner wants, and the owner's and administrator's ordinary requests to Nova.
+
+use ceilometer_ha::failover::core::GuestState;
+
+use super::faults::InstanceFault;
+use super::nova::{Instance, Nova};
+use super::{Machines, Seconds};
+
+/// How long Nova takes to mark an instance as stopped whose guest is down.
+pub(super) const SYNC_DELAY: Seconds = 15;
+/// How long a guest whose launch fails runs.
+const LAUNCH_LIFE: Seconds = 3;
+/// How long a guest runs before its owner may shut it down from inside.
+const UPTIME_MIN: Seconds = 600;
+/// Nova has no conditional requests, so an owner's request can lose against one that was decided this much earlier.
+const RACE: Seconds = 12;
+
+/// What an instance's owner wants. The decider cannot read it.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Intent {
+    #[default]
+    Runs,
+    Off,
+    /// No evidence could show it, in one of the cases that `decider.md` lists under "What it cannot know".
+    Either,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Owner {
+    pub intent: Intent,
+    /// When the owner sent a start or stop that the host has not executed.
+    pending_since: Option<Seconds>,
+    /// When the guest went down, until Nova has noticed that.
+    pub(super) down_since: Option<Seconds>,
+    pub(super) launched_at: Option<Seconds>,
+}
+
+impl Owner {
+    /// An evacuation replaces the instance's task.
+    pub(super) fn lose_request(&mut self, now: Seconds) {
+        if self.pending_since.take().is_some_and(|at| now - at < RACE) {
+            self.intent = Intent::Either;
+        }
+    }
+}
+
+impl Nova {
+    /// Runs a script line. It has no effect if Nova would refuse it. Returns false for an unknown verb.
+    pub(super) fn act_as_owner(&mut self, id: &str, verb: &str, machines: &mut Machines) -> bool {
+        let (now, instance) = (self.now, self.instances.get_mut(id).unwrap());
+        let machine = machines.get_mut(instance.host()).unwrap();
+        let Instance { server, owner, .. } = instance;
+        let is_in = |state| server.vm_state == state && server.task_state.is_none();
+        let is_running = is_in("active") && machine.may_run(id) && machine.is_working();
+        let is_settled = now
+            - machine
+                .troubled_at
+                .max(owner.launched_at.unwrap_or(Seconds::MIN))
+            > UPTIME_MIN;
+        match verb {
+            "owner-stops" if is_in("active") && !machine.crashed.contains_key(id) => {
+                server.task_state = Some("powering-off".to_owned());
+                server.is_stopped_by_user = Some(true);
+                (owner.intent, owner.pending_since) = (Intent::Off, Some(now));
+            }
+            "owner-starts" if is_in("stopped") && owner.intent == Intent::Off => {
+                server.task_state = Some("powering-on".to_owned());
+                server.is_stopped_by_user = None;
+                (owner.intent, owner.pending_since) = (Intent::Runs, Some(now));
+            }
+            "halts" if is_running && is_settled => {
+                machine.guests.insert(id.to_owned(), GuestState::Stopped);
+                (owner.intent, owner.down_since) = (Intent::Off, Some(now));
+            }
+            "is-killed" if is_running && machine.sends_readings() => {
+                machine.guests.insert(id.to_owned(), GuestState::Stopped);
+                machine.crashed.insert(id.to_owned(), now);
+                owner.down_since = Some(now);
+            }
+            "owner-resizes" | "admin-migrates" if is_running || is_in("stopped") => {
+                let is_live = verb == "admin-migrates" && is_running;
+                self.begin_migration((id, None, is_live), machines, true);
+            }
+            "owner-deletes" if server.task_state.is_none() && machine.reaches_nova() => {
+                self.delete(id, machines);
+            }
+            "owner-stops" | "owner-starts" | "halts" | "is-killed" | "owner-resizes"
+            | "admin-migrates" | "owner-deletes" => {}
+            _ => return false,
+        }
+        true
+    }
+
+    pub(super) fn delete(&mut self, id: &str, machines: &mut Machines) {
+        self.instances.remove(id);
+        self.deleted.insert(id.to_owned());
+        (machines.values_mut()).for_each(|machine| _ = machine.guests.remove(id));
+    }
+
+    /// Lets each reachable host execute the owners' requests, and notice the guests that are down.
+    pub(super) fn serve_owners(&mut self, machines: &mut Machines) {
+        let now = self.now;
+        for (id, instance) in &mut self.instances {
+            let has_just_started = instance.owner.launched_at == Some(now - LAUNCH_LIFE);
+            if has_just_started
+                && instance.faults.has(InstanceFault::LaunchFails)
+                && machines[instance.host()].may_run(id)
+            {
+                let machine = machines.get_mut(instance.host()).unwrap();
+
+                machine.guests.insert(id.clone(), GuestState::Stopped);
+                instance.owner.down_since = Some(now);
+            }
+            if instance.owner.pending_since.is_none() && instance.owner.down_since.is_none() {
+                continue;
+            }
+            let machine = machines.get_mut(instance.host()).unwrap();
+            let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
+            let Instance { server, owner, .. } = instance;
+            let is_seen = is_ready && machine.is_working() && machine.sends_readings();
+            if owner.down_since.is_some() && owner.intent == Intent::Off && !is_seen {
+                owner.intent = Intent::Either;
+            }
+            if is_ready && owner.pending_since.take().is_some() {
+                if server.task_state.take().as_deref() == Some("powering-on") {
+                    instance.launch(machine, now);
+                    // The owner sees the result of this launch.
+                    instance.faults.clear(&[InstanceFault::LaunchFails]);
+                } else {
+                    server.vm_state = "stopped".to_owned();
+                    machine.guests.insert(id.clone(), GuestState::Stopped);
+                }
+            } else if is_ready
+                && server.task_state.is_none()
+                && owner
+                    .down_since
+                    .take_if(|at| now - *at >= SYNC_DELAY)
+                    .is_some()
+                && server.vm_state == "active"
+                && !machine.may_run(id)
+            {
+                (server.vm_state, server.is_stopped_by_user) = ("stopped".to_owned(), Some(false));
+            }
+        }
+    }
+}
