@@ -6,4 +6,5 @@ mod model;
 mod scenario;
 mod scenarios;
 mod simulation;
+mod upgrade;
 mod world;

@@ -1,0 +1,115 @@
+//! Resumes the incidents that earlier releases left open, in every phase.
+//!
+//! Each release's own core ran against the simulated cloud to make its `decider-records.jsonl`. The test replays those
+//! effects without a decider, and then starts today's on each set of stored records.
+
+use std::path::Path;
+
+use ceilometer_ha::failover::core::{Phase, Request, Stored};
+use serde::Deserialize;
+
+use super::scenario::final_facts;
+use super::world::trace::{Trace, starts_with_words};
+use super::world::{Call, Seconds, World};
+
+const END: Seconds = 1000;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Line {
+    Run {
+        name: String,
+        cloud: Vec<String>,
+        timeline: Vec<(Seconds, String)>,
+    },
+    Effect(Seconds, Request),
+    Stored(Seconds, Stored),
+}
+
+#[test]
+fn open_incidents_of_release_0_3_resume() {
+    assert_eq!(resume_all("b795a27f"), Phase::ALL[..7]);
+}
+
+#[test]
+fn open_incidents_of_release_0_4_resume() {
+    assert_eq!(resume_all("6d70bce8"), Phase::ALL);
+}
+
+/// Returns the phases that were resumed.
+fn resume_all(release: &str) -> Vec<Phase> {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
+    let text = std::fs::read_to_string(root.join(release).join("decider-records.jsonl")).unwrap();
+    let (mut run, mut phases) = (None, Vec::new());
+    for line in text.lines() {
+        match (serde_json::from_str(line).unwrap(), &mut run) {
+            (
+                Line::Run {
+                    name,
+                    cloud,
+                    timeline,
+                },
+                _,
+            ) => {
+                let mut world = World::new(cloud.iter().map(String::as_str), &mut Trace::default());
+                (world.is_thorough, world.daemons[0].idle_until) = (false, END);
+                timeline
+                    .iter()
+                    .for_each(|(at, line)| world.schedule(*at, line));
+                run = Some((name, world));
+            }
+            (Line::Effect(at, request), Some((_, world))) => {
+                world.run_until(at, &mut Trace::default());
+                world.calls.push(Call {
+                    request,
+                    sender: None,
+                    sent_at: at,
+                    due_at: at + 1,
+                    reply_delay: 0,
+                    result: None,
+                });
+            }
+            (Line::Stored(at, stored), Some((name, world))) => {
+                world.run_until(at, &mut Trace::default());
+                phases.push(stored.incidents["n1"].phase);
+                // The release has answered the commands so far.
+                world.database.commands.clear();
+                world.database.stored = stored;
+                resume(name, world.clone());
+            }
+            (_, None) => panic!("a run comes first"),
+        }
+    }
+    phases.sort();
+    phases.dedup();
+    phases
+}
+
+fn resume(name: &str, mut world: World) {
+    let (began, mut trace) = (world.now(), Trace::default());
+    world.daemons[0].crash(began);
+    let outcome: &[&str] = match name {
+        "failover" => &["vm3 down", "vm4 runs on n1"],
+        _ => &["n1 not-in-maintenance"],
+    };
+    let common = [
+        "n1 incident none",
+        "n1 on enabled not-forced-down",
+        "vm1 runs",
+        "vm2 runs",
+    ];
+    let is_over = |world: &World| {
+        let facts = final_facts(world);
+        (outcome.iter().chain(&common))
+            .all(|words| facts.iter().any(|it| starts_with_words(it, words)))
+    };
+    while !is_over(&world) && world.now() < END {
+        world.run_until(world.now() + 10, &mut trace);
+    }
+    let (violations, facts) = (&world.auditor.violations, final_facts(&world));
+    assert!(
+        is_over(&world) && violations.is_empty(),
+        "{name} at {began}: {violations:?} {facts:?}\n{}",
+        trace.text()
+    );
+}
