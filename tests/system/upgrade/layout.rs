@@ -6,6 +6,7 @@ use ceilometer_ha::db::Database;
 
 use super::databases::{Content, answers, assert_same_lines, schema};
 use super::{connection, dump_name, restore, wait_for_rows};
+use crate::support::diagnostics::DiagnosticReport;
 use crate::support::releases::releases_with;
 use crate::support::site::Site;
 use crate::support::store::{Scratch, on_each_engine};
@@ -74,6 +75,11 @@ on_each_engine! {
         wait_for_rows(&scratch, "SELECT count(*) FROM ha_listener WHERE path = '' AND hosts = 1", &["1"]);
         let printed = dbsync(&scratch, &[]);
         assert!(printed.ends_with("last ran an earlier release: old:4953\n"), "{printed}");
+
+        let mut doctor = Command::new(program("compute-ha"));
+        doctor.arg("doctor").arg("--config-file").arg(site.path("collector.conf"));
+        DiagnosticReport::by(doctor.env("OS_DATABASE__HISTORY_INTERVAL", "30"))
+            .expect(("database", "layout"), "warn", "old:4953 last ran an earlier release", "dbsync");
 
         scratch.run("UPDATE ha_listener SET hosts = 1 WHERE collector = 'old:4953'").await;
         collector.wait_for_log(SWITCHED);

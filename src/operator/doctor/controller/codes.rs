@@ -24,6 +24,10 @@ catalogue! { CONTROLLER:
         /// A server's log settings could not be read.
         binary_log_unchecked: Unchecked, "check the database server";
     }
+    Database "layout" {
+        /// The database still has the layout of an earlier release, so collectors write every unchanged reading.
+        layout_outdated: Warn, "upgrade all collectors, then run `ceilometer-collector-ha dbsync`, or with separate accounts `compute-ha setup-database --admin-password-file FILE`";
+    }
     Database "durability" {
         /// A decider is configured, and a server does not sync its commits to disk.
         commits_unsynced: Warn, "set `[mysqld] innodb_flush_log_at_trx_commit = 1` (kolla-ansible: in /etc/kolla/config/galera.cnf)";

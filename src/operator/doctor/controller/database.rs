@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Controller;
 use crate::app::keys;
 use crate::config::{HistorySettings, RETENTION_CALM};
-use crate::db::{Database, StoreError};
+use crate::db::{Database, StoreError, SwitchState};
 use crate::operator::doctor::fleet::diagnose;
 use crate::operator::doctor::runner::Findings;
 use crate::operator::doctor::skew::offset;
@@ -55,6 +55,14 @@ async fn run_checks(controller: &Controller, findings: &Findings) -> Result<(), 
         findings.add(Code::schema_ok.found(found));
         findings.add(ids(info.sample_ids_free, info.has_wide_sample_ids));
         findings.add(retention(settings.database.history(), info.is_taken_over));
+        if !settings
+            .database
+            .history()
+            .interval(info.is_taken_over)
+            .is_zero()
+        {
+            findings.extend(layout(database.layout_state().await?));
+        }
         let behind = info.now.seconds_since(clock::utc());
         let tolerance = settings.collector.trust.clock_tolerance;
 
@@ -81,6 +89,17 @@ fn error_finding(name: &str, error: &StoreError) -> Diagnosis {
         StoreError::NewerSchema { .. } => Code::schema_newer.found(found),
         _ => Code::database_unavailable.found(found).about(name),
     }
+}
+
+fn layout(state: SwitchState) -> Option<Diagnosis> {
+    let why = match state {
+        SwitchState::Done => return None,
+        SwitchState::Due | SwitchState::Outdated => "the database has not been switched".to_owned(),
+        SwitchState::Waiting(collectors) => {
+            format!("{} last ran an earlier release", collectors.join(", "))
+        }
+    };
+    Some(Code::layout_outdated.found(format!("every unchanged reading is written, because {why}")))
 }
 
 fn ids(free: f64, are_wide: bool) -> Diagnosis {
