@@ -234,7 +234,7 @@ where
         self.series.get_or_init(|| {
             let about = Opts::new(declared.name, declared.help);
             let made = MetricVec::make(about, declared.labels, self.buckets);
-            // Fails only for an invalid metric name, which `tests/quick/docs.rs` would catch.
+            // Fails only for an invalid metric name, which `tests/quick/docs/metrics.rs` would catch.
             made.unwrap_or_else(|error| unreachable!("{}: {error}", declared.name))
         })
     }
