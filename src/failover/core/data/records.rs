@@ -431,6 +431,9 @@ pub struct Instance {
     pub errors: u32,
     /// Migrations up to this ID predate the latest request.
     pub migration_floor: u64,
+    /// The form of [`Goal::Start`] in releases 0.3 and 0.4. It is false once the incident has been loaded.
+    #[serde(default)]
+    pub needs_start: bool,
     /// The name of the instance's new host in Nova.
     pub destination: Option<String>,
     /// The target host of the latest evacuation.
@@ -451,6 +454,9 @@ pub struct Instance {
     /// Whether a drain has requested a cold migration. In a failover of release 0.4, the instance had been stopped.
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,
+    /// Release 0.4's form of [`Entry::io_error_at`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub io_error_at: Option<UtcTime>,
     /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,

@@ -64,7 +64,7 @@ impl Instance {
             refusals: 0,
             errors: 0,
             migration_floor,
-
+            needs_start: false,
             destination: None,
             target: None,
             group: None,
@@ -72,7 +72,7 @@ impl Instance {
             awaits_retry: false,
             given_up: 0,
             is_cold: false,
-
+            io_error_at: None,
             are_disks_accepted: false,
             hold: None,
             is_approved: false,

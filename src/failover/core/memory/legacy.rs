@@ -45,17 +45,24 @@ fn upgrade_ledger(incident: &mut Incident) {
     let (since, is_drain) = (incident.phase_since, incident.is_drain());
     let is_legacy = incident.ledger.is_empty() && incident.fenced_at.is_some() && !is_drain;
     for (id, one) in incident.instances.iter_mut().filter(|_| is_legacy) {
+        let is_due = std::mem::take(&mut one.needs_start)
+            || one.requested_at.is_some()
+            || one.destination.is_some();
         let goal = match (std::mem::take(&mut one.is_cold), one.state) {
             (_, InstanceState::Deleted) => continue,
             (true, InstanceState::Recovered) => Goal::Off,
             (true, _) if one.requested_at.is_some() => Goal::Stop,
             (true, _) => Goal::Off,
             (false, InstanceState::Recovered) => Goal::Done,
-            (false, _) if one.requested_at.is_some() || one.destination.is_some() => Goal::Start,
+            (false, _) if is_due => Goal::Start,
             // The next survey decides, unless the instance is in `running`.
             (false, _) => continue,
         };
-        incident.ledger.insert(id.clone(), Entry::new(goal, since));
+        let entry = Entry {
+            io_error_at: one.io_error_at.take(),
+            ..Entry::new(goal, since)
+        };
+        incident.ledger.insert(id.clone(), entry);
     }
     let is_undisturbed = matches!(incident.phase, Phase::Failed | Phase::Fencing)
         && !std::mem::take(&mut incident.needs_starts);
@@ -74,6 +81,28 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
+
+    #[test]
+    fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
+        let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
+        let mut incident: Value = serde_json::from_str(text).unwrap();
+        let instances = incident["instances"].as_object().unwrap();
+        let mut pending = instances.values().next().unwrap().clone();
+        let mut failing = pending.clone();
+        (pending["state"], pending["needs_start"]) = (json!("requested"), json!(true));
+        (failing["state"], failing["destination"]) = (json!("moved"), json!("n2"));
+        failing["io_error_at"] = json!(7);
+        incident["instances"] = json!({"a": pending, "b": failing});
+        let stored = json!({"fleet": {}, "hosts": {}, "incidents": {"n1": incident}});
+        let mut stored: Stored = serde_json::from_value(stored).unwrap();
+
+        upgrade(&mut stored);
+
+        let ledger = json!(stored.incidents["n1"].ledger);
+        assert_eq!(ledger["a"]["goal"], "start");
+        assert_eq!(ledger["b"]["goal"], "start");
+        assert_eq!(ledger["b"]["io_error_at"], 7);
+    }
 
     #[test]
     fn upgrade_converts_legacy_messages_to_typed_fields() {
