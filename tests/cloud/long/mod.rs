@@ -5,6 +5,7 @@ mod credentials;
 mod disks;
 mod doctor;
 mod drain;
+mod guests;
 mod kolla;
 mod operations;
 mod outlets;
