@@ -14,7 +14,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::process::Process;
-use super::{run, run_unchecked, wait_until, wait_within};
+use super::{assert_servers_are_allowed, run, run_unchecked, wait_until, wait_within};
 
 /// The name of the test database.
 pub const DATABASE: &str = "ceilometer";
@@ -81,6 +81,7 @@ impl Server {
 
     /// Creates a server's data directory without starting it.
     fn make(flavor: Flavor, directory: &Path, options: &[&str]) -> Self {
+        assert_servers_are_allowed();
         let data = directory.join("data");
         run(Command::new("cp")
             .args(["-r", "--sparse=always"])

@@ -128,6 +128,16 @@ pub fn run_unchecked(command: &mut Command) -> Output {
     })
 }
 
+/// Fails a test of `make test` that starts a server. That target installs none, so the test would otherwise pass only
+/// where one happens to be installed.
+#[track_caller]
+pub fn assert_servers_are_allowed() {
+    assert!(
+        std::env::var("NEXTEST_PROFILE").as_deref() != Ok("quick"),
+        "this test starts a server; exclude it in .config/quick-tests"
+    );
+}
+
 /// Returns the path of one of this package's programs, as built for this test run or from the directory
 /// `CEILOMETER_HA_PROGRAMS`.
 pub fn program(name: &str) -> PathBuf {

@@ -16,7 +16,7 @@ use std::time::Duration;
 use nix::sys::signal::Signal;
 
 use super::process::Process;
-use super::{run, wait_until, wait_within};
+use super::{assert_servers_are_allowed, run, wait_until, wait_within};
 
 /// The virtual host that the tests use.
 pub const VHOST: &str = "ha";
@@ -204,6 +204,7 @@ impl Server {
         options: &[(&str, &str)],
         has_tls: bool,
     ) -> Self {
+        assert_servers_are_allowed();
         let own = tempfile::tempdir().expect("create a directory");
         let dir = own.path().to_owned();
         let mut ports = free_ports();
