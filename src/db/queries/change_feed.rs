@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use sqlx::AssertSqlSafe;
 
 use super::fleet::{self, PATH_TIMEOUT};
+use super::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::database::{Database, with_reader};
 use crate::db::error::StoreError;
 use crate::db::plan::rounds::HEARTBEAT_ROUND;
@@ -18,9 +19,6 @@ use crate::model::{CollectorRow, ObserverRow, UtcTime};
 /// How long a range of IDs keeps being searched on MySQL and Galera, in seconds. On these engines a row can become
 /// visible later than a row with a higher ID.
 const REORDER_SECONDS: f64 = 5.0;
-
-/// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
-const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
 
 /// Each observer's latest change in a range of IDs, and its latest loss or recovery of storage. The grouping is done
 /// by the database because a starting fleet writes one change per instance.
@@ -98,10 +96,11 @@ impl ChangeFeed {
             }
         });
 
-        let rows = session
-            .fetch_all(operation, conditions(), values![now])
-            .await?;
-        let before = std::mem::replace(&mut self.conditions, BTreeMap::from_iter(rows));
+        let layout = Layout::read(session).await?;
+        let rows: Vec<(String, i64)> =
+            fetch_overdue(session, (layout, now), conditions(), values![now]).await?;
+        let rows = rows.into_iter().filter(|(_, condition)| *condition != 0);
+        let before = std::mem::replace(&mut self.conditions, rows.collect());
         let all = before.keys().chain(self.conditions.keys());
         let different = all.filter(|host| before.get(*host) != self.conditions.get(*host));
         changed.urgent.extend(different.cloned());
@@ -167,21 +166,21 @@ impl ChangeFeed {
 
 /// Builds the query for hosts whose condition can change without a row in `ha_change`. Each host is returned with an
 /// arbitrary code for its condition: a name conflict, a reading dated in the future, proven silence, or readings that
-/// became overdue while the collector was listening.
-fn conditions() -> AssertSqlSafe<String> {
+/// became overdue while the collector was listening. 0 stands for none of these.
+fn conditions() -> String {
     let is_shared = is_shared();
-    AssertSqlSafe(format!(
-        "SELECT observer, kind FROM (SELECT agent.observer AS observer, CASE WHEN {is_shared} THEN 1 \
+    format!(
+        "SELECT agent.observer, CASE WHEN {is_shared} THEN 1 \
          WHEN agent.received_at > clock.now THEN 2 WHEN agent.received_at >= clock.now - {TIMEOUT} THEN 0 \
          WHEN liveness.silent_until >= clock.now AND liveness.silent_since >= agent.received_at THEN 3 \
          WHEN collector.listened_until > agent.received_at + {TIMEOUT} \
          AND collector.listened_until > collector.listened_since + {TIMEOUT} \
-         THEN 4 ELSE 0 END AS kind \
+         THEN 4 ELSE 0 END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
          LEFT JOIN ha_collector AS collector ON collector.collector = agent.collector \
-         WHERE agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
-         OR {is_shared}) AS classified WHERE kind <> 0"
-    ))
+         WHERE (agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} \
+         OR {is_shared})"
+    )
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
 
 /// How long a second agent with the same name counts as a conflict, in microseconds: two polls at Ceilometer's
 /// usual 30 s interval.
-const CONFLICT_MICROS: i64 = 60_000_000;
+pub(crate) const CONFLICT_MICROS: i64 = 60_000_000;
 
 /// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
 pub(crate) const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;

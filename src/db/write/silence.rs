@@ -1,11 +1,10 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 
-use sqlx::AssertSqlSafe;
-
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
 use crate::db::plan::listening::Period;
 use crate::db::plan::silence::{OverdueHost, Silence};
+use crate::db::queries::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::schema::conditions::{JOINS, TIMEOUT};
 use crate::db::schema::layout::Layout;
 use crate::db::schema::steady_views::{self, LATEST};
@@ -59,21 +58,24 @@ pub(super) async fn overdue_hosts(
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
     // A watermark's oldest arrival decides whether a host is overdue, but its newest one since when it can be silent.
-    let latest = match Layout::read(session).await? {
+    let layout = Layout::read(session).await?;
+    let latest = match layout {
         Layout::Quiet => steady_views::of_host(session.engine(), LATEST, "agent"),
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
-    let text = AssertSqlSafe(format!(
+    let text = format!(
         "SELECT agent.observer, path.path, path.received_at, {TIMEOUT}, agent.received_at, {latest}, agent.clock_off_at, \
          liveness.unusable_at, CASE WHEN (path.epoch, path.seq) > (agent.epoch, agent.seq) THEN path.received_at END, \
          liveness.silent_since, liveness.silent_until FROM ha_observer AS agent {JOINS} \
          LEFT JOIN ha_path AS path ON path.observer = agent.observer \
-         WHERE agent.received_at < ? - 3000000 AND agent.received_at + {TIMEOUT} < ? \
-         AND path.received_at >= agent.received_at - {TIMEOUT} ORDER BY agent.observer"
-    ));
-    let operation = "failed to list hosts with overdue readings";
-    session.fetch_all(operation, text, values![now, now]).await
+         WHERE agent.received_at < ? - {TIMEOUT_MICROS_MIN} AND agent.received_at + {TIMEOUT} < ? \
+         AND path.received_at >= agent.received_at - {TIMEOUT}"
+    );
+    let mut hosts: Vec<Overdue> =
+        fetch_overdue(session, (layout, now), text, values![now, now]).await?;
+    hosts.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(hosts)
 }
 
 impl Transaction {

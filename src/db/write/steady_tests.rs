@@ -13,9 +13,12 @@ use super::repeated_frames_tests::repeated_frame;
 use super::report::StoreReport;
 use crate::config::HistorySettings;
 use crate::config::pipeline::Emitter;
+use crate::db::database::with_reader;
 use crate::db::plan::bisect::BatchParts;
 use crate::db::plan::downsampling::{CHECKPOINT_MICROS, period_number};
 use crate::db::plan::ownership::WaitingFrames;
+use crate::db::queries::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::schema::layout::Layout;
 use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
 use crate::model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
 use crate::support::clock;
@@ -225,6 +228,26 @@ const CALM_BUT_OLD: &str = "SELECT meter, 0 FROM ha_state, ha_clock WHERE observ
      UNION ALL SELECT path, 0 FROM ha_path, ha_clock \
      WHERE observer = 'calm' AND path <> 'udp://ctl-0' AND received_at < now - 3000000";
 
+/// Checks that the search for overdue agents finds the same ones as the view.
+async fn compare_overdue(quiet: &mut Cloud, context: &str) {
+    let now = quiet.rows("SELECT '', now FROM ha_clock").await[0].1;
+    let text = format!(
+        "SELECT agent.observer, 0 FROM ha_observer AS agent WHERE agent.received_at < {now} - {TIMEOUT_MICROS_MIN}"
+    );
+    let expected = BTreeMap::from_iter(quiet.rows(&text).await);
+    let database = &quiet.collectors.last().unwrap().database;
+    let found = async {
+        with_reader!(database, |session| fetch_overdue(
+            session,
+            (Layout::Quiet, now),
+            text,
+            Vec::new()
+        ))
+    };
+    let found: Vec<(String, i64)> = found.await.unwrap();
+    assert_eq!(BTreeMap::from_iter(found), expected, "{context}");
+}
+
 async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &str) {
     // A restore makes the exact database forget arrivals, and a clock jump shifts only the later ones.
     let unshifted = |at: i64| {
@@ -245,6 +268,7 @@ async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &
             "{what} is fresher at {context}"
         );
     }
+    compare_overdue(quiet, context).await;
     let silent = BTreeMap::from_iter(exact.rows(SILENT).await);
     for (host, since) in quiet.rows(SILENT).await {
         assert!(

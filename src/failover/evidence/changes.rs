@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use sqlx::AssertSqlSafe;
-
 use crate::db::error::StoreError;
+use crate::db::queries::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::db::schema::layout::Layout;
 use crate::db::session::{DbSession, values};
 use crate::model::UtcTime;
 
@@ -97,17 +97,23 @@ pub(super) async fn overdue_or_excused(
     now: UtcTime,
 ) -> Result<Vec<Hint>, StoreError> {
     // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
-    let text = AssertSqlSafe(format!(
+    let text = format!(
         "SELECT agent.observer, CASE WHEN liveness.silent_until >= clock.now OR {shared} THEN 1 ELSE 0 END \
          FROM (SELECT CAST(? AS SIGNED) AS now) AS clock CROSS JOIN ha_observer AS agent {JOINS} \
-         WHERE (agent.received_at NOT BETWEEN clock.now - 3000000 AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
-         AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
-         UNION ALL SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?",
+         WHERE (agent.received_at NOT BETWEEN clock.now - {TIMEOUT_MICROS_MIN} AND clock.now + {FUTURE_MICROS_MAX} OR {shared}) \
+         AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared})",
         shared = is_shared()
-    ));
-    let values = values![now.unix_micros(), now.unix_micros()];
-    let operation = "failed to list hosts with overdue readings";
-    let rows: Vec<(String, i64)> = session.fetch_all(operation, text, values).await?;
+    );
+    let (layout, now) = (Layout::read(session).await?, now.unix_micros());
+    let mut rows: Vec<(String, i64)> =
+        fetch_overdue(session, (layout, now), text, values![now]).await?;
+    let text = "SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?";
+    let operation = "failed to list hosts in maintenance";
+    rows.extend(
+        session
+            .fetch_all::<(String, i64)>(operation, text, values![now])
+            .await?,
+    );
     Ok(Vec::from_iter(
         rows.into_iter()
             .map(|(host, is_urgent)| (host, is_urgent != 0)),

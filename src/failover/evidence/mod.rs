@@ -38,6 +38,11 @@ use crate::model::{HostNames, UtcTime};
 /// tags or an expired reading.
 const REFRESH_SECONDS: f64 = 50.0;
 
+/// The rolling refresh waits until this many hosts are due, or for [`REFRESH_PAUSE_SECONDS`]. Planning its queries costs
+/// the database as much as reading several hosts.
+const REFRESH_HOSTS: f64 = 32.0;
+const REFRESH_PAUSE_SECONDS: f64 = 5.0;
+
 /// Keeps a map of hosts up to date incrementally. A pass reads only the hosts that are unhealthy, requested by the
 /// caller or possibly changed.
 #[derive(Debug)]
@@ -157,7 +162,7 @@ impl Evidence {
     ) -> Result<Vec<String>, StoreError> {
         let elapsed = now.seconds_since(self.refreshed_at).abs();
         let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
-        if share < 1.0 {
+        if share < 1.0 || (share < REFRESH_HOSTS && elapsed < REFRESH_PAUSE_SECONDS) {
             return Ok(Vec::new());
         }
         self.refreshed_at = now;

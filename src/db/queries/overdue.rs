@@ -1,0 +1,68 @@
+//! Searches for overdue agents without evaluating the view `ha_observer` for each of them.
+//!
+//! In the quiet layout, that view looks at all paths of an agent. One lookup shows that most agents follow a watermark
+//! that is current, so that only the others need the view.
+
+use sqlx::AssertSqlSafe;
+
+use crate::db::error::StoreError;
+use crate::db::plan::steady::PATH_BLOCK;
+use crate::db::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
+use crate::db::schema::layout::Layout;
+use crate::db::session::{DbSession, FromRow, SqlValue, values};
+
+/// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
+pub(crate) const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
+
+/// With more doubtful agents than this, listing them saves nothing.
+const DOUBTFUL_MAX: usize = 256;
+
+const OPERATION: &str = "failed to list hosts with overdue readings";
+
+/// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict at the time `now`.
+/// It must end in a `WHERE` clause that is a conjunction, and have `ha_observer` under the alias `agent`.
+pub(crate) async fn fetch_overdue<T: FromRow>(
+    session: &mut DbSession,
+    (layout, now): (Layout, i64),
+    text: String,
+    values: Vec<SqlValue>,
+) -> Result<Vec<T>, StoreError> {
+    let doubtful = match layout {
+        Layout::Quiet => doubtful_agents(session, now).await?,
+        Layout::Plain | Layout::Renamed => None,
+    };
+    let Some(doubtful) = doubtful.filter(|it| it.len() <= DOUBTFUL_MAX) else {
+        return (session.fetch_all(OPERATION, AssertSqlSafe(text), values)).await;
+    };
+    let names = Vec::from_iter(doubtful.iter().map(String::as_str));
+    let text = format!("{text} AND agent.observer IN (*)");
+    session.fetch_for(OPERATION, &text, values, &names).await
+}
+
+/// Lists the agents that the most used watermark does not show to be current. None if any agent may be affected.
+async fn doubtful_agents(
+    session: &mut DbSession,
+    now: i64,
+) -> Result<Option<Vec<String>>, StoreError> {
+    let text = "SELECT mark.id, mark.newest, coalesce(listener.hosts, 0) FROM ha_watermark AS mark \
+         LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
+         WHERE mark.oldest >= ?";
+    let current = session.fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN]);
+    let current: Vec<(i64, i64, i64)> = current.await?;
+    let future = now + FUTURE_MICROS_MAX;
+    let most_used = current
+        .iter()
+        .max_by_key(|(_, newest, hosts)| (hosts, newest));
+    let has_future = current.iter().any(|(_, newest, _)| *newest > future);
+    let Some((watermark, ..)) = most_used.filter(|_| !has_future) else {
+        return Ok(None);
+    };
+    let text = AssertSqlSafe(format!(
+        "SELECT agent.observer FROM ha_observer_stored AS agent LEFT JOIN ha_steady AS steady \
+         ON steady.observer = agent.observer AND steady.epoch = agent.epoch AND steady.block = {PATH_BLOCK} \
+         AND steady.first_seq = 0 AND steady.watermark = ? \
+         WHERE steady.observer IS NULL OR steady.received_at IS NOT NULL OR agent.received_at > ? OR agent.rival_at >= ?"
+    ));
+    let values = values![*watermark, future, now - CONFLICT_MICROS];
+    session.fetch_all(OPERATION, text, values).await.map(Some)
+}
