@@ -20,9 +20,9 @@ const NAME: &str = "all";
 /// The shortest time between two writes.
 const PERIOD_MIN: Duration = Duration::from_secs(1);
 
-/// The interval between writes when no grace period is counting down and only the numbers in the gates change. It is
-/// longer because an incident can await approval for days.
-const PERIOD_MAX: Duration = Duration::from_secs(5);
+/// The longest time between two writes. While only their numbers change, the previews are written again after a tenth
+/// of the time that they have lasted, because an incident can await approval for days.
+const PERIOD_MAX: Duration = Duration::from_secs(600);
 
 /// Maximum number of instances listed in the document. Each preview gets an equal share. Instances beyond that share
 /// are counted but not listed.
@@ -41,9 +41,9 @@ pub(crate) struct LivePreview {
 #[derive(Debug, Default)]
 pub struct PreviewPublisher {
     attempted_at: Option<Instant>,
-    /// The `outline` hash of the previews in the database. It is None until a write succeeds, because the database may
-    /// still hold a former leader's previews.
-    published: Option<u64>,
+    /// The `outline` hash of the previews in the database, and when it was first written. It is None until a write
+    /// succeeds, because the database may still hold a former leader's previews.
+    published: Option<(u64, Instant)>,
 }
 
 impl PreviewPublisher {
@@ -59,7 +59,9 @@ impl PreviewPublisher {
             false => (vec![(NAME.to_owned(), bounded(previews))], Vec::new()),
         };
         let result = journal.publish(token, KIND, &written.0, &written.1).await;
-        (self.attempted_at, self.published) = (Some(now), result.is_ok().then_some(outline));
+        let since = self.unchanged_since(outline).unwrap_or(now);
+        (self.attempted_at, self.published) =
+            (Some(now), result.is_ok().then_some((outline, since)));
         if let Err(error) = result
             && let Some(suppressed) = now_and_then("decider previews", "", now)
         {
@@ -68,12 +70,16 @@ impl PreviewPublisher {
         }
     }
 
+    fn unchanged_since(&self, outline: u64) -> Option<Instant> {
+        let (published, since) = self.published?;
+        (published == outline).then_some(since)
+    }
+
     fn is_due(&self, previews: &[Preview], outline: u64, now: Instant) -> bool {
-        let is_counting = |it: &Preview| it.assessment.grace.is_some() && !it.assessment.is_due();
-        let period = match self.published == Some(outline) {
-            true if previews.is_empty() => return false,
-            true if !previews.iter().any(is_counting) => PERIOD_MAX,
-            _ => PERIOD_MIN,
+        let period = match self.unchanged_since(outline) {
+            Some(_) if previews.is_empty() => return false,
+            Some(since) => (now.duration_since(since) / 10).clamp(PERIOD_MIN, PERIOD_MAX),
+            None => PERIOD_MIN,
         };
         self.attempted_at.is_none_or(|at| now >= at + period)
     }
@@ -150,20 +156,21 @@ mod tests {
     #[test]
     fn writes_are_rate_limited_and_stop_without_previews() {
         let start = clock::now();
-        let first_due_millis = |old: &[Preview], new: &[Preview]| {
+        let first_due = |age: u64, old: &[Preview], new: &[Preview]| {
+            let at = |seconds| start + Duration::from_secs(age + seconds);
             let publisher = PreviewPublisher {
-                attempted_at: Some(start),
-                published: Some(outline(old)),
+                attempted_at: Some(at(0)),
+                published: Some((outline(old), start)),
             };
-            let at = |millis| start + Duration::from_millis(millis);
-            (0..10_000).find(|millis| publisher.is_due(new, outline(new), at(*millis)))
+            (0..1000).find(|seconds| publisher.is_due(new, outline(new), at(*seconds)))
         };
         let (counting, held) = ([preview(9, 1)], [preview(0, 1)]);
-        assert_eq!(first_due_millis(&counting, &[preview(8, 1)]), Some(1000));
-        assert_eq!(first_due_millis(&counting, &held), Some(1000));
-        assert_eq!(first_due_millis(&held, &held), Some(5000));
-        assert_eq!(first_due_millis(&held, &[]), Some(1000));
-        assert_eq!(first_due_millis(&[], &[]), None);
+        assert_eq!(first_due(0, &counting, &[preview(8, 1)]), Some(1));
+        assert_eq!(first_due(90, &counting, &[preview(8, 1)]), Some(10));
+        assert_eq!(first_due(90, &counting, &held), Some(1));
+        assert_eq!(first_due(86_400, &held, &held), Some(600));
+        assert_eq!(first_due(86_400, &held, &[]), Some(1));
+        assert_eq!(first_due(0, &[], &[]), None);
         let clears_leftovers = PreviewPublisher::default().is_due(&[], outline([]), start);
         assert!(clears_leftovers);
     }
