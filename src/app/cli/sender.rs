@@ -133,21 +133,25 @@ impl CommandPublishers {
         }
     }
 
-    /// Encodes the polls as one compact frame. Returns `None` unless they fit in exactly one frame and the only
-    /// publisher is UDP.
-    pub(crate) fn single_frame(&self, polls: &[Batch]) -> Option<Datagram> {
-        match self.transports.as_slice() {
-            [Transport::Udp(publisher)] => publisher.single_frame(polls),
-            _ => None,
-        }
+    /// Encodes the polls for each publisher. Returns `None` unless all of them send compact frames.
+    pub(crate) fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
+        let frames = |transport: &Transport| match transport {
+            Transport::Udp(publisher) => publisher.frames(polls),
+            Transport::Notifier(..) => None,
+        };
+        self.transports.iter().map(frames).collect()
     }
 
-    /// Sends a frame that was derived from [`Self::single_frame`].
-    pub(crate) fn send_frame(&mut self, frame: Datagram) {
-        self.sent.lock().given += frame.messages;
-        if let [Transport::Udp(publisher)] = self.transports.as_mut_slice() {
-            let outcome = publisher.send_all(vec![frame]);
-            self.sent.lock().add(outcome);
+    /// Sends frames that were derived from [`Self::frames`].
+    pub(crate) fn send_frames(&mut self, frames: Vec<Vec<Datagram>>) {
+        for (transport, frames) in self.transports.iter_mut().zip(frames) {
+            if let Transport::Udp(publisher) = transport {
+                let given = frames.iter().map(|it| it.messages).sum::<usize>();
+                let outcome = publisher.send_all(frames);
+                let mut sent = self.sent.lock();
+                sent.given += given;
+                sent.add(outcome);
+            }
         }
     }
 

@@ -181,16 +181,15 @@ impl UdpPublisher {
         self.send_all(self.datagrams(&polls, payload_max))
     }
 
-    /// Encodes these polls as a single compact frame. Returns `None` unless they produce exactly one compact frame.
-    pub(crate) fn single_frame(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Datagram> {
+    /// Encodes these polls as compact frames. Returns `None` for Ceilometer's format, and while no socket is open.
+    pub(crate) fn frames(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Vec<Datagram>> {
         let limit = self
             .connection
             .as_ref()
             .filter(|_| self.is_compact)?
             .payload_max;
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
-        let [frame] = self.datagrams(&polls, limit).try_into().ok()?;
-        Some(frame)
+        Some(self.datagrams(&polls, limit))
     }
 
     pub(crate) fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 
 use self::manifest::{HostState, SentTimes};
 use self::observers::{SimulatedObserver, UNDECIDED};
+use self::shipped::Probed;
 use self::template::FrameTemplate;
 use crate::app::sender::{CommandPublishers, Sent};
 use crate::app::{ConfigArgs, DaemonError, Stop, output};
@@ -145,7 +146,7 @@ struct SimulatedHost {
     second_agent: Option<Emitter>,
     signing: Signing,
     reported: HostState,
-    /// Template for the frame that carries the host's health readings. Used only while the host has no fault.
+    /// Template for the frames that carry the host's health readings. Used only while the host has no fault.
     template: Option<FrameTemplate>,
 }
 
@@ -175,9 +176,9 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
     let publishers = (fleet.publisher.as_slice(), crate::config::pipeline::COMPACT);
     super::send(args, publishers, |_, signing, sending, stop| {
         let mut hosts = hosts(fleet, signing);
-        let observers =
+        let mut observers =
             Vec::from_iter((1..=fleet.observers).map(|it| SimulatedObserver::new(it, signing)));
-        let (sent, late) = send_all(fleet, (&mut hosts, &observers), sending, stop);
+        let (sent, late) = send_all(fleet, (&mut hosts, &mut observers), sending, stop);
         if let Some(file) = &fleet.manifest {
             let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
             let reported = reporting.map(|host| (host.name.clone(), host.reported));
@@ -241,7 +242,7 @@ fn stable_hash(host: &str, number: u32) -> u128 {
 /// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
 fn send_all(
     fleet: &FleetArgs,
-    (hosts, observers): (&mut [SimulatedHost], &[SimulatedObserver]),
+    (hosts, observers): (&mut [SimulatedHost], &mut [SimulatedObserver]),
     mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (Sent, Duration) {
@@ -268,7 +269,7 @@ fn send_all(
                 break 'all;
             }
             late = late.max(now.saturating_duration_since(due));
-            for (turn, observer) in (0..).zip(observers) {
+            for (turn, observer) in (0..).zip(&mut *observers) {
                 if number == turn * fleet.hosts / fleet.observers {
                     observer.send((fleet, round), &probed, &mut sending, stop);
                 }
@@ -316,7 +317,7 @@ fn probed(
     observers: &[SimulatedObserver],
     since_start: Duration,
     since_faults: Option<Duration>,
-) -> Vec<(String, u32, Option<bool>)> {
+) -> Vec<Probed> {
     let started = hosts
         .iter()
         .filter(|it| !observers.is_empty() && it.start_delay <= since_start);
@@ -349,19 +350,19 @@ impl SimulatedHost {
         stop: &Stop,
     ) {
         let (now, template) = (clock::utc(), self.template.as_ref());
-        if let Some((frame, seq)) =
+        if let Some((frames, seq)) =
             template.and_then(|it| it.next(&self.emitter, &self.signing, now))
         {
             self.reported.seq = seq;
             self.reported.sent = Some(SentTimes::with(self.reported.sent, now.unix_micros()));
-            return sending.send_frame(frame);
+            return sending.send_frames(frames);
         }
         let mut polls = Vec::new();
         self.reported = self.health(fleet, has_failed, |poll| polls.push(poll));
         sending.send_together(&polls, stop);
         if self.fault == Fault::None {
-            let frame = sending.single_frame(&polls);
-            self.template = frame.map(|frame| FrameTemplate::new(frame, &polls));
+            let frames = sending.frames(&polls);
+            self.template = frames.map(|frames| FrameTemplate::new(frames, &polls));
         }
     }
 

@@ -3,6 +3,8 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use super::shipped::Probed;
+use super::template::FrameTemplate;
 use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_between, shipped};
 use crate::app::Stop;
 use crate::app::sender::CommandPublishers;
@@ -20,6 +22,8 @@ pub(super) struct SimulatedObserver {
     number: u32,
     emitter: Emitter,
     signing: Signing,
+    /// The results of the latest round, and a template for repeating it.
+    latest: Option<(Vec<Probed>, FrameTemplate)>,
 }
 
 impl SimulatedObserver {
@@ -30,14 +34,15 @@ impl SimulatedObserver {
             signing: signing.clone().ready_for(&name),
             name,
             number,
+            latest: None,
         }
     }
 
-    /// Sends one round. See [`shipped::probes`] for `hosts`.
+    /// Sends one round.
     pub(super) fn send(
-        &self,
+        &mut self,
         (fleet, round): (&FleetArgs, u32),
-        hosts: &[(String, u32, Option<bool>)],
+        hosts: &[Probed],
         sending: &mut CommandPublishers,
         stop: &Stop,
     ) {
@@ -45,24 +50,29 @@ impl SimulatedObserver {
             &self.signing,
             Ipv4Addr::from_bits(FIRST_ADDRESS.to_bits() - self.number),
         );
-        let mut send = |interval, samples: Vec<Sample>| {
-            self.emitter
-                .emit(interval, samples, |it| sending.send(&Batch::from(it), stop));
-        };
-        send(
-            fleet.interval,
-            vec![shipped::heartbeat(&self.name, true, clock::utc())],
-        );
-        send(fleet.interval, shipped::probes(hosts, clock::utc()));
-        if round % rounds_between(INSTANCES_EVERY, fleet.interval) == 0 {
-            send(
-                INSTANCES_EVERY,
-                vec![shipped::host_info(
-                    &self.name,
-                    u32::MAX - self.number,
-                    clock::utc(),
-                )],
-            );
+        let heartbeat = shipped::heartbeat(&self.name, true, clock::utc());
+        sending.send(&self.emit(fleet.interval, vec![heartbeat]), stop);
+        let latest = self.latest.as_ref().filter(|(results, _)| results == hosts);
+        match latest.and_then(|(_, it)| it.next(&self.emitter, &self.signing, clock::utc())) {
+            Some((frames, _)) => sending.send_frames(frames),
+            None => {
+                let polls = [self.emit(fleet.interval, shipped::probes(hosts, clock::utc()))];
+                sending.send_together(&polls, stop);
+                let template = sending
+                    .frames(&polls)
+                    .map(|it| FrameTemplate::new(it, &polls));
+                self.latest = template.map(|it| (hosts.to_vec(), it));
+            }
         }
+        if round % rounds_between(INSTANCES_EVERY, fleet.interval) == 0 {
+            let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
+            sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
+        }
+    }
+
+    fn emit(&self, interval: Duration, samples: Vec<Sample>) -> Batch {
+        let mut batch = Batch::from([]);
+        self.emitter.emit(interval, samples, |it| batch = it.into());
+        batch
     }
 }

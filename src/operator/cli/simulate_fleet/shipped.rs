@@ -110,8 +110,11 @@ pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
     })
 }
 
-/// One round of an observer. Each host has its name, its number, and whether it answers; None while that is undecided.
-pub(super) fn probes(hosts: &[(String, u32, Option<bool>)], now: UtcTime) -> Vec<Sample> {
+/// A host's name, its number, and whether it answers; None while that is undecided.
+pub(super) type Probed = (String, u32, Option<bool>);
+
+/// One round of an observer.
+pub(super) fn probes(hosts: &[Probed], now: UtcTime) -> Vec<Sample> {
     let decided = || {
         hosts
             .iter()

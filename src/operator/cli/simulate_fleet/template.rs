@@ -1,4 +1,4 @@
-//! Derives a healthy host's next frame from an earlier frame. Only the measurements are encoded again.
+//! Derives an unchanged agent's next frames from earlier ones. Only the measurements are encoded again.
 //!
 //! If the simulation built every reading from scratch, it would use half as much CPU as the collector under test.
 //!
@@ -18,14 +18,15 @@ enum Reported {
 }
 
 pub(super) struct FrameTemplate {
-    frame: Box<[u8]>,
+    /// The frames of each publisher.
+    frames: Vec<Vec<Datagram>>,
     /// Each reading's value source, and its time offset from the first reading in microseconds.
     readings: Box<[(Reported, i64)]>,
 }
 
 impl FrameTemplate {
-    /// Creates a template from `frame`, which holds the readings of `polls` in order.
-    pub(super) fn new(frame: Datagram, polls: &[Batch]) -> Self {
+    /// Creates a template from each publisher's frames, which hold the readings of `polls` in order.
+    pub(super) fn new(frames: Vec<Vec<Datagram>>, polls: &[Batch]) -> Self {
         let samples = polls
             .iter()
             .flat_map(|poll| poll.iter().map(|it| &it.sample));
@@ -40,19 +41,18 @@ impl FrameTemplate {
             (reported, at - *first_at.get_or_insert(at))
         });
         FrameTemplate {
-            frame: frame.bytes.into(),
+            frames,
             readings: readings.collect(),
         }
     }
 
-    /// Returns the frame for polls that start at `now`, and its first sequence number.
+    /// Returns each publisher's frames for polls that start at `now`, and their first sequence number.
     pub(super) fn next(
         &self,
         emitter: &Emitter,
         signing: &Signing,
         now: UtcTime,
-    ) -> Option<(Datagram, u64)> {
-        let frame = Frame::open(&self.frame).ok()?;
+    ) -> Option<(Vec<Vec<Datagram>>, u64)> {
         let first = emitter.take_numbers(self.readings.len() as u64);
         let measurements = (first..).zip(&self.readings);
         let measurements = measurements.map(|(seq, (reported, offset))| {
@@ -64,10 +64,17 @@ impl FrameTemplate {
             let at = UtcTime::from_unix_micros(now.unix_micros() + offset);
             ((seq, at), volume)
         });
-        Some((
-            wire::with_measurements(&frame, measurements, signing),
-            first,
-        ))
+        let derive = |frames: &Vec<Datagram>| {
+            let mut measurements = measurements.clone();
+            let next = |earlier: &Datagram| {
+                let frame = Frame::open(&earlier.bytes).ok()?;
+                let own = measurements.by_ref().take(earlier.messages);
+                Some(wire::with_measurements(&frame, own, signing))
+            };
+            frames.iter().map(next).collect()
+        };
+        let frames: Option<_> = self.frames.iter().map(derive).collect();
+        Some((frames?, first))
     }
 }
 
@@ -97,17 +104,24 @@ mod tests {
             ];
             let mut poll = Batch::from([]);
             emitter.emit(Duration::from_secs(1), samples, |it| poll = it.into());
-            let frame = wire::frames(poll.iter(), "udp://test", &signing, 1200).remove(0);
-            (frame, poll)
+            let frames = [("udp://a", 1200), ("udp://b", 130)]
+                .map(|(path, limit)| wire::frames(poll.iter(), path, &signing, limit));
+            assert!(frames[1].len() > 1);
+            (Vec::from(frames), poll)
         };
         encoded(&agent, 1_000_000);
-        let (frame, poll) = encoded(&simulated, 1_000_000);
-        let template = FrameTemplate::new(frame, &[poll]);
+        let (frames, poll) = encoded(&simulated, 1_000_000);
+        let template = FrameTemplate::new(frames, &[poll]);
+        let bytes =
+            |all: Vec<Vec<Datagram>>| Vec::from_iter(all.into_iter().flatten().map(|it| it.bytes));
         for micros in (2..50).map(|second| second * 1_000_013) {
             let (expected, poll) = encoded(&agent, micros);
             let now = UtcTime::from_unix_micros(micros);
-            let (frame, seq) = template.next(&simulated, &signing, now).unwrap();
-            assert_eq!((frame.bytes, seq), (expected.bytes, poll[0].identity.seq));
+            let (frames, seq) = template.next(&simulated, &signing, now).unwrap();
+            assert_eq!(
+                (bytes(frames), seq),
+                (bytes(expected), poll[0].identity.seq)
+            );
         }
     }
 }
