@@ -77,6 +77,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	target/openstack/venv/bin/python tests/policies/check.py target/policies
 	scripts/build-release 3bc7489
 	scripts/build-release f54a2a6
+	scripts/build-release 6d70bce8
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
 	cargo clean --package ceilometer-ha --target-dir target/installed/build
 	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha

@@ -47,9 +47,23 @@ pub(crate) fn items(list: &Json) -> impl Iterator<Item = &Json> {
     list.as_array().into_iter().flatten()
 }
 
+/// The directory with this build's programs, or the one that `CEILOMETER_HA_PROGRAMS` names.
+pub(crate) fn current_programs() -> PathBuf {
+    let built = Path::new(env!("CARGO_BIN_EXE_compute-ha"))
+        .parent()
+        .unwrap();
+    let programs = std::env::var_os("CEILOMETER_HA_PROGRAMS").map_or(built.into(), PathBuf::from);
+    programs.canonicalize().unwrap()
+}
+
 impl Lab {
     /// Starts a cloud with these options of `lab up`.
     pub(crate) fn up(options: &[&str]) -> Lab {
+        Lab::up_with(&current_programs(), options)
+    }
+
+    /// Like [`Lab::up`], with the programs in this directory.
+    pub(crate) fn up_with(programs: &Path, options: &[&str]) -> Lab {
         // The machines' unprivileged services need access to the lab directory.
         let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
         let directory = tempfile::Builder::new()
@@ -66,12 +80,6 @@ impl Lab {
             .spawn()
             .unwrap();
         let lab = Lab { guard, directory };
-        let built = Path::new(env!("CARGO_BIN_EXE_compute-ha"))
-            .parent()
-            .unwrap();
-        let programs =
-            std::env::var_os("CEILOMETER_HA_PROGRAMS").map_or(built.into(), PathBuf::from);
-        let programs = programs.canonicalize().unwrap();
         lab.run(&[&["up", "--programs", programs.to_str().unwrap()], options].concat());
         lab
     }

@@ -12,3 +12,4 @@ mod outlets;
 mod rights;
 mod runbooks;
 mod speed;
+mod upgrade;

@@ -1,0 +1,100 @@
+//! Upgrades a running installation of 0.4 one controller at a time, and then fails a node over.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+
+use crate::lab::{Lab, current_programs, wait_for};
+
+const PREVIOUS: &str = "6d70bce8";
+
+/// The agents whose readings follow a watermark that is current.
+const VOUCHED: &str = "SELECT count(DISTINCT observer) FROM ha_steady JOIN ha_watermark ON id = watermark, ha_clock \
+     WHERE received_at IS NULL AND oldest > now - 3000000";
+
+fn sql(lab: &Lab, text: &str) -> String {
+    let rows = lab.run(&["on", "ctl-1", "mariadb", "-N", "ceilometer", "-e", text]);
+    rows.trim().to_owned()
+}
+
+#[track_caller]
+fn wait_for_rows(lab: &Lab, text: &str, expected: &str) {
+    wait_for(text, || {
+        let found = sql(lab, text);
+        (found == expected).then_some(()).ok_or(found)
+    });
+}
+
+#[track_caller]
+fn wait_for_dbsync(lab: &Lab, expected: &str) {
+    wait_for(expected, || {
+        let output = lab.attempt(&["on", "ctl-1", "ceilometer-collector-ha", "dbsync"]);
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        text.contains(expected).then_some(()).ok_or(text)
+    });
+}
+
+#[test]
+fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut build = Command::new(root.join("scripts/build-release"));
+    assert!(build.arg(PREVIOUS).status().unwrap().success());
+    let lab = Lab::up_with(&root.join(format!("target/releases/{PREVIOUS}/bin")), &[]);
+    lab.boot(["web:node-1:port,boot-volume"]);
+    lab.wait_until_protected("node-1");
+    let history = format!(
+        "SELECT count(*), sum(volume) FROM sample WHERE id <= {}",
+        sql(&lab, "SELECT max(id) - 100 FROM sample")
+    );
+    let stored = sql(&lab, &history);
+
+    // This replaces the programs on all machines, and restarts the deciders.
+    lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
+    lab.run(&["service", "restart", "ctl-1", "collector", "agent"]);
+    wait_for_dbsync(&lab, "last ran an earlier release: ctl-2");
+    lab.wait_until_protected("node-1");
+    lab.run(&["service", "restart", "ctl-2", "collector", "agent"]);
+    wait_for_dbsync(&lab, "switched to the quiet layout");
+    // The node that fails keeps the agent of 0.4.
+    for node in ["node-2", "node-3"] {
+        lab.run(&["service", "restart", node, "agent"]);
+    }
+    wait_for_rows(&lab, VOUCHED, "5");
+    lab.wait_until_protected("node-1");
+    assert_eq!(sql(&lab, &history), stored);
+    assert_eq!(sql(&lab, "SELECT count(*) FROM ha_incident"), "0");
+
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("evacuated");
+    lab.verify(&["web"]);
+    compare_with_simulation(&lab);
+}
+
+/// Checks that the benchmarks' hosts and observers send every meter that real ones send, with similar metadata.
+fn compare_with_simulation(lab: &Lab) {
+    let line = "on ctl-1 compute-ha simulate-fleet --hosts 1 --instances 1 --observers 1 --complete --for 3";
+    lab.run(&Vec::from_iter(line.split(' ')));
+    let sizes = |condition: &str| {
+        let rows = sql(
+            lab,
+            &format!(
+                "SELECT meter, round(avg(length(metadata))) FROM ha_state \
+                 WHERE observer {condition} 'simulated-%' AND meter NOT IN ('compute.shutdown', 'pollster.failed') \
+                 GROUP BY meter"
+            ),
+        );
+        let rows = rows.lines().filter_map(|it| it.split_once('\t'));
+        BTreeMap::from_iter(
+            rows.map(|(meter, bytes)| (meter.to_owned(), bytes.parse::<u32>().unwrap())),
+        )
+    };
+    let real = sizes("NOT LIKE");
+    let simulated = wait_for("the simulation to send every meter", || {
+        let simulated = sizes("LIKE");
+        let is_complete = real.keys().eq(simulated.keys());
+        (is_complete.then(|| simulated.clone())).ok_or(format!("{simulated:?} for {real:?}"))
+    });
+    println!("bytes of metadata, real: {real:?}\nsimulated: {simulated:?}");
+    let total = |sizes: &BTreeMap<String, u32>| sizes.values().sum::<u32>();
+    assert!(3 * total(&simulated) >= 2 * total(&real));
+}
