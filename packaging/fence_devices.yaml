@@ -26,7 +26,8 @@ hosts:
   compute-1:
     levels:
       - {template: ipmi, ip: 192.0.2.11}
-#      # Always the last level. It releases only instances whose disks are all on that cluster.
+#      # Always the last level, and the only one of a host without a BMC.
+#      # It releases only instances whose disks are all on that cluster.
 #      - ceph: main
 
   compute-2:

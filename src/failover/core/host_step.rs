@@ -309,7 +309,7 @@ fn store(
             .insert(case.name.clone(), case.record.clone());
         report
             .writes
-            .push(Write::Host(case.name.clone(), case.record.clone()));
+            .push(Write::Host(case.name.clone(), case.record.clone().into()));
     }
     let Some(incident) = incident else { return };
     for (id, instance) in &incident.instances {

@@ -371,7 +371,7 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
         let record = seek(&mut records, name);
         host.is_some_and(|host| {
             record.is_none_or(|record| record.is_check_due(host, devices, timer))
-        }) && !devices.levels.is_empty()
+        }) && devices.all_levels().next().is_some()
             && !pending.contains(name)
             && !state.stored.incidents.contains_key(*name)
     });
@@ -425,7 +425,7 @@ fn record_check(
     report.events.extend(events);
     report
         .writes
-        .push(Write::Host(name.clone(), record.clone()));
+        .push(Write::Host(name.clone(), record.clone().into()));
 }
 
 /// Joins the responses of a command that concerned several hosts.

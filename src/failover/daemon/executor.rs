@@ -7,9 +7,10 @@ use super::guard::Permit;
 use super::setup::Setup;
 use crate::db::{Database, StoreError};
 use crate::failover::core::{
-    Action, Failure, FailureKind, KDUMP_WAIT, Outcome, Request, Survey, match_services,
+    Action, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome, Request,
+    Survey, match_services,
 };
-use crate::failover::fence::Fencer;
+use crate::failover::fence::{CHECK_REUSE, Fencer};
 use crate::failover::nova::Nova;
 use crate::model::{HostNames, Maintenance, Resolved, UtcTime};
 use crate::support::log::Chain;
@@ -66,7 +67,7 @@ impl Executor {
                 let list = self.query(self.database.guest_list(host));
                 list.await.map(Outcome::Guests)
             }
-            Action::CheckDevices => self.fencer()?.check(host).await.map(Outcome::Devices),
+            Action::CheckDevices => self.check_devices(host).await.map(Outcome::Devices),
             Action::PowerStatus { level } => {
                 let status = self.fencer()?.power_status(host, level);
                 status.await.map(Outcome::Power)
@@ -140,6 +141,26 @@ impl Executor {
             // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
             Action::HandOver => Ok(Outcome::Done),
         }
+    }
+
+    /// Checks a host's fence levels. A Ceph cluster's clients are kept only if the host must be among them.
+    async fn check_devices(&self, host: &str) -> Result<Vec<LevelCheck>, Failure> {
+        let mut checks = self.fencer()?.check(host).await?;
+        for cluster in checks.iter_mut().filter_map(|it| it.ceph.as_mut()) {
+            let now = self.query(self.database.now()).await?;
+            let list = self.query(self.database.guest_list(host)).await?;
+            // The list of clients may be cached, and so lack a guest that has just started.
+            let is_client = |guest: &Guest| {
+                guest.is_current
+                    && guest.state == GuestState::Running
+                    && now.seconds_since(guest.since) > 2.0 * CHECK_REUSE.as_secs_f64()
+                    && cluster.serves(guest)
+            };
+            if !list.guests.iter().any(is_client) {
+                cluster.clients = None;
+            }
+        }
+        Ok(checks)
     }
 
     async fn survey(

@@ -38,6 +38,12 @@ const WITH_POWER: &str = "aliyun alom amt amt_ws apc apc_snmp aws azure_arm blad
     raritan raritan_px3 redfish rhevm rsa rsb skalar tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap \
     vmware_vcloud wti xenapi xvm";
 
+/// Those of them whose device has a power supply of its own: PDUs, blade chassis, hypervisors and the demo's.
+const EXTERNAL: &str = "aliyun apc apc_snmp aws azure_arm bladecenter cdu cisco_ucs cyberpower_ssh demo docker \
+    eaton_snmp eaton_ssh ecloud emerson eps epsr2 gce hds_cb hpblade ibm_powervs ibm_vpc ibmblade ibmz ilo_moonshot \
+    intelmodular ipdu kubevirt ldom lindypdu lpar netio nutanix_ahv openstack pve raritan raritan_px3 rhevm \
+    tripplite_snmp vbox virsh virt vmware vmware_rest vmware_soap vmware_vcloud wti xenapi xvm";
+
 /// The effect of an agent's `off` action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
@@ -50,11 +56,18 @@ pub(super) enum Effect {
     Unknown,
 }
 
+/// Whether an agent's device is known to keep working when the host loses all power.
+pub(super) fn is_external(agent: &str) -> bool {
+    is_among(agent, EXTERNAL)
+}
+
+fn is_among(agent: &str, names: &str) -> bool {
+    let mut names = names.split(' ');
+    names.any(|name| agent.strip_prefix("fence_") == Some(name))
+}
+
 pub(super) fn effect_of(agent: &str) -> Effect {
-    let is_in = |names: &str| {
-        let mut names = names.split(' ');
-        names.any(|name| agent.strip_prefix("fence_") == Some(name))
-    };
+    let is_in = |names: &str| is_among(agent, names);
     let reason = |table: &[(&str, &'static str)]| Some(table.iter().find(|it| is_in(it.0))?.1);
     match (reason(&REFUSED), reason(&WITHOUT_POWER)) {
         (Some(reason), _) => Effect::Refused(reason),

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use tokio::sync::Mutex;
 
-use super::ceph_maps as maps;
 use super::process::{self, Deadline, Invocation, RunError};
+use super::{ceph_clients, ceph_maps as maps};
 use crate::failover::core::{CephCluster, Failure, FailureKind};
 use crate::model::Secret;
 use crate::support::clock;
@@ -35,7 +35,7 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const MESSAGE_CHARS_MAX: usize = 200;
 
 /// How long the result of a cluster check is cached, so that the hourly checks of the cluster's hosts can share it.
-const CHECK_REUSE: Duration = Duration::from_secs(60);
+pub(crate) const CHECK_REUSE: Duration = Duration::from_secs(60);
 
 /// An entry of `ceph_clusters` in the devices file.
 #[derive(Debug)]
@@ -61,21 +61,23 @@ impl Cluster {
 
     /// Reads the addresses of the daemons, and the blocklist.
     pub(super) async fn inspect(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
-        let (monitors, (osds, blocklist), managers, metadata_servers) = tokio::try_join!(
-            self.query(&["mon", "dump"], maps::monitors, deadline),
+        let both = |output: &str| maps::monitors(output).zip(maps::quorum(output));
+        let ((monitors, quorum), (osds, blocklist), metadata_servers) = tokio::try_join!(
+            self.query(&["mon", "dump"], both, deadline),
             self.query(&["osd", "dump"], maps::osd_map, deadline),
-            self.query(&["mgr", "metadata"], maps::daemons, deadline),
             self.query(&["mds", "metadata"], maps::daemons, deadline),
         )?;
-        let daemons = monitors.iter().map(SocketAddr::ip).chain(osds);
+        let in_quorum = quorum.into_iter().flat_map(|(_, addresses)| addresses);
         Ok(CephCluster {
-            daemons: daemons.chain(managers).chain(metadata_servers).collect(),
+            daemons: in_quorum.chain(osds).collect(),
+            metadata_servers: metadata_servers.into_iter().collect(),
+            clients: None,
             monitors,
             blocked: maps::lasting(&blocklist, clock::utc()),
         })
     }
 
-    /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist.
+    /// Like [`Cluster::inspect`], and also lists the clients and checks that the user may change the blocklist.
     pub(super) async fn check(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
         let mut last = self.last_check.lock().await;
         if let Some((at, result)) = &*last
@@ -84,7 +86,13 @@ impl Cluster {
             return result.clone();
         }
         let rights = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
-        let result = tokio::try_join!(self.inspect(deadline), rights).map(|(cluster, _)| cluster);
+        // `doctor` reports a login that may not list the clients.
+        let clients = async { Ok(ceph_clients::list(self, deadline).await.ok()) };
+        let result = tokio::try_join!(self.inspect(deadline), rights, clients);
+        let result = result.map(|(cluster, _, clients)| CephCluster {
+            clients: clients.map(|all| all.iter().map(|it| it.address.ip()).collect()),
+            ..cluster
+        });
         *last = Some((clock::now(), result.clone()));
         result
     }

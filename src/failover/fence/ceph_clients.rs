@@ -17,7 +17,7 @@ use super::process::Deadline;
 use crate::failover::core::Failure;
 
 /// The time allowed for listing the clients. A later listing could show those of a host that has booted again.
-const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Maximum number of concurrent `ceph` processes for the clients of one monitor. A monitor commits about once a second,
 /// so a single process would blocklist only one client per second.
@@ -81,8 +81,10 @@ impl CephClient {
 }
 
 /// Lists the clients of all monitors in the quorum.
-pub(super) async fn list(cluster: &Cluster) -> Result<Vec<CephClient>, Failure> {
-    let deadline = Deadline::after(LISTING_TIMEOUT);
+pub(super) async fn list(
+    cluster: &Cluster,
+    deadline: Deadline,
+) -> Result<Vec<CephClient>, Failure> {
     let monitors = cluster
         .query(&["mon", "dump"], maps::quorum, deadline)
         .await?;

@@ -19,11 +19,10 @@ pub(super) const CLUSTER_NAME: &str = "main";
 pub(crate) const USER: &str = "client.compute-ha";
 
 /// The only commands that the user may run. It has no access to any data.
-const COMMANDS: [&str; 7] = [
+const COMMANDS: [&str; 6] = [
     "osd blocklist",
     "osd dump",
     "mon dump",
-    "mgr metadata",
     "mds metadata",
     "sessions",
     "get_command_descriptions",

@@ -68,19 +68,27 @@ pub(super) fn quorum(output: &str) -> Option<Vec<(String, BTreeSet<IpAddr>)>> {
     )
 }
 
-/// Reads the OSDs' addresses and the blocklist from `osd dump`.
+/// Reads the addresses of the OSDs that are up, and the blocklist, from `osd dump`.
 pub(super) fn osd_map(output: &str) -> Option<(Vec<IpAddr>, Blocklist)> {
     #[derive(Deserialize)]
     struct OsdMap {
-        osds: Vec<Daemon>,
+        osds: Vec<Osd>,
         blocklist: Blocklist,
     }
+    #[derive(Deserialize)]
+    struct Osd {
+        up: u8,
+        #[serde(flatten)]
+        daemon: Daemon,
+    }
     let map: OsdMap = serde_json::from_str(output).ok()?;
-    let osds = addresses(&map.osds).map(|address| address.ip()).collect();
+    let up = map.osds.into_iter().filter(|it| it.up != 0);
+    let up = Vec::from_iter(up.map(|it| it.daemon));
+    let osds = addresses(&up).map(|address| address.ip()).collect();
     Some((osds, map.blocklist))
 }
 
-/// Parses the daemon addresses from the output of `mgr metadata` or `mds metadata`. Standby daemons are included.
+/// Parses the daemon addresses from the output of `mds metadata`. Standby daemons are included.
 pub(super) fn daemons(output: &str) -> Option<Vec<IpAddr>> {
     #[derive(Deserialize)]
     struct Metadata {
@@ -153,7 +161,20 @@ mod tests {
     }
 
     #[test]
-    fn mgr_and_mds_addresses_are_parsed_in_several_formats() {
+    fn only_osds_that_are_up_count() {
+        let osd = |up, ip| {
+            format!(r#"{{"up":{up},"public_addrs":{{"addrvec":[{{"addr":"{ip}:6800"}}]}}}}"#)
+        };
+        let output = format!(
+            r#"{{"osds":[{},{}],"blocklist":{{}}}}"#,
+            osd(0, "10.0.0.1"),
+            osd(1, "10.0.0.2")
+        );
+        assert_eq!(texts(osd_map(&output).unwrap().0), ["10.0.0.2"]);
+    }
+
+    #[test]
+    fn mds_addresses_are_parsed_in_several_formats() {
         let output = r#"[{"name":"a","addr":"10.0.0.1","addrs":"10.0.0.1:0/77"},{"name":"down"},
             {"addr":"[v2:10.0.0.2:6800/7,v1:10.0.0.3:6801/7]"},{"addr":"[v2:[fd00::2]:6800/7]"},{"addr":"fd00::3"}]"#;
         let expected = [

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 
-use super::catalog::{Effect, effect_of};
+use super::catalog::{Effect, effect_of, is_external};
 use super::options::{boolean, is_address, is_secret};
 use crate::failover::core::StorageLevel;
 use crate::model::Secret;
@@ -84,6 +84,11 @@ impl Level {
         let description: String = names.chars().take(DESCRIPTION_CHARS_MAX).collect();
         let id = format!("{description} #{hash}");
         Level { id, devices }
+    }
+
+    /// Whether all devices keep working when the host loses all power.
+    pub(super) fn is_external(&self) -> bool {
+        self.devices.iter().all(|it| is_external(it.agent_name()))
     }
 
     /// Returns the reason why this level cannot cut the power, or None if no such defect is known.

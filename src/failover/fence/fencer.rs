@@ -59,7 +59,9 @@ impl Fencer {
     pub fn devices(&self) -> BTreeMap<String, Devices> {
         let devices = self.entries.keys().filter_map(|host| {
             let entry = self.entry(host).ok()?;
+            let external = entry.power_levels().filter(|level| level.is_external());
             let devices = Devices {
+                external: external.map(|level| level.id.clone()).collect(),
                 levels: entry.power_levels().map(|level| level.id.clone()).collect(),
                 has_kdump: !entry.kdump.is_empty(),
                 has_ceph: !self.file.clusters.is_empty(),

@@ -11,6 +11,7 @@ use super::ceph::{self, Cluster};
 use super::ceph_clients::{self, CephClient};
 use super::device::{Device, HostEntry};
 use super::problem::{LoadError, Problem};
+use super::process::Deadline;
 use super::{agent, ceph_login, conflicts, parse, process, secret_file, yaml};
 use crate::failover::core::Failure;
 use crate::model::Secret;
@@ -72,6 +73,11 @@ impl DevicesFile {
         self.hosts.iter().map(|host| host.name.as_str())
     }
 
+    /// Whether any host has a Ceph level.
+    pub(crate) fn has_ceph_level(&self) -> bool {
+        self.hosts.iter().any(|host| host.storage.is_some())
+    }
+
     /// Returns a problem for each device that passes validation but cannot fence. `timeout` is the time limit for one
     /// fence request.
     pub fn defects(&self, timeout: Duration) -> Vec<Problem> {
@@ -109,7 +115,8 @@ impl DevicesFile {
     pub async fn ceph_clients(&self) -> BTreeMap<&str, Result<Vec<CephClient>, Failure>> {
         let mut clients = BTreeMap::new();
         for cluster in self.clusters.iter() {
-            clients.insert(cluster.name.as_str(), ceph_clients::list(cluster).await);
+            let list = ceph_clients::list(cluster, Deadline::after(ceph_clients::LISTING_TIMEOUT));
+            clients.insert(cluster.name.as_str(), list.await);
         }
         clients
     }

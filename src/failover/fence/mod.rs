@@ -26,6 +26,7 @@ pub(crate) mod secret_file;
 mod system_uuid;
 mod yaml;
 
+pub(crate) use self::ceph::CHECK_REUSE;
 pub use self::ceph_clients::CephClient;
 pub use self::fencer::Fencer;
 pub use self::file::DevicesFile;

@@ -182,7 +182,6 @@ impl Parser<'_> {
             Some(Value::List(levels)) if (1..=LIST_MAX).contains(&levels.len()) => {
                 let mut power = &levels[..];
                 if let [rest @ .., last] = power
-                    && !rest.is_empty()
                     && is_storage_level(last)
                 {
                     (power, storage) = (rest, self.storage_level(last));
@@ -236,8 +235,7 @@ impl Parser<'_> {
 
     fn device(&mut self, node: &Node) -> Option<Device> {
         if is_storage_level(node) {
-            let message =
-                "ceph must be a level of its own, and the last one, after at least one power level";
+            let message = "ceph must be a level of its own, and the last one";
             return self.refuse(node.line, message);
         }
         let mut own = self.options(node, "a device")?;

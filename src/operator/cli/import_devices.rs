@@ -9,7 +9,7 @@ use crate::app::output::print_line;
 use crate::app::{ConfigArgs, DaemonError, check_config, signals};
 use crate::config::Scope;
 use crate::db::Database;
-use crate::failover::fence::{Import, Imported, LoadError, secret_file};
+use crate::failover::fence::{DevicesFile, Import, Imported, LoadError, ceph_login, secret_file};
 use crate::support::text::{counted, printable, sanitize};
 
 /// The arguments of `compute-ha import-devices`.
@@ -39,6 +39,11 @@ pub struct ImportArgs {
     /// The file to write [default: [decider] fence_devices_file]
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
+
+    /// Whether each host gets the Ceph blocklist as its last level [default: true if ceph_login.conf lies beside the
+    /// output, unless the output exists and has no such level]
+    #[arg(long, value_name = "BOOL")]
+    ceph_fence: Option<bool>,
 
     /// Replace an existing file that differs
     #[arg(long)]
@@ -98,6 +103,10 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
     let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
     let output = output.ok_or_else(unset)?;
     let mut import = parse()?;
+    let has_ceph_level = has_ceph_level(args, &output)?;
+    if has_ceph_level {
+        import.add_ceph_level();
+    }
     if import.needs_matching() {
         let settings = settings.map_or_else(|| super::all_settings(config), Ok)?;
         signals::runtime()?.block_on(async {
@@ -114,12 +123,30 @@ pub fn run(config: &ConfigArgs, args: &ImportArgs) -> Result<(), DaemonError> {
         print_line!("{}", printable(line))?;
     }
     report_skipped(&imported, imported.devices.is_empty())?;
+    if has_ceph_level {
+        print_line!("each host's last level is the Ceph blocklist")?;
+    }
     let outcome = save(args, &output, &imported.text)?;
     let (count, skipped) = (
         counted(imported.devices.len(), "BMC"),
         imported.skipped.len(),
     );
     print_line!("{outcome} {}: {count}, {skipped} skipped", output.display())
+}
+
+/// Whether the hosts get a Ceph level. Importing again keeps the meaning of an existing file.
+fn has_ceph_level(args: &ImportArgs, output: &Path) -> Result<bool, DaemonError> {
+    let login = output.with_file_name(ceph_login::FILE_NAME);
+    match (args.ceph_fence, login.exists()) {
+        (Some(true), false) => Err(failed(format!(
+            "--ceph-fence needs {}; run `compute-ha setup ADMIN_FILE --ceph-conf FILE` first",
+            login.display()
+        ))),
+        (Some(is_wanted), _) => Ok(is_wanted),
+        (None, has_login) => {
+            Ok(has_login && DevicesFile::load(output).map_or(true, |it| it.has_ceph_level()))
+        }
+    }
 }
 
 /// Lists the devices that were left out, and fails if no other remains.

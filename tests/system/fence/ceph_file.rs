@@ -70,7 +70,6 @@ fn invalid_levels_are_refused() {
     let site = site();
     let many = Vec::from_iter((1..=17).map(|n| format!("10.1.0.{n}"))).join(", ");
     for (levels, expected) in [
-        ("{ceph: main}", "after at least one power level"),
         ("{ceph: main}, BMC", "the last one"),
         ("BMC, {ceph: main}, {ceph: main}", "the last one"),
         ("[BMC, {ceph: main}]", "a level of its own"),

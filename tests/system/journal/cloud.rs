@@ -148,6 +148,7 @@ fn service(node: u8) -> Service {
 async fn lead(journal: Journal, policy: Policy, status: DeciderStatus, world: Arc<Mutex<World>>) {
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
+        external: Vec::new(),
         has_kdump: false,
         has_ceph: false,
         storage: None,

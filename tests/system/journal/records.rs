@@ -58,7 +58,7 @@ on_each_engine! {
         let mut report = writes(incidents.into_iter().chain([with_instances(5000)]));
         for (host, is_abandoned) in [("b", false), ("B", false), ("b ", false), ("b", true)] {
             let record = HostRecord { is_abandoned, ..HostRecord::default() };
-            report.writes.push(Write::Host(host.to_owned(), record));
+            report.writes.push(Write::Host(host.to_owned(), Box::new(record)));
         }
         report.writes.push(Write::Fleet(FleetRecord { last_incident: 4, ..FleetRecord::default() }));
         let messages = Vec::from_iter((0..600).map(|n| format!("{n} 🔥'")).chain(["🔥".repeat(70_000)]));

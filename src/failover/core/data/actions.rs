@@ -379,8 +379,15 @@ pub struct LevelCheck {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct CephCluster {
     pub monitors: BTreeSet<SocketAddr>,
-    /// The addresses of its monitors, OSDs, managers and metadata servers.
+    /// The addresses of the monitors in its quorum, and of the OSDs that are up.
     pub daemons: BTreeSet<IpAddr>,
+    /// The addresses of its metadata servers, standbys included.
+    #[serde(default)]
+    pub metadata_servers: BTreeSet<IpAddr>,
+    /// In a device check, the addresses with a session at a monitor. None unless the host must be among them, because
+    /// it runs a guest on this cluster.
+    #[serde(default)]
+    pub clients: Option<BTreeSet<IpAddr>>,
     /// The addresses at which every client is blocklisted for more than a year.
     pub blocked: BTreeSet<IpAddr>,
 }

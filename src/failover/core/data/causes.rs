@@ -50,6 +50,8 @@ codes! {
         NoStorageObserver = "no_storage_observer",
         /// Nova has evacuated guests of a running host, but no other host reports them.
         CopyUnseen = "copy_unseen",
+        /// The host has only a Ceph level, and may be running.
+        NoPowerLevel = "no_power_level",
     }
 
     /// The kind of remedy that opens a closed gate.
@@ -101,6 +103,7 @@ impl Cause {
             Cause::AgentStopped => "its agent was stopped on purpose",
             Cause::Hung => "the host is silent but answers pings: it is hung, or only its management network is down",
             Cause::CopyUnseen => "Nova has evacuated its guests, but no second copy has been seen",
+            Cause::NoPowerLevel => "the host is running, and only the Ceph blocklist can fence it",
             Cause::TooFewObservers => "too few observers confirm the failure",
             Cause::NoStorageObserver => "no observer probes the host on the storage network",
         }

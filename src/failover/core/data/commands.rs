@@ -115,6 +115,9 @@ pub struct DrillReport {
     pub host: String,
     /// The ID of the fence level.
     pub level: Option<String>,
+    /// Whether that level is a Ceph blocklist.
+    #[serde(default)]
+    pub is_storage_level: bool,
     pub checks: Vec<DrillCheck>,
     pub instances: Vec<Prospect>,
     /// The drill's incident, if it has begun.

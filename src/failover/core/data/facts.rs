@@ -211,9 +211,12 @@ pub struct Devices {
     /// The IDs of the host's power levels, in the order in which they are tried. An ID is human-readable and contains
     /// no secret. It changes when the level is pointed at a different device.
     pub levels: Vec<String>,
+    /// Those of the `levels` that still work when the host has lost all power, such as switched outlets.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub external: Vec<String>,
     /// Whether the host sends kdump notices.
     pub has_kdump: bool,
-    /// The storage fence level, which is tried when all power levels have failed.
+    /// The storage fence level, which is tried when no power level that answers is left.
     #[serde(default)]
     pub storage: Option<StorageLevel>,
     /// Whether the decider has a login for a Ceph cluster.
@@ -234,6 +237,15 @@ pub struct StorageLevel {
 }
 
 impl Devices {
+    /// The storage level of a host that has no power level.
+    pub(crate) fn sole_storage(&self) -> Option<&StorageLevel> {
+        self.storage.as_ref().filter(|_| self.levels.is_empty())
+    }
+
+    pub(crate) fn is_storage_level(&self, id: &str) -> bool {
+        self.storage.as_ref().is_some_and(|level| level.id == id)
+    }
+
     /// The IDs of the power levels and the storage level.
     pub(crate) fn all_levels(&self) -> impl Iterator<Item = &String> {
         let storage = self.storage.iter().map(|level| &level.id);

@@ -27,7 +27,7 @@ pub struct Stored {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Write {
     Fleet(FleetRecord),
-    Host(String, HostRecord),
+    Host(String, Box<HostRecord>),
     Incident(Box<Incident>),
 }
 
@@ -36,7 +36,7 @@ impl Stored {
     pub fn apply(&mut self, write: Write) {
         match write {
             Write::Fleet(fleet) => self.fleet = fleet,
-            Write::Host(host, record) => drop(self.hosts.insert(host, record)),
+            Write::Host(host, record) => drop(self.hosts.insert(host, *record)),
             Write::Incident(incident) if incident.closed.is_some() => {
                 self.incidents.remove(&incident.host);
             }
@@ -85,6 +85,12 @@ pub struct HostRecord {
     /// By level, a system UUID that the BMC reports and that matches no known host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unrelated_uuids: BTreeMap<String, String>,
+    /// The monitors of the storage level's cluster at its last successful check.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub ceph_monitors: BTreeSet<SocketAddr>,
+    /// Whether that check found guests on the cluster, but no client at the addresses that the level would block.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_unlisted_clients: bool,
     /// The end of the BMC's log at the last device check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_mark: Option<Box<LogMark>>,

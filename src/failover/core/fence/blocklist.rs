@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 
 use crate::config::Subnet;
 use crate::failover::core::{
-    Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, StorageLevel,
+    Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, Server, StorageLevel,
 };
 
 /// The default Ceph monitor ports, assumed if a disk specifies no port.
@@ -43,7 +43,7 @@ impl StorageLevel {
     }
 
     /// Returns the reason why blocklisting the host's addresses is unsafe, if any. It might miss one of the host's Ceph
-    /// clients, or block a Ceph daemon or another host.
+    /// clients, or block a metadata server or another host. Monitors and OSDs keep working while their address is listed.
     pub(crate) fn problem(
         &self,
         (name, host): (&str, &Host),
@@ -60,8 +60,10 @@ impl StorageLevel {
             ));
         }
         let clients = self.clients(host);
-        if let Some(address) = clients.intersection(&cluster.daemons).next() {
-            return Some(format!("{address} is also the address of a Ceph daemon"));
+        if let Some(address) = clients.intersection(&cluster.metadata_servers).next() {
+            return Some(format!(
+                "{address} is also the address of a Ceph metadata server"
+            ));
         }
         let others = facts.hosts.iter().filter(|(other, _)| *other != name);
         let mut addresses = others.flat_map(|(other, host)| {
@@ -92,6 +94,10 @@ impl StorageLevel {
     }
 }
 
+/// Why a level is refused if [`HostRecord::has_unlisted_clients`] is set.
+pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no monitor has a client at the host's \
+    addresses; list the clients' address in addresses";
+
 impl HostRecord {
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
@@ -118,6 +124,28 @@ impl Blocklist {
     pub(crate) fn removal(&self) -> Action {
         let (cluster, addresses) = (self.cluster.clone(), self.addresses.clone());
         Action::Unblocklist { cluster, addresses }
+    }
+}
+
+/// Like [`unfenced_disk`], and also for a volume that was attached after the agent's last report.
+pub(crate) fn unfenced_instance(
+    server: Option<&Server>,
+    guest: Option<&Guest>,
+    monitors: &BTreeSet<SocketAddr>,
+) -> Option<String> {
+    let has_new_volume =
+        |(server, guest): (&Server, &Guest)| server.volumes.len() > guest.devices.volumes;
+    unfenced_disk(guest, monitors).or_else(|| {
+        let why = || "it has a volume that the agent has not reported".to_owned();
+        server.zip(guest).is_some_and(has_new_volume).then(why)
+    })
+}
+
+impl CephCluster {
+    /// Whether a guest has a disk on this cluster.
+    pub(crate) fn serves(&self, guest: &Guest) -> bool {
+        let mut monitors = guest.rbd_monitors.iter().flat_map(|list| list.split(','));
+        monitors.any(|one| is_among(one, &self.monitors))
     }
 }
 

@@ -23,6 +23,9 @@ const CONFIRM_GAP: Duration = seconds(2);
 /// Timeout for confirming a power-off. Within this time, the level must report off and the host must become silent.
 pub(crate) const CONFIRM_TIMEOUT: Duration = seconds(30);
 
+/// A level counts as unresponsive if its host has been silent for this long, and its first reading has not arrived.
+const ANSWER_WAIT: Duration = seconds(25);
+
 /// The pause before the next round of attempts after all fence levels have failed.
 const ROUND_PAUSE: Duration = seconds(60);
 
@@ -34,6 +37,9 @@ pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
     if turn.watch.round.has_failed {
         let cause = match turn.case.levels().next() {
             Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
+            None if turn.case.devices.sole_storage().is_some() => {
+                "Ceph has not blocklisted the host; retrying every minute"
+            }
             None => "the host has no fence device that can be trusted",
         };
         let message = format!(
@@ -52,10 +58,25 @@ pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// The first verified power level that has not failed in this round.
+/// The first verified power level that has not failed in this round. A deferred one comes last.
 pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
-    let mut levels = turn.case.levels();
-    levels.find(|level| !has_failed(turn, level)).cloned()
+    let levels = turn.case.levels().filter(|level| !has_failed(turn, level));
+    let deferred = turn.watch.round.deferred.as_ref();
+    levels.min_by_key(|level| Some(*level) == deferred).cloned()
+}
+
+/// Returns the level that was polled during the grace period, if it has not answered. A BMC dies with its host's power,
+/// and its fence agent would take up to `fence_timeout` to give up.
+pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
+    let Heartbeat::Silent { since } = turn.case.host.heartbeat else {
+        return None;
+    };
+    let level = turn.case.levels().next()?;
+    let is_unresponsive = match turn.watch.power.get(level) {
+        Some(reading) => reading.result.is_err(),
+        None => turn.timer.held(since) >= ANSWER_WAIT,
+    };
+    is_unresponsive.then(|| level.clone())
 }
 
 pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
@@ -89,7 +110,8 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     };
     // A BMC may accept `off` but complete it only after its fence agent has timed out. A drill has no other level to
     // try, so it keeps waiting.
-    let is_rehearsal = incident.drill.is_some() && incident.fenced_at.is_none();
+    let is_rehearsal =
+        incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none();
     let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
     let failure = match &ended.result {
         Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
@@ -194,12 +216,19 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         case.record.verify(level, &case.host, Some(&drill.by), at);
         turn.log(EventKind::Device, format!("{level} verified by the drill"));
     }
-    if let Some(drill) = incident
-        .drill
-        .as_mut()
-        .filter(|drill| by != FencedBy::Level(drill.level.clone()))
+    // A drill of the storage level ends with a power-off.
+    let has_passed = incident.is_storage_fenced();
+    if let Some(drill) = &mut incident.drill
+        && !has_passed
+        && !matches!(&by, FencedBy::Level(it) | FencedBy::Storage(it) if *it == drill.level)
     {
         drill.failure = Some(format!("{} did not confirm the fence", drill.level));
+    }
+    // Once its outlets are on again, the host may still have to be powered on through its BMC.
+    if let (FencedBy::Level(_), Some(skipped)) = (&by, &turn.watch.round.deferred)
+        && !incident.levels_off.contains(skipped)
+    {
+        incident.levels_off.insert(0, skipped.clone());
     }
     if incident.fenced_at.is_none() && incident.drill.is_none() {
         let was_off = incident.verdict == Verdict::FailedPoweredOff;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::blocklist::unfenced_disk;
+use super::blocklist::{UNLISTED_CLIENTS, unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
 use crate::failover::core::data::timer::{POWER_AGE_MAX, backoff, seconds};
@@ -19,10 +19,13 @@ use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Blocklist, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode, Phase,
-    StorageLevel,
+    Action, Approval, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
+    Phase, StorageLevel,
 };
 use crate::model::UnknownReason;
+
+/// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the fault.
+const DAEMON_WAIT: Duration = seconds(30);
 
 impl Incident {
     /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
@@ -31,12 +34,20 @@ impl Incident {
     }
 }
 
-/// Returns the storage level if it is the next to try. A drill tests a power level, and never uses the storage level.
+/// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
-    let is_next = turn.watch.round.is_storage_first || fencing::next_level(turn).is_none();
-    (is_next && incident.drill.is_none() && !fencing::has_failed(turn, &level.id))
-        .then(|| level.clone())
+    let (round, next) = (&turn.watch.round, fencing::next_level(turn));
+    let is_next = match &incident.drill {
+        Some(drill) => drill.level == level.id,
+        None => round.is_storage_first || next.is_none() || next == round.deferred,
+    };
+    (is_next && !fencing::has_failed(turn, &level.id)).then(|| level.clone())
+}
+
+/// Whether the incident is a drill of the storage level.
+pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
+    (incident.drill.as_ref()).is_some_and(|it| turn.case.devices.is_storage_level(&it.level))
 }
 
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
@@ -56,7 +67,11 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
             turn.watch.attempts.remove(action);
         }
         let message = format!("{} did not fence the host: {why}", level.id);
+        if incident.drill.is_some() && incident.blocklist.is_none() {
+            return turn.abort_drill(incident, message);
+        }
         turn.log(EventKind::ActionFailed, message);
+        turn.watch.round.awaits_ceph_since = None;
         turn.watch.round.failed.push((level.id.clone(), why));
     }
 }
@@ -69,6 +84,9 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     let inspection = turn.watch.ceph.take();
     let Some(read) = inspection.filter(|it| it.id > mark && timer.age(it.at) <= POWER_AGE_MAX)
     else {
+        if turn.watch.round.awaits_ceph_since.is_some() {
+            turn.wait("Ceph has not marked the host's monitor or OSD as down");
+        }
         let cluster = level.cluster.clone();
         turn.read(Action::InspectCeph { cluster }, Pace::URGENT);
         return Ok(());
@@ -77,12 +95,23 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     if let Some(why) = refusal(turn, incident, level, &cluster) {
         return Err(why);
     }
+    // Ceph must confirm the failure of a host that runs its daemons. They may return while the host is listed.
+    let clients = level.clients(&turn.case.host);
+    let daemon = clients.intersection(&cluster.daemons).next();
+    if let Some(address) = daemon.filter(|_| incident.blocklist.is_none()) {
+        turn.wait("Ceph has not marked the host's monitor or OSD as down");
+        let since = *turn.watch.round.awaits_ceph_since.get_or_insert(timer.now);
+        return match timer.age(since) < DAEMON_WAIT {
+            true => Ok(()),
+            false => Err(format!("Ceph's monitor or OSD at {address} is still up")),
+        };
+    }
     let mut blocklist = incident.blocklist.clone().unwrap_or_else(|| Blocklist {
         cluster: level.cluster.clone(),
         boot_id: turn.case.host.boot_id.clone(),
         ..Blocklist::default()
     });
-    blocklist.addresses.extend(level.clients(&turn.case.host));
+    blocklist.addresses.extend(clients);
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
     if turn.act(incident, blocklist.adding(), what) {
@@ -118,7 +147,10 @@ fn refusal(
         (None, _) if turn.case.has_outlived_its_agent() => {
             "the host ran on without its agent, so its addresses and disks may have changed"
         }
-        (None, _) if releases_nothing(turn, cluster) => "it would release no instance",
+        (None, _) if case.record.has_unlisted_clients => UNLISTED_CLIENTS,
+        (None, _) if incident.drill.is_none() && releases_nothing(turn, cluster) => {
+            "it would release no instance"
+        }
         (None, _) => return None,
     };
     Some(why.to_owned())
@@ -195,8 +227,10 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 
     let is_unreadable = matches!(&turn.watch.blocked, Some(read) if read.result.is_err());
     let mut attempts = turn.watch.attempts.keys();
-    let needs_power_off = attempts.any(|action| matches!(action, Action::PowerOff { .. }))
-        || fencing::evidence_of_running(turn, incident).is_some()
+    let is_underway = attempts.any(|action| matches!(action, Action::PowerOff { .. }));
+    // A drill evacuates a running host, as a real failure may require.
+    let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
+    let needs_power_off = fencing::evidence_of_running(turn, incident).is_some() && !is_rehearsing
         || instances().any(|one| one.is_held_by(Some(Hold::Withheld)))
         || is_waiting && is_unreadable;
     let is_running = turn.case.host.is_alive() || turn.case.host.answers_pings();
@@ -204,7 +238,29 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
     }
-    needs_power_off && !turn.case.is_own_host()
+    let is_due = is_underway || needs_power_off && !(is_running && must_keep_role(turn, incident));
+    is_due && !turn.case.is_own_host()
+}
+
+/// Whether a blocklisted host must stay on until an operator approves, because it may be keeping Ceph or the control
+/// plane available. Its disks are safe meanwhile.
+fn must_keep_role(turn: &mut Turn<'_>, incident: &Incident) -> bool {
+    let (now, fenced_at) = (turn.timer.now, incident.fenced_at);
+    let is_current = |it: &Approval| Some(it.at) >= fenced_at && (it.at..it.until).contains(&now);
+    let is_approved = incident.approval.as_ref().is_some_and(is_current);
+    let role_down = turn.case.peers.role_down.as_ref();
+    let Some((role, other)) =
+        role_down.filter(|_| !is_approved && turn.case.levels().next().is_some())
+    else {
+        return false;
+    };
+    let message = format!(
+        "the host is blocklisted but still running; powering it off needs approval, because {other}, another {role} \
+         node, is down. Repair that node, or run `compute-ha approve {}`",
+        incident.id
+    );
+    turn.need_for(NeedCode::Approval, Some(Cause::RoleDown), message);
+    true
 }
 
 /// Returns an address of the host that is missing from the blocklist, because the address is new or someone removed its
@@ -234,6 +290,10 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
 pub(crate) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
-    let why = unfenced_disk(tenancy.own_guest(id), &blocklist.monitors)?;
+    let why = unfenced_instance(
+        tenancy.server(id),
+        tenancy.own_guest(id),
+        &blocklist.monitors,
+    )?;
     Some(format!("not released by the storage fence: {why}"))
 }

@@ -75,7 +75,7 @@ pub(crate) fn track_boots(
     for (name, host) in adopted {
         let record = stored.hosts.entry(name.clone()).or_default();
         record.boot_id.clone_from(&host.boot_id);
-        let write = Write::Host(name.clone(), record.clone());
+        let write = Write::Host(name.clone(), record.clone().into());
         report.writes.push(write);
     }
     Boots {

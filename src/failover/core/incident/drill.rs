@@ -1,7 +1,7 @@
 //! Rehearses a failover on a healthy host: checks that it is safe, powers the host off, and brings it back.
 //!
 //! A drill is an ordinary incident that an operator opens. It may use a fence level that is not verified yet, and
-//! verifies it if the host goes off.
+//! verifies it if the host goes off. A drill of the storage level evacuates the running host, and powers it off afterwards.
 //!
 //! Pure: no I/O and no clock.
 
@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use crate::failover::core::data::names::name_list;
 use crate::failover::core::data::timer::seconds;
+use crate::failover::core::fence::blocklist::unfenced_instance;
 use crate::failover::core::judge::gates;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
@@ -49,12 +50,15 @@ pub(crate) fn order(
     let level = order
         .level
         .checked_sub(1)
-        .and_then(|index| turn.case.devices.levels.get(index))
+        .and_then(|index| turn.case.devices.all_levels().nth(index))
         .cloned();
     let mut report = DrillReport {
         checks: checks(turn, order, level.as_ref(), tenancy),
         instances: tenancy.map_or(Vec::new(), |one| one.prospects(&turn.case.policy)),
         host: name.clone(),
+        is_storage_level: level
+            .iter()
+            .any(|it| turn.case.devices.is_storage_level(it)),
         level: level.clone(),
         incident: None,
     };
@@ -84,8 +88,8 @@ fn gather(turn: &mut Turn<'_>) -> bool {
         (turn.watch.survey, turn.watch.rights) = (None, None);
     }
     let since = *turn.watch.drill_since.get_or_insert(turn.timer.now);
-    let has_devices =
-        turn.case.devices.levels.is_empty() || turn.case.record.checked_at > Some(since);
+    let has_devices = turn.case.devices.all_levels().next().is_none()
+        || turn.case.record.checked_at > Some(since);
     if !has_devices {
         turn.read(Action::CheckDevices, Pace::URGENT);
     }
@@ -125,6 +129,9 @@ fn checks(
     checks.push(("fence_device", device(turn, order, level)));
     checks.push(("rights", rights(turn)));
     checks.push(("instances", instances(turn, &order.instances, tenancy)));
+    if level.is_some_and(|it| turn.case.devices.is_storage_level(it)) {
+        checks.extend(tenancy.map(|it| ("disks", disks(turn, it))));
+    }
     let check = |(name, result): (&str, Checked)| DrillCheck {
         name: name.to_owned(),
         is_ok: result.is_ok(),
@@ -161,13 +168,19 @@ fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
 }
 
 fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
-    let (record, count) = (&turn.case.record, turn.case.devices.levels.len());
+    let (record, count) = (&turn.case.record, turn.case.devices.all_levels().count());
     let level = level.ok_or_else(|| match count {
         0 => "no fence device is configured".to_owned(),
         _ => format!("there is no level {}; the host has {count}", order.level),
     })?;
     match record.device_problems.get(level) {
         Some(problem) => Err(format!("{level}: {}", problem.message)),
+        None if turn.case.devices.is_storage_level(level) => {
+            match record.is_verified(level, &turn.case.host) {
+                true => Ok(format!("{level} passed its check, and is verified")),
+                false => Err(format!("{level} is not verified")),
+            }
+        }
         None if record.is_verified(level, &turn.case.host) => {
             Ok(format!("{level} reports power on, and is verified"))
         }
@@ -175,6 +188,20 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
             "{level} reports power on, but is NOT verified: if it belongs to another machine, the drill powers that one off"
         )),
     }
+}
+
+/// Checks that the storage level would release every instance.
+fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
+    for server in tenancy.residents() {
+        let (guest, monitors) = (
+            tenancy.own_guest(&server.id),
+            &turn.case.record.ceph_monitors,
+        );
+        if let Some(why) = unfenced_instance(Some(server), guest, monitors) {
+            return Err(format!("{} would not be released: {why}", server.name));
+        }
+    }
+    Ok("all are on the level's cluster".to_owned())
 }
 
 fn rights(turn: &Turn<'_>) -> Checked {

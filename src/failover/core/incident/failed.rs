@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::failover::core::data::timer::{between, seconds};
+use crate::failover::core::fence::fencing;
 use crate::failover::core::guests::ledger;
 use crate::failover::core::host::observing;
 use crate::failover::core::turn::{Pace, Turn};
@@ -109,6 +110,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     if turn.may_act() {
         turn.enter(incident, Phase::Fencing, why);
+        turn.watch.round.deferred = fencing::unresponsive_level(turn);
     }
 }
 

@@ -8,8 +8,8 @@ use crate::failover::core::fence::fencing;
 use crate::failover::core::guests::instances;
 use crate::failover::core::turn::Turn;
 use crate::failover::core::{
-    Approval, Command, Ending, Facts, FencedBy, Goal, Incident, Mode, NeedCode, Order, Phase,
-    Policy, Stored,
+    Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Mode, NeedCode, Order,
+    Phase, Policy, Stored,
 };
 use crate::model::{HostNames, Resolved, UtcTime};
 
@@ -75,6 +75,13 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
     }
 }
 
+/// Whether an approval would allow a fence or a drain, or the power-off of a blocklisted host.
+fn awaits_consent(incident: &Incident) -> bool {
+    let keeps_role = (incident.needs.iter()).any(|it| it.cause == Some(Cause::RoleDown));
+    matches!(incident.phase, Phase::Failed | Phase::Degraded)
+        || incident.is_storage_fenced() && keeps_role
+}
+
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.instances.values().any(|one| one.is_retryable(now))
         && (incident.phase == Phase::Evacuating || incident.is_returning_stranded());
@@ -82,7 +89,7 @@ fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
         .needs
         .iter()
         .any(|it| it.code == NeedCode::NotRunning);
-    match matches!(incident.phase, Phase::Failed | Phase::Degraded) || can_retry || can_start {
+    match awaits_consent(incident) || can_retry || can_start {
         true => Ok(incident.host.clone()),
         false => Err(format!(
             "incident {} is {} and has nothing to approve",
@@ -121,7 +128,7 @@ fn approve(
     until: UtcTime,
 ) -> Result<String, String> {
     let (id, host) = (incident.id, &incident.host);
-    if matches!(incident.phase, Phase::Failed | Phase::Degraded) {
+    if awaits_consent(incident) {
         let verb = if incident.is_draining() {
             "draining"
         } else {
@@ -281,7 +288,7 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
             problem.message
         ));
     }
-    if case.devices.levels.is_empty() {
+    if case.devices.all_levels().next().is_none() {
         return Err(format!("no fence device is configured for {}", case.name));
     }
     for level in case.devices.all_levels() {

@@ -180,7 +180,7 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-/// Tries the verified power levels in order and then the storage level, until a level confirms the fence.
+/// Tries the verified power levels in order, the storage level, and last a deferred level, until a level confirms the fence.
 fn fence(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.case.is_own_host() {
         return turn.refer_own_host();
@@ -205,6 +205,10 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
         .auto_recover_after
         .is_some_and(|after| waited >= after);
     if incident.drill.is_some() {
+        // A blocklisted host must reboot, so it is powered off first if that is possible.
+        if incident.is_storage_fenced() && !turn.watch.round.has_failed {
+            return;
+        }
         turn.enter(
             incident,
             Phase::Recovering,

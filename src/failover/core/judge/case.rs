@@ -178,7 +178,7 @@ impl Case {
             && self.peers.witnesses.iter().any(|one| one.since > since)
     }
 
-    /// Returns the usable fence levels in order: first the level that a drill tests, then the verified levels.
+    /// Returns the usable power levels in order: first the level that a drill tests, then the verified levels.
     pub(crate) fn levels(&self) -> impl Iterator<Item = &String> {
         let drilled = self
             .incident
@@ -191,7 +191,7 @@ impl Case {
             .filter(move |level| Some(*level) != drilled);
         let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
         drilled
-            .filter(|level| !self.record.is_wrong(level))
+            .filter(|level| !self.record.is_wrong(level) && !self.devices.is_storage_level(level))
             .into_iter()
             .chain(verified)
     }

@@ -137,7 +137,11 @@ fn require_listing(case: &Case) -> Result<(), Closed> {
 
 fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     let levels = &case.devices.levels;
-    let (verified, all) = (case.levels().count(), levels.len());
+    // A storage level counts only if the operator has chosen to list it alone.
+    let (verified, all) = match case.devices.sole_storage() {
+        Some(level) => (case.record.is_verified(&level.id, &case.host).into(), 1),
+        None => (case.levels().count(), levels.len()),
+    };
     if all == 0 {
         return closed(Cause::NoFenceDevice);
     }
@@ -148,7 +152,12 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
         String::from_iter(problems)
     );
     if verified == 0 {
-        return match levels.iter().all(|level| case.record.is_wrong(level)) {
+        return match levels
+            .iter()
+            .filter(|level| case.record.is_wrong(level))
+            .count()
+            == all
+        {
             true => closed_with(Cause::WrongFenceDevice, detail),
             false => closed_with(Cause::IdentityUnverified, detail),
         };
@@ -319,6 +328,9 @@ fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     let is_probed_on_storage = (case.host.probes.iter())
         .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
     match verdict {
+        Verdict::FailedStorage | Verdict::Hung if case.devices.sole_storage().is_some() => {
+            closed(Cause::NoPowerLevel)
+        }
         Verdict::FailedStorage if case.host.may_have_filtered_pings() => {
             closed(Cause::PingsFiltered)
         }

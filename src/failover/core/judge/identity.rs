@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use crate::failover::core::data::timer::{Timer, seconds};
+use crate::failover::core::fence::blocklist::UNLISTED_CLIENTS;
 use crate::failover::core::{
     DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
     Verification,
@@ -140,10 +141,17 @@ impl HostRecord {
         check: &LevelCheck,
         now: UtcTime,
     ) -> Vec<String> {
+        let clients = level.clients(host);
+        if let Some(cluster) = &check.ceph {
+            self.ceph_monitors.clone_from(&cluster.monitors);
+            self.has_unlisted_clients = cluster.clients.iter().any(|it| it.is_disjoint(&clients));
+        }
         let message = match &check.ceph {
             None => check.power.clone().err(),
             Some(cluster) => level.problem((name, host), facts, cluster).or_else(|| {
-                let address = *level.clients(host).intersection(&cluster.blocked).next()?;
+                let Some(address) = clients.intersection(&cluster.blocked).next() else {
+                    return (self.has_unlisted_clients).then(|| UNLISTED_CLIENTS.to_owned());
+                };
                 Some(format!(
                     "{address} is blocklisted, although the host has no incident"
                 ))

@@ -102,6 +102,10 @@ pub(crate) struct FenceRound {
     pub(crate) has_failed: bool,
     /// Whether the storage level precedes the power levels.
     pub(crate) is_storage_first: bool,
+    /// A power level that did not answer during the grace period, and is therefore tried last.
+    pub(crate) deferred: Option<String>,
+    /// When the storage level began to wait for Ceph to mark the host's daemons as down.
+    pub(crate) awaits_ceph_since: Option<UtcTime>,
 }
 
 impl Watch {

@@ -49,6 +49,7 @@ pub struct Import {
     bmcs: Vec<Bmc>,
     skipped: Vec<Problem>,
     account: Vec<String>,
+    has_ceph_level: bool,
 }
 
 /// The result of an import.
@@ -82,6 +83,7 @@ impl Import {
                 bmcs: ledger.bmcs,
                 skipped: ledger.skipped,
                 account,
+                has_ceph_level: false,
             }),
             false => Err(ledger.problems),
         }
@@ -100,6 +102,11 @@ impl Import {
     /// Whether an option holds a secret.
     pub fn is_secret(name: &str) -> bool {
         options::is_secret(&name.to_ascii_lowercase())
+    }
+
+    /// Gives every host the blocklist of the login file's Ceph cluster as its last level.
+    pub(crate) fn add_ceph_level(&mut self) {
+        self.has_ceph_level = true;
     }
 
     /// Whether any BMC has no host name.
@@ -143,7 +150,7 @@ impl Import {
 
     /// Renders the BMCs that have a host. Fails if a host or device is listed twice.
     pub fn finish(mut self) -> Result<Imported, Vec<Problem>> {
-        let (text, devices) = render::file(self.bmcs)?;
+        let (text, devices) = render::file(self.bmcs, self.has_ceph_level)?;
         self.skipped.sort();
         Ok(Imported {
             text,

@@ -8,14 +8,18 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use super::bmc::Bmc;
+use crate::failover::fence::ceph_login::CLUSTER_NAME;
 use crate::failover::fence::device::{Device, HostEntry, Level};
 use crate::failover::fence::parse::LIST_MAX;
 use crate::failover::fence::problem::Problem;
 use crate::failover::fence::{conflicts, secret_file};
 
 /// The devices file, and one line for each device. Fails if the decider would not load the file.
-pub(super) fn file(bmcs: Vec<Bmc>) -> Result<(String, Vec<String>), Vec<Problem>> {
-    let hosts = hosts(bmcs)?;
+pub(super) fn file(
+    bmcs: Vec<Bmc>,
+    has_ceph_level: bool,
+) -> Result<(String, Vec<String>), Vec<Problem>> {
+    let hosts = hosts(bmcs, LIST_MAX - usize::from(has_ceph_level))?;
     let problems = conflicts::find(&hosts);
     if !problems.is_empty() {
         return Err(problems);
@@ -41,6 +45,9 @@ pub(super) fn file(bmcs: Vec<Bmc>) -> Result<(String, Vec<String>), Vec<Problem>
                 lines.push(line);
             }
         }
+        if has_ceph_level {
+            let _ = writeln!(text, "      - ceph: {CLUSTER_NAME}");
+        }
     }
     if text.len() as u64 > secret_file::BYTES_MAX {
         return Err(vec![Problem::of_file(
@@ -51,7 +58,7 @@ pub(super) fn file(bmcs: Vec<Bmc>) -> Result<(String, Vec<String>), Vec<Problem>
 }
 
 /// Groups the BMCs that have a host. One without a level in its source follows the others, as a level of its own.
-fn hosts(bmcs: Vec<Bmc>) -> Result<Vec<HostEntry>, Vec<Problem>> {
+fn hosts(bmcs: Vec<Bmc>, levels_max: usize) -> Result<Vec<HostEntry>, Vec<Problem>> {
     let mut hosts: BTreeMap<String, BTreeMap<_, Vec<Device>>> = BTreeMap::new();
     for (
         position,
@@ -78,8 +85,8 @@ fn hosts(bmcs: Vec<Bmc>) -> Result<Vec<HostEntry>, Vec<Problem>> {
             .map(|it| it.line)
             .min()
             .unwrap_or_default();
-        if levels.len() > LIST_MAX || levels.values().any(|it| it.len() > LIST_MAX) {
-            let problem = Problem::at(line, format!("more than {LIST_MAX} BMCs have this host"));
+        if levels.len() > levels_max || levels.values().any(|it| it.len() > LIST_MAX) {
+            let problem = Problem::at(line, format!("more than {levels_max} BMCs have this host"));
             return Err(vec![Problem {
                 host: Some(name),
                 ..problem

@@ -28,7 +28,7 @@ pub struct DrillArgs {
     #[arg(long = "instance", value_name = "INSTANCE")]
     instances: Vec<String>,
 
-    /// Fence level to use
+    /// Number of the fence level to use; a Ceph level is the last
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..))]
     level: u8,
 
@@ -149,9 +149,14 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
         printable(&report.host),
         report.level.as_deref().unwrap_or_default(),
     );
-    page.line(&format!(
-        "The drill cuts the power of {host} through {level}, without shutting anything down."
-    ));
+    page.line(&match report.is_storage_level {
+        true => format!(
+            "The drill blocklists {host} on {level} while it runs, evacuates it, and then cuts its power."
+        ),
+        false => format!(
+            "The drill cuts the power of {host} through {level}, without shutting anything down."
+        ),
+    });
     for instance in &report.instances {
         page.field(
             "  Restarts",

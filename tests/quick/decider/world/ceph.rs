@@ -6,23 +6,44 @@ use std::net::{IpAddr, SocketAddr};
 use ceilometer_ha::failover::core::{Action, CephCluster, Failure, FailureKind, Outcome};
 
 use super::cloud::Cloud;
-use super::failure;
 use super::faults::CloudFault;
+use super::machine::Machine;
+use super::{Seconds, failure};
 
 pub(crate) const CLUSTER: &str = "main";
 pub(crate) const MONITOR: &str = "10.0.255.1:6789";
 const OSD: &str = "10.0.255.2";
+/// How long Ceph takes to mark a silent OSD as down.
+pub(crate) const OSD_GRACE: Seconds = 29;
 
 impl Cloud {
     pub(crate) fn ceph(&self) -> Result<CephCluster, Failure> {
         if self.faults.has(CloudFault::CephUnreachable) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
+        let is_up = |it: &Machine| it.ceph_heard_at.is_some_and(|at| self.now - at < OSD_GRACE);
         Ok(CephCluster {
             monitors: [MONITOR.parse().unwrap()].into(),
-            daemons: daemons(),
+            daemons: &daemons() | &self.addresses(is_up),
+            metadata_servers: self.addresses(|it| it.runs_metadata_server),
+            clients: None,
             blocked: self.blocklist.clone(),
         })
+    }
+
+    /// Inspects the cluster in the device check of a host.
+    pub(crate) fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
+        let is_client = |it: &Machine| it.guests.keys().any(|id| it.may_run(id));
+        Ok(CephCluster {
+            clients: is_client(host).then(|| self.addresses(is_client)),
+            ..self.ceph()?
+        })
+    }
+
+    /// The addresses that the matching hosts use for Ceph.
+    pub(crate) fn addresses(&self, matches: impl Fn(&Machine) -> bool) -> BTreeSet<IpAddr> {
+        let machines = self.machines.values().filter(|it| matches(it));
+        machines.filter_map(|it| it.ips().next()).collect()
     }
 
     pub(crate) fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {

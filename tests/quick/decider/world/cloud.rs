@@ -351,6 +351,8 @@ impl Cloud {
                 .map(|it| it.iter().filter(|it| !it.starts_with("iscsi:")));
             guest.nova_storage = others.map(|disks| disks.cloned().collect());
             guest.rbd_monitors = instance.map_or(Vec::new(), |it| it.rbd_monitors.clone());
+            let reported = instance.filter(|it| !it.faults.has(InstanceFault::VolumeUnreported));
+            guest.devices.volumes = reported.map_or(0, |it| it.server.volumes.len());
         }
         Outcome::Survey(Survey {
             nova,
@@ -405,7 +407,7 @@ fn check_devices(policy: &Policy, cloud: &Cloud, machine: &Machine) -> Performed
         level: level.id.clone(),
         system_uuid: None,
         power: cloud.ceph().map(|_| Power::On).map_err(|it| it.message),
-        ceph: cloud.ceph().ok(),
+        ceph: cloud.check_ceph(machine).ok(),
         log: None,
     }));
     (Ok(Outcome::Devices(checks)), longest)

@@ -207,7 +207,7 @@ impl Daemon {
                 host.read_at = clock;
                 self.facts.hosts.insert(name.clone(), host);
                 let devices = &cloud.machines[name].devices;
-                if !devices.levels.is_empty() {
+                if !devices.levels.is_empty() || devices.storage.is_some() {
                     self.facts.devices.insert(name.clone(), devices.clone());
                 }
                 continue;

@@ -107,6 +107,8 @@ faults! {
         /// The BMC reports the first three fields of the UUID in the other byte order.
         BmcSwapsUuid = "bmc-swaps-uuid",
         PduDead = "pdu-dead",
+        /// Ceph keeps hearing from the host's OSD.
+        OsdStaysUp = "osd-stays-up",
     }
 
     /// A fault that affects the evacuations of one instance.
@@ -139,6 +141,8 @@ faults! {
         MigrationAborted = "migration-aborted",
         /// A listing by host omits the instance.
         Unlisted = "unlisted",
+        /// The agent has not reported the instance's volumes.
+        VolumeUnreported = "volume-unreported",
     }
 }
 

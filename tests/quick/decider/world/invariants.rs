@@ -12,7 +12,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Seconds;
-use super::ceph::daemons;
+use super::ceph::{OSD_GRACE, daemons};
 use super::cloud::{Cloud, SLOW_BMC};
 use super::faults::{CloudFault, HostFault};
 use super::nova::is_open;
@@ -396,15 +396,36 @@ impl Auditor {
 
     fn blocklist(&mut self, cloud: &Cloud, incident: &Incident, addresses: &BTreeSet<IpAddr>) {
         let others = cloud.machines.iter().filter(|it| *it.0 != incident.host);
-        let mut foreign = others.flat_map(|(_, it)| it.ips()).chain(daemons());
+        let servers = &daemons() | &cloud.addresses(|it| it.runs_metadata_server);
+        let mut foreign = others.flat_map(|(_, it)| it.ips()).chain(servers);
         let victim = foreign.find(|address| addresses.contains(address));
         self.require(victim.is_none(), Rule::Harm, || {
             format!("{victim:?} is blocklisted")
         });
-        let boots = cloud.machines[&incident.host].boots;
+        let machine = &cloud.machines[&incident.host];
+        if incident.fenced_at.is_none() && incident.approval.is_none() && incident.drill.is_none() {
+            let worked_for = cloud.now - machine.troubled_at;
+            let is_duplicated = machine.guests.keys().any(|id| self.duplicated.contains(id));
+            self.require(
+                worked_for < HEALTHY_AFTER || is_duplicated,
+                Rule::Healthy,
+                || {
+                    format!(
+                        "{} is blocklisted after it has worked for {worked_for} s",
+                        incident.host
+                    )
+                },
+            );
+        }
+        let is_serving = machine.faults.has(HostFault::OsdStaysUp)
+            || cloud.now - machine.troubled_at > OSD_GRACE;
+        let is_first = incident.fenced_at.is_none() && machine.ceph_heard_at.is_some();
+        self.require(!(is_first && is_serving), Rule::Harm, || {
+            format!("{} is blocklisted while its OSD is up", incident.host)
+        });
         self.blocklisted_in
             .entry(incident.host.clone())
-            .or_insert(boots);
+            .or_insert(machine.boots);
     }
 
     fn unblocklist(&mut self, cloud: &Cloud, host: &str) {

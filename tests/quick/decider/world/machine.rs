@@ -39,6 +39,9 @@ pub(crate) struct Machine {
     /// report /32 addresses.
     pub addresses: Vec<String>,
     pub devices: Devices,
+    /// If the host runs a Ceph monitor and an OSD, the last second in which the rest of the cluster heard from them.
+    pub ceph_heard_at: Option<Seconds>,
+    pub runs_metadata_server: bool,
     pub faults: Faults<HostFault>,
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
@@ -82,10 +85,13 @@ impl Machine {
             addresses: vec![format!("10.0.{}.{}/16", index / 250, index % 250 + 1)],
             devices: Devices {
                 levels: Vec::from_iter(levels),
+                external: Vec::new(),
                 has_kdump: false,
                 has_ceph: false,
                 storage: None,
             },
+            ceph_heard_at: None,
+            runs_metadata_server: false,
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
@@ -207,6 +213,9 @@ impl Machine {
     pub(crate) fn tick(&mut self, now: Seconds) -> bool {
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
+        }
+        if self.is_working() || self.faults.has(OsdStaysUp) {
+            self.ceph_heard_at = self.ceph_heard_at.map(|_| now);
         }
         (self.crashed).retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
         match self.run {

@@ -367,6 +367,8 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         ["uuid", number] => machine.index = number.parse().unwrap(),
         ["slots", count] => machine.slots = count.parse().unwrap(),
         ["kdump"] => machine.devices.has_kdump = true,
+        ["runs-ceph"] => machine.ceph_heard_at = Some(now),
+        ["runs-mds"] => machine.runs_metadata_server = true,
         ["ceph-login"] => machine.devices.has_ceph = true,
         ["bmc-log", ref rest @ ..] => machine.event_log.change(rest, now),
         // A real crash that the BMC records.
