@@ -107,6 +107,7 @@ async fn main() {
             state: state.clone(),
             facts: facts.clone(),
             nova: Some(Arc::clone(&nova)),
+            is_watched: true,
             database: Database::open_read_only(url).await.unwrap(),
             journal: journal.sibling(url).unwrap(),
             token: lease.token,
@@ -151,6 +152,7 @@ async fn leader(database: &Database, topology: &Topology, lease: Lease) -> (Fact
     };
     let devices = Devices {
         levels: vec!["bmc".to_owned()],
+        external: Vec::new(),
         has_kdump: false,
         has_ceph: false,
         storage: None,

@@ -7,12 +7,13 @@ use ceilometer_ha::failover::core::coverage::Protection::{
 };
 use ceilometer_ha::failover::core::coverage::{
     Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
-    samples,
+    outcomes, samples,
 };
 use ceilometer_ha::failover::core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
     Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode, PastFence, Policy,
-    Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, Stored, Verification,
+    Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, StorageLevel, Stored,
+    Verification,
 };
 use ceilometer_ha::model::UtcTime;
 use serde_json::json;
@@ -155,6 +156,7 @@ impl Site {
         };
         let devices = |_: &str| Devices {
             levels: vec!["bmc".to_owned()],
+            external: vec!["bmc".to_owned()],
             has_kdump: false,
             has_ceph: false,
             storage: None,
@@ -190,6 +192,7 @@ impl Site {
                 groups: Ok(BTreeMap::new()),
             },
             storage_observers: per_host(|_| ["ctl-2".to_owned()].into()),
+            is_watched: true,
         };
         let stored = Stored {
             hosts: per_host(record),
@@ -275,8 +278,30 @@ impl Site {
     }
 
     fn add_level(&mut self) {
-        let devices = self.input.facts.devices.get_mut("a").unwrap();
-        devices.levels.push("pdu".to_owned());
+        self.devices().levels.push("pdu".to_owned());
+        self.devices().external.push("pdu".to_owned());
+    }
+
+    fn devices(&mut self) -> &mut Devices {
+        self.input.facts.devices.get_mut("a").unwrap()
+    }
+
+    /// Gives `a` a BMC that depends on the host's power, and a verified Ceph level that covers its guests.
+    fn add_ceph_level(&mut self) {
+        let level = StorageLevel::new("main", [].into(), [].into());
+        self.record()
+            .verified
+            .insert(level.id.clone(), verification());
+        self.record().ceph_monitors = ["10.0.0.1:6789".parse().unwrap()].into();
+        (self.devices().storage, self.devices().external) = (Some(level), Vec::new());
+        for guest in &mut self.input.guests {
+            guest.rbd_monitors = vec!["10.0.0.1:6789".to_owned()];
+        }
+    }
+
+    fn remove_bmc(&mut self) {
+        self.add_ceph_level();
+        self.devices().levels.clear();
     }
 
     fn reserve_others(&mut self, reason: &str, zone: Option<&str>) {
@@ -373,6 +398,14 @@ const GAPS: &[(Protection, &str, Inject)] = &[
         site.record().verified.insert("pdu".into(), verification());
         site.break_device(false);
     }),
+    (Protected, "bmc_only:", |site| site.devices().external.clear()),
+    (Protected, ":", Site::add_ceph_level),
+    (Protected, "fence_level_unusable bmc_only:", |site| { site.add_ceph_level(); site.record().verified.retain(|level, _| level == "bmc"); }),
+    (Protected, ":disk_outside_ceph", |site| { site.add_ceph_level(); site.volume("iscsi:iqn.2026-01.test:a"); }),
+    (Protected, ":disk_outside_ceph", |site| { site.add_ceph_level(); site.input.guests[0].rbd_monitors = vec!["10.9.9.9:6789".into()]; }),
+    (Protected, "ceph_fence_only:", Site::remove_bmc),
+    (Unprotected, "ceph_fence_only:needs_power_level", |site| { site.remove_bmc(); site.volume("iscsi:iqn.2026-01.test:a"); }),
+    (Unprotected, "identity_unverified ceph_fence_only:", |site| { site.remove_bmc(); site.record().verified.clear(); }),
     (Unprotected, "own_host:", |site| site.input.facts.decider.host = "a.cloud".into()),
     (Unprotected, "own_host:", |site| { site.input.facts.decider.host = "a".into(); site.input.facts.decider.standbys = vec!["a".into()]; }),
     (Protected, ":", |site| { site.input.facts.decider.host = "a".into(); site.input.facts.decider.standbys = vec!["b".into()]; }),
@@ -521,6 +554,7 @@ fn every_reason_is_tested_and_documented() {
         "unused_setting",
         "marks_unread",
         "ironic",
+        "nobody_told",
     ]));
     let guide = include_str!("../../docs/guide/coverage.md");
     for reason in Reason::ALL.map(Reason::as_str) {
@@ -555,6 +589,23 @@ fn coverage_gap_does_not_affect_other_instances_or_hosts() {
 }
 
 #[test]
+fn each_kind_of_failure_counts_the_instances_that_would_wait() {
+    let cases: [(Inject, [usize; 3]); 7] = [
+        (|_| {}, [0, 0, 0]),
+        (|site| site.tag("evacuable", "false"), [0, 0, 0]),
+        (|site| site.disk("local:vdb"), [1, 1, 1]),
+        (|site| site.devices().external.clear(), [0, 0, 2]),
+        (Site::add_ceph_level, [0, 0, 0]),
+        (Site::remove_bmc, [0, 2, 0]),
+        (|site| site.host("a").storage = Storage::Unknown, [0, 2, 0]),
+    ];
+    for (number, (inject, waiting)) in cases.into_iter().enumerate() {
+        let found = outcomes(&report(inject).hosts);
+        assert_eq!(found.map(|it| it.waiting), waiting, "case {number}");
+    }
+}
+
+#[test]
 fn empty_host_has_no_findings_and_observer_has_no_row() {
     let coverage = report(|site| {
         site.input.cloud.workloads.drain(..2);
@@ -576,7 +627,8 @@ fn observe_mode_warns_once_and_shows_what_auto_would_do() {
 
 #[test]
 fn missing_data_adds_a_warning_and_leaves_instances_protected() {
-    let cases: [(&str, Inject); 10] = [
+    let cases: [(&str, Inject); 11] = [
+        ("nobody_told", |site| site.input.is_watched = false),
         ("limited_rights", |site| site.deny(Right::Start)),
         ("unused_setting", |site| {
             site.input

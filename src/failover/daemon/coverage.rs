@@ -13,6 +13,7 @@ use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
 
 use super::setup::Setup;
+use crate::app::health::is_scraped;
 use crate::db::Database;
 use crate::failover::core::coverage::{
     self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
@@ -111,6 +112,8 @@ pub struct Job {
     pub facts: Facts,
     /// The Nova client; None without credentials.
     pub nova: Option<Arc<Nova>>,
+    /// See [`Input::is_watched`].
+    pub is_watched: bool,
     /// The database that holds the evidence.
     pub database: Database,
     /// The journal handle that holds the lease.
@@ -163,6 +166,7 @@ impl Schedule {
                 state: state.clone(),
                 facts: facts.clone(),
                 nova: setup.files.nova.clone(),
+                is_watched: !setup.files.channels.is_empty() || is_scraped(),
                 database: Database::new(connection, false)?,
                 journal: journal.sibling(connection)?,
                 token,
@@ -234,6 +238,7 @@ impl Job {
         Ok(Input {
             preflight: nova.detached().preflight(&samples).await,
             storage_observers,
+            is_watched: self.is_watched,
             guests,
             policy: self.policy.clone(),
             state: self.state.clone(),

@@ -538,6 +538,13 @@ coverage-matching = 匹配的实例：{ $count }
 coverage-first = { $caption }（显示前 { $shown } 个）
 coverage-as-host = 与其主机相同
 coverage-unchecked = 未检查：{ $items }。
+coverage-failures = 主机故障时实例的结果
+column-failure = 故障
+column-recovered-alone = 自动恢复
+column-waiting = 等待人工处理
+failure-crash = 崩溃
+failure-storage_loss = 存储中断
+failure-power_loss = 完全断电
 coverage-headroom = 据估算，其余主机可容纳的主机故障数：{ $counts }。
 
 ## Gateway statuses and pollster failure reasons, by code name

@@ -4,6 +4,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use super::failures::WithoutBmc;
 use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
 use crate::failover::core::judge::gates;
@@ -44,6 +45,7 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
     let closed = closed_gates(&case, Verdict::FailedDead);
     findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));
     findings.extend(unusable_levels(&case));
+    findings.extend(limits_of_levels(&case));
     if case.has_lost_an_observer() {
         let message = "an observer is silent, so a dead host gets the long grace period";
         findings.push(Reason::ObserverSilent.because(message));
@@ -80,7 +82,12 @@ fn no_incident(case: &Case) -> Option<Finding> {
 }
 
 fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
-    let (levels, problems) = (&case.devices.levels, &case.record.device_problems);
+    let sole = case.devices.sole_storage().map(|it| &it.id);
+    let (mut levels, problems) = (
+        case.devices.levels.iter().chain(sole),
+        &case.record.device_problems,
+    );
+    let has_only_problems = levels.all(|it| problems.contains_key(it));
     let detail = gate.detail.as_str();
     Some(match gate.cause? {
         Cause::OwnHost => {
@@ -88,7 +95,7 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
         }
         Cause::NoFenceDevice => Reason::NoFenceDevice.because(detail),
         Cause::WrongFenceDevice => Reason::WrongFenceDevice.because(detail),
-        Cause::IdentityUnverified if levels.iter().all(|it| problems.contains_key(it)) => {
+        Cause::IdentityUnverified if has_only_problems => {
             Reason::FenceDeviceFailing.because(detail)
         }
         Cause::IdentityUnverified => Reason::IdentityUnverified.because(detail),
@@ -116,10 +123,16 @@ fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
 /// verified level still works.
 fn unusable_levels(case: &Case) -> Vec<Finding> {
     let problems = &case.record.device_problems;
-    if case.levels().next().is_none() {
+    let sole = case.devices.sole_storage().map(|it| &it.id);
+    let sole = sole.filter(|it| case.record.is_verified(it, &case.host));
+    if case.levels().chain(sole).next().is_none() {
         return Vec::new();
     }
-    let reason = match case.levels().all(|level| problems.contains_key(level)) {
+    let reason = match case
+        .levels()
+        .chain(sole)
+        .all(|level| problems.contains_key(level))
+    {
         true => Reason::FenceDeviceFailing,
         false => Reason::FenceLevelUnusable,
     };
@@ -130,6 +143,24 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
     };
     let messages = case.devices.all_levels().filter_map(describe);
     messages.map(|message| reason.because(message)).collect()
+}
+
+/// Returns a finding if the host's fence levels cannot handle every kind of failure.
+fn limits_of_levels(case: &Case) -> Option<Finding> {
+    if case.devices.sole_storage().is_some() {
+        return Some(Reason::CephFenceOnly.because(
+            "only the Ceph blocklist can fence the host, so a loss of storage would need approval, and an \
+             evacuated guest's old copy may keep its IP address",
+        ));
+    }
+    let means = WithoutBmc::of(&case.host, &case.devices, &case.record);
+    let has_bmc = case
+        .levels()
+        .any(|it| !case.record.device_problems.contains_key(it));
+    (means == WithoutBmc::Nothing && has_bmc).then(|| {
+        Reason::BmcOnly
+            .because("if the host's BMC loses power with it, nothing can confirm a fence")
+    })
 }
 
 /// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the

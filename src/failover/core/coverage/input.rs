@@ -21,6 +21,8 @@ pub struct Input {
     pub preflight: Preflight,
     /// By host, the observers that probe it on its storage network.
     pub storage_observers: BTreeMap<String, BTreeSet<String>>,
+    /// Whether the decider has a notification channel, or its metrics are being scraped.
+    pub is_watched: bool,
 }
 
 /// The records read from Nova and Placement.

@@ -8,8 +8,10 @@
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
 
+use super::failures::WithoutBmc;
 use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
+use crate::failover::core::fence::blocklist::unfenced_instance;
 use crate::failover::core::guests::guard::blocker;
 use crate::failover::core::memory::storage_loss::LostDisks;
 use crate::failover::core::memory::targets::{Fit, Targets};
@@ -133,6 +135,27 @@ impl<'a> Reports<'a> {
         findings
     }
 
+    /// Returns a finding if the instance would depend on its host's Ceph level, which does not release it.
+    fn outside_ceph(&self, server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
+        let Input { facts, state, .. } = self.input;
+        let (host, devices) = facts
+            .hosts
+            .get(tenancy.host)
+            .zip(facts.devices.get(tenancy.host))?;
+        let record = state.stored.hosts.get(tenancy.host)?;
+        let WithoutBmc::Ceph(monitors) = WithoutBmc::of(host, devices, record) else {
+            return None;
+        };
+        let why = unfenced_instance(Some(server), tenancy.own_guest(&server.id), monitors)?;
+        Some(match devices.sole_storage() {
+            Some(_) => Reason::NeedsPowerLevel
+                .because(format!("its host has only a Ceph level, and {why}")),
+            None => Reason::DiskOutsideCeph.because(format!(
+                "if its host's BMC loses power too, it waits for a person: {why}"
+            )),
+        })
+    }
+
     /// Returns the risks of evacuating an eligible instance.
     fn risks(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
         let (preflight, guest) = (&self.input.preflight, tenancy.own_guest(&server.id));
@@ -149,6 +172,7 @@ impl<'a> Reports<'a> {
             rebuilt,
             right.map(|problem| Reason::RightUnverified.because(problem)),
             groups,
+            self.outside_ceph(server, tenancy),
             guest.and_then(|guest| storage_of_targets(server, guest, tenancy)),
         ];
         findings.into_iter().flatten().collect()

@@ -8,6 +8,7 @@
 //! | `input`, `rows`, `reasons` | what is read, what is published, and the codes |
 //! | `rehearsal` | the case of a host's death |
 //! | `host`, `instance` | the findings about each |
+//! | `failures` | the outcome of a crash, a storage loss and a power loss |
 //! | `capacity`, `headroom` | the estimates of spare capacity |
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
@@ -16,6 +17,7 @@
 
 mod blockers;
 mod capacity;
+mod failures;
 mod headroom;
 mod host;
 mod input;
@@ -31,6 +33,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 pub use self::blockers::Blocker;
 pub(crate) use self::blockers::blockers;
 use self::capacity::Spare;
+pub use self::failures::{FailureOutcome, HostFailure, outcomes};
 pub use self::input::*;
 use self::instance::{Reports, Resident};
 use self::reasons::worst;
@@ -217,8 +220,15 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
     let masakari = in_catalog("instance-ha", Reason::Masakari, masakari);
     let ironic = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
     let ironic = in_catalog("baremetal", Reason::Ironic, ironic);
+    let untold = (!input.is_watched && observed < hosts.len()).then(|| {
+        Reason::NobodyTold.because(
+            "the decider has no notification channel and nothing scrapes its metrics, so nobody would be told \
+             that a failover needs a person",
+        )
+    });
     let findings = [
         observing,
+        untold,
         capacity_caveat,
         hidden,
         start,

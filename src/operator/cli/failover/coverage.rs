@@ -13,8 +13,8 @@ use crate::app::signals::ShutdownSignals;
 use crate::app::{ConfigArgs, DaemonError};
 use crate::config::Settings;
 use crate::failover::core::coverage::{
-    Counts, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection,
-    Reason, Summary, UNCHECKED, add_incidents,
+    Counts, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME,
+    Latest, Protection, Reason, Summary, UNCHECKED, add_incidents, outcomes,
 };
 use crate::failover::core::{Access, Order, Response};
 use crate::failover::journal::Journal;
@@ -58,6 +58,8 @@ struct Report {
     warning: Option<String>,
     /// The summary of the whole cloud, even if `--host` selects a single host.
     summary: Summary,
+    /// What a crash, a storage loss and a total power loss of the listed hosts would lead to.
+    failures: [FailureOutcome; 3],
     unchecked: &'static [&'static str],
     /// Sorted with the least protected host first.
     hosts: Vec<HostRow>,
@@ -143,6 +145,7 @@ async fn read(
         age_seconds: now.seconds_since(summary.at).max(0.0),
         warning,
         summary,
+        failures: outcomes(&hosts),
         unchecked: &UNCHECKED,
         hosts,
         now,
@@ -206,6 +209,10 @@ impl Report {
             );
         }
         page.field("Not checked", &self.unchecked.join("; "));
+        for outcome in &self.failures {
+            let label = format!("After a {}", outcome.failure.name());
+            page.item(&label, 26, &outcome.describe());
+        }
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts = Counts::from_iter(instances.map(|one| one.protection));
         page.field("Summary", &totals(counts, self.hosts.len()));

@@ -9,7 +9,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::filter::{CoverageFilter, Match};
-use crate::failover::core::coverage::{Counts, Finding, InstanceRow, Summary, UNCHECKED};
+use crate::failover::core::coverage::{
+    Counts, FailureOutcome, Finding, InstanceRow, Summary, UNCHECKED, outcomes,
+};
 use crate::operator::dashboard::api_response::{ApiError, Pagination, json};
 use crate::operator::dashboard::failover::api::Time;
 use crate::operator::dashboard::snapshot::SnapshotCache;
@@ -22,6 +24,8 @@ struct CoverageReport<'a> {
     /// The error of that attempt, if it failed. The summary and the hosts then come from an earlier attempt.
     error: Option<&'a str>,
     summary: Option<CoverageSummary<'a>>,
+    /// What each kind of host failure would lead to, regardless of filters.
+    failures: Vec<FailureCoverage>,
     /// Conditions that could prevent a recovery but are not checked.
     unchecked: Vec<String>,
     /// The matching hosts, sorted by name.
@@ -41,6 +45,19 @@ struct CoverageSummary<'a> {
     findings: Vec<CoverageFinding<'a>>,
     /// By cluster, an estimate of how many hosts may fail with room left for their instances, up to 10.
     absorbable_failures: std::collections::BTreeMap<String, usize>,
+}
+
+/// What becomes of the instances after one kind of failure of their hosts. Opted-out instances are left out.
+#[derive(Debug, Serialize, ToSchema)]
+struct FailureCoverage {
+    /// `crash`, `storage_loss`, or `power_loss` for a host whose BMC loses power too.
+    failure: String,
+    /// The number of instances that are recovered without a person.
+    recovered: usize,
+    /// The number of instances that may wait for a person.
+    waiting: usize,
+    /// Those instances, counted by their first reason.
+    reasons: std::collections::BTreeMap<String, usize>,
 }
 
 /// The number of hosts or instances at each protection level.
@@ -118,6 +135,7 @@ pub(in crate::operator::dashboard) async fn coverage(
             attempted_at: report.latest.as_ref().map(|it| it.attempted_at.into()),
             error: report.error(),
             summary: report.summary().map(summary),
+            failures: outcomes(&report.hosts).map(failure).into(),
             unchecked: UNCHECKED.map(str::to_owned).into(),
             hosts: part
                 .of(&matches, |it| &it.0.host)
@@ -142,6 +160,18 @@ fn summary(summary: &Summary) -> CoverageSummary<'_> {
         instances_without_host: summary.instances_without_host,
         absorbable_failures: summary.absorbable_failures.clone(),
         findings: summary.findings.iter().map(finding).collect(),
+    }
+}
+
+fn failure(outcome: FailureOutcome) -> FailureCoverage {
+    let reasons = outcome.reasons.into_iter();
+    FailureCoverage {
+        failure: outcome.failure.to_string(),
+        recovered: outcome.recovered,
+        waiting: outcome.waiting,
+        reasons: reasons
+            .map(|(reason, count)| (reason.to_string(), count))
+            .collect(),
     }
 }
 

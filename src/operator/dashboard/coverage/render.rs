@@ -9,7 +9,7 @@ use maud::{Markup, html};
 
 use super::filter::{CoverageFilter, Match};
 use crate::failover::core::coverage::{
-    Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED,
+    Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED, outcomes,
 };
 use crate::operator::dashboard::context::Context;
 use crate::operator::dashboard::coverage_cache::Report;
@@ -37,6 +37,7 @@ pub(super) fn page(
             p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
             (counts(cx, summary.instances))
             @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = summary.describe_headroom())) } }
+            (failures(cx, &report.hosts))
             (gaps(cx, &report.hosts))
             (form(cx, filter))
             @match filter.apply(&report.hosts) {
@@ -92,6 +93,29 @@ fn counts(cx: Context, counts: Counts) -> Markup {
             }
         }
     }
+}
+
+/// Renders what each kind of failure would lead to.
+fn failures(cx: Context, hosts: &[HostRow]) -> Markup {
+    let rows = html! {
+        @for outcome in outcomes(hosts) {
+            tr {
+                th scope="row" { (cx.text(&format!("failure-{}", outcome.failure))) }
+                td { (outcome.recovered) }
+                td { (outcome.waiting) }
+                td .wide {
+                    @for reason in outcome.reasons.keys() { a href=(format!("?reason={reason}")) translate="no" { (reason) } " " }
+                }
+            }
+        }
+    };
+    let columns = [
+        "column-failure",
+        "column-recovered-alone",
+        "column-waiting",
+        "column-reason",
+    ];
+    html! { div #failures { (table(cx, &cx.text("coverage-failures"), &columns, &rows)) } }
 }
 
 /// Renders one row per reason, so that the table's size does not grow with the cloud.

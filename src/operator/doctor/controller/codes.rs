@@ -222,6 +222,10 @@ catalogue! { FAILOVER:
         coverage_ok: Pass;
         /// Some instances are not protected.
         coverage_gaps: Warn, "`compute-ha coverage` checks again, and shows what to do";
+        /// A crash, a storage loss and a total power loss of any host would be recovered without a person.
+        failures_covered: Pass;
+        /// After a storage loss or a total power loss, some instances would wait for a person.
+        failure_uncovered: Warn, "follow the remedy of the named coverage reason";
         /// The leader's latest attempt at a report failed.
         coverage_failed: Blocks, "repair the service that the error names; `compute-ha coverage` checks again";
         /// The leader made no new report within 16 s.

@@ -7,11 +7,15 @@ use std::collections::BTreeMap;
 
 use crate::failover::core::Access;
 use crate::failover::core::coverage::{
-    Blocker, HostRow, Latest, Protection, Reason, Summary, blockers,
+    Blocker, HostRow, Latest, Protection, Reason, Summary, blockers, outcomes,
 };
 use crate::model::UtcTime;
 use crate::operator::doctor::code::Severity;
-use crate::operator::doctor::{Check, Code, Diagnosis};
+use crate::operator::doctor::{Check, Code, Diagnosis, some_of};
+use crate::support::text::counted;
+
+/// Maximum number of hosts named in one finding.
+const NAMED: usize = 5;
 
 /// Protection gaps that cause no warning here, because an operator chose them or another finding already reports them.
 const EXPECTED: [Reason; 4] = [
@@ -46,6 +50,7 @@ pub(super) fn findings(
         let age = format!("{:.0} s ago", now.seconds_since(summary.at).max(0.0));
         findings.extend(rights(summary, &age));
         findings.push(gaps(summary, hosts, &age));
+        findings.extend(failures(hosts));
         // Skip the cloud-wide blockers. They are permission problems, which `rights` reports.
         findings.extend(
             blockers(hosts)
@@ -120,6 +125,36 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
         true => Code::coverage_ok.found(found),
         false => Code::coverage_gaps.found(found),
     }
+}
+
+/// Reports the kinds of failure that end worse than a crash, which [`gaps`] covers.
+fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
+    let (all, mut findings) = (outcomes(hosts), Vec::new());
+    for outcome in &all {
+        let reasons = outcome.reasons.iter();
+        for (reason, count) in reasons.filter(|(it, _)| outcome.failure.is_stopped_by(**it)) {
+            let affected = hosts
+                .iter()
+                .filter(|it| it.reasons().get(reason) > Some(&0));
+            let names = Vec::from_iter(affected.map(|it| it.host.clone()));
+            let found = format!(
+                "after a {}, {} on {} would wait for a person ({reason})",
+                outcome.failure.name(),
+                counted(*count, "instance"),
+                some_of(&names, NAMED)
+            );
+            findings.push(
+                Code::failure_uncovered
+                    .found(found)
+                    .advising(reason.remedy()),
+            );
+        }
+    }
+    if all.iter().all(|it| it.waiting == 0 && it.recovered > 0) {
+        let found = "a crash, a storage loss and a total power loss are recovered without a person";
+        findings.push(Code::failures_covered.found(found));
+    }
+    findings
 }
 
 /// Returns the cloud-wide warnings that no other finding reports.

@@ -1,0 +1,134 @@
+//! Tells, for each kind of failure, how many instances would be recovered without a person.
+//!
+//! A report's protection levels assume that the host dies and keeps its power. Some warnings show that the other kinds of
+//! failure end worse.
+//!
+//! Pure: no I/O and no clock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use serde::Serialize;
+
+use super::reasons::{Protection, Reason};
+use super::rows::HostRow;
+use crate::failover::core::data::codes::codes;
+use crate::failover::core::{Devices, Host, HostRecord};
+
+codes! {
+    /// How a host can fail.
+    HostFailure {
+        /// The host stops, and its BMC keeps working.
+        Crash = "crash",
+        StorageLoss = "storage_loss",
+        /// The host and its BMC lose all power.
+        PowerLoss = "power_loss",
+    }
+}
+
+/// What becomes of the instances after one kind of failure of their hosts. Opted-out instances are left out.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct FailureOutcome {
+    pub failure: HostFailure,
+    /// The number of instances that are recovered without a person.
+    pub recovered: usize,
+    /// The number of instances that may wait for a person.
+    pub waiting: usize,
+    /// Those instances, counted by their first reason.
+    pub reasons: BTreeMap<Reason, usize>,
+}
+
+impl HostFailure {
+    /// Whether a warning means that this failure waits for a person.
+    pub(crate) fn is_stopped_by(self, reason: Reason) -> bool {
+        use Reason::{
+            AgentSilent, BmcOnly, CephFenceOnly, ConvergedRole, DiskOutsideCeph, NoStorageReading,
+            UnaffectedGuests,
+        };
+        match self {
+            HostFailure::Crash => false,
+            HostFailure::StorageLoss => matches!(
+                reason,
+                AgentSilent | NoStorageReading | ConvergedRole | UnaffectedGuests | CephFenceOnly
+            ),
+            HostFailure::PowerLoss => matches!(reason, BmcOnly | DiskOutsideCeph),
+        }
+    }
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            HostFailure::Crash => "crash",
+            HostFailure::StorageLoss => "storage loss",
+            HostFailure::PowerLoss => "total power loss",
+        }
+    }
+}
+
+impl FailureOutcome {
+    /// Such as `1 of 3 recovered; 2 wait for a person (bmc_only)`.
+    pub(crate) fn describe(&self) -> String {
+        let (recovered, waiting) = (self.recovered, self.waiting);
+        let text = format!("{recovered} of {} recovered", recovered + waiting);
+        let reasons = Vec::from_iter(self.reasons.keys().map(|it| it.as_str())).join(", ");
+        match waiting {
+            0 => text,
+            1 => format!("{text}; 1 waits for a person ({reasons})"),
+            _ => format!("{text}; {waiting} wait for a person ({reasons})"),
+        }
+    }
+}
+
+/// Returns the outcome of each kind of failure for the instances of these hosts.
+pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
+    HostFailure::ALL.map(|failure| {
+        let (mut recovered, mut reasons) = (0, BTreeMap::new());
+        for (host, instance) in
+            (hosts.iter()).flat_map(|it| it.instances.iter().map(move |one| (it, one)))
+        {
+            if instance
+                .findings
+                .iter()
+                .any(|it| it.reason == Reason::OptedOut)
+            {
+                continue;
+            }
+            let obstacles = (host.findings.iter().chain(&instance.findings)).filter(|it| {
+                it.effect != Protection::Protected || failure.is_stopped_by(it.reason)
+            });
+            match obstacles.map(|it| it.reason).min() {
+                Some(reason) => *reasons.entry(reason).or_default() += 1,
+                None => recovered += 1,
+            }
+        }
+        FailureOutcome {
+            failure,
+            recovered,
+            waiting: reasons.values().sum(),
+            reasons,
+        }
+    })
+}
+
+/// What can fence a host whose BMC has lost power with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum WithoutBmc<'a> {
+    Outlets,
+    /// The blocklist of the cluster with these monitors.
+    Ceph(&'a BTreeSet<SocketAddr>),
+    Nothing,
+}
+
+impl<'a> WithoutBmc<'a> {
+    pub(super) fn of(host: &Host, devices: &Devices, record: &'a HostRecord) -> Self {
+        let works = |level: &String| {
+            record.is_verified(level, host) && !record.device_problems.contains_key(level)
+        };
+        if devices.external.iter().any(works) {
+            WithoutBmc::Outlets
+        } else if devices.storage.iter().any(|it| works(&it.id)) {
+            WithoutBmc::Ceph(&record.ceph_monitors)
+        } else {
+            WithoutBmc::Nothing
+        }
+    }
+}
