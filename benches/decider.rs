@@ -1,7 +1,8 @@
 //! Times the decider's `step` over 10,000 hosts, and simulates 10,000 host-years of outages and failures.
 //!
 //! `cargo bench --bench decider -- PART` runs only `step`, `ordinary` or `hostile`.
-//! `SEED` and `HOST_YEARS` change the simulation.
+//! `SEED` and `HOST_YEARS` change the simulation, whose years are divided among four kinds of cloud. `SITE` selects one:
+//! `outlets`, `bmc-only`, `converged` or `bmc-less`.
 
 // A benchmark reads the clock, and the simulated cloud panics on errors as a test does.
 #![allow(
@@ -24,7 +25,7 @@ use std::time::{Duration, Instant};
 use ceilometer_ha::failover::core::{HostRecord, Outcome, step};
 use nix::time::{ClockId, clock_gettime};
 
-use self::fleet::{Mix, simulate};
+use self::fleet::{Mix, Site, simulate};
 use self::world::trace::Trace;
 use self::world::{World, utc};
 
@@ -185,15 +186,20 @@ fn simulate_years(is_wanted: impl Fn(&str) -> bool) -> bool {
     let years = std::env::var("HOST_YEARS").map_or(10_000.0, |text| {
         text.parse().expect("HOST_YEARS is a number")
     });
+    let mut sites = [&[Site::OUTLETS][..], &Site::WITH_BLOCKLIST].concat();
+    sites.retain(|it| std::env::var("SITE").map_or(true, |name| name == it.name));
+    assert!(!sites.is_empty(), "SITE names no kind of cloud");
     let mut is_sound = true;
     for (mix, years) in [(Mix::ORDINARY, years), (Mix::HOSTILE, years / 10.0)] {
         if !is_wanted(mix.name) {
             continue;
         }
-        let start = Instant::now();
-        let tally = simulate(seed, mix, years);
-        println!("{tally}took {:.0?}\n", start.elapsed());
-        is_sound &= tally.problems.is_empty();
+        for site in &sites {
+            let start = Instant::now();
+            let tally = simulate(seed, *site, mix, years / sites.len() as f64);
+            println!("{tally}took {:.0?}\n", start.elapsed());
+            is_sound &= tally.problems.is_empty();
+        }
     }
     is_sound
 }

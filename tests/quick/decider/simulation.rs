@@ -2,25 +2,32 @@
 
 use ceilometer_ha::failover::core::step;
 
-use super::fleet::{Mix, Tally, simulate};
+use super::fleet::{Mix, Site, Tally, simulate};
 use super::world::World;
 use super::world::trace::Trace;
 
 #[test]
 fn no_healthy_host_is_fenced_at_ordinary_fault_rates() {
-    let tally = run(Mix::ORDINARY, 7.0);
+    let tally = run(Site::OUTLETS, Mix::ORDINARY, 7.0);
     assert!(tally.faults.values().sum::<u64>() > 100);
 }
 
 #[test]
 fn every_failure_is_recovered_or_escalated_at_high_fault_rates() {
-    let tally = run(Mix::HOSTILE, 1.0);
+    let tally = run(Site::OUTLETS, Mix::HOSTILE, 1.0);
     assert!(!tally.recovered.is_empty());
 }
 
 #[test]
+fn clouds_that_depend_on_the_blocklist_are_recovered_or_escalated() {
+    for site in Site::WITH_BLOCKLIST {
+        assert!(run(site, Mix::HOSTILE, 0.4).fences_of_failed_hosts > 0);
+    }
+}
+
+#[test]
 fn same_seed_reproduces_the_simulation() {
-    let run = || simulate(7, Mix::HOSTILE, 0.2).to_string();
+    let run = || simulate(7, Site::OUTLETS, Mix::HOSTILE, 0.2).to_string();
     assert_eq!(run(), run());
 }
 
@@ -43,9 +50,9 @@ fn mass_outage_keeps_all_verdicts_and_detects_a_host_failure() {
     assert_eq!(trace.times("n0000 opened failed_powered_off").len(), 1);
 }
 
-fn run(mix: Mix, host_years: f64) -> Tally {
+fn run(site: Site, mix: Mix, host_years: f64) -> Tally {
     let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
-    let tally = simulate(seed, mix, host_years);
+    let tally = simulate(seed, site, mix, host_years);
     println!("{tally}");
     assert_eq!(tally.problems.len(), 0);
     tally

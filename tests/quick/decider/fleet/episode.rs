@@ -231,12 +231,13 @@ impl<'a> Episode<'a> {
         }
     }
 
-    /// Checks that each incident's first power-off came after the grace period that applies to the host's outage.
+    /// Checks that each incident's first power-off or blocklist entry came after the grace period that applies to the host's outage.
     fn judge_fences(&mut self, tally: &mut Tally) {
         let (world, now) = (&*self.world, self.world.now());
         for (host, incident) in &world.database.stored.incidents {
             let is_new = incident.phase == Phase::Fencing && incident.fenced_at.is_none();
-            if !is_new || incident.levels_off.is_empty() || !self.fenced.insert(incident.id) {
+            let has_begun = !incident.levels_off.is_empty() || incident.blocklist.is_some();
+            if !is_new || !has_begun || !self.fenced.insert(incident.id) {
                 continue;
             }
             let machine = &world.cloud.machines[host];
@@ -290,7 +291,7 @@ impl<'a> Episode<'a> {
         let (at, fault) = self.failure_of(&host).unwrap();
         let kind = fault.kind.name;
         match self.operator.called.get(&host) {
-            Some(need) => *tally.referred.entry((kind, *need)).or_default() += 1,
+            Some(need) => *tally.referred.entry((*need, kind)).or_default() += 1,
             None => (tally.recovered.entry(kind).or_default()).push(self.world.now() - at),
         }
     }

@@ -117,6 +117,7 @@ pub(super) const KINDS: &[Kind] = &[
     kind("power loss while another host is drained", Rate::Failure(2), &["+8 HOST power-loss", "operator drain OTHER"]),
     kind("recorded crash", Rate::Failure(3), &["HOST crashes panic BOOT"]),
     kind("power loss", Rate::Failure(5), &["HOST power-loss"]),
+    kind("pulled power cord", Rate::Failure(5), &["HOST feed-dead"]),
     kind("dead host", Rate::Failure(5), &["HOST frozen"]),
     kind("storage failure", Rate::Failure(5), &["HOST storage-cut"]),
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),

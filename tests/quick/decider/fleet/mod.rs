@@ -31,13 +31,40 @@ const CLOUD_LIFETIME_YEARS: f64 = 10.0;
 /// decider's Nova polling cycle.
 const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
+/// How the compute hosts of a cloud can be fenced.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Site {
+    pub name: &'static str,
+    /// The script lines that describe each host.
+    words: &'static [&'static str],
+}
+
+impl Site {
+    pub(crate) const OUTLETS: Site = Site::new("outlets", &["levels bmc,pdu"]);
+    pub(crate) const WITH_BLOCKLIST: [Site; 3] = [
+        Site::new("bmc-only", &["ceph-level", "ceph-login"]),
+        Site::new(
+            "converged",
+            &["ceph-level", "ceph-login", "runs-ceph", "roles storage"],
+        ),
+        Site::new("bmc-less", &["levels none", "ceph-level", "ceph-login"]),
+    ];
+
+    const fn new(name: &'static str, words: &'static [&'static str]) -> Site {
+        Site { name, words }
+    }
+}
+
 /// Simulates at least this many host-years. The same arguments give the same result.
-pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
-    println!("seed {seed}, {} mix: {mix:?}", mix.name);
+pub(crate) fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
+    println!(
+        "seed {seed}, {} cloud, {} mix: {mix:?}",
+        site.name, mix.name
+    );
     let (mut rng, mut tally) = (Rng::with_seed(seed), Tally::default());
     let hosts = Vec::from_iter((1..=HOSTS).map(|number| format!("n{number:02}")));
     let bursts_per_year = mix.total_per_year(HOSTS) * (1.0 - mix.coincidence);
-    let new = new_cloud(&hosts);
+    let new = new_cloud(site, &hosts);
     let (mut world, mut age) = (new.clone(), 0.0);
     while tally.host_years < host_years {
         let years = -(1.0 - rng.f64()).ln() / bursts_per_year;
@@ -64,14 +91,14 @@ pub(crate) fn simulate(seed: u64, mix: Mix, host_years: f64) -> Tally {
     tally
 }
 
-/// Builds a cloud without host tags. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
+/// Builds a cloud without failure domains. Every fifth host has a guest with a local disk, and every seventh a slow BMC.
 /// Every fourth probes two storage paths. Some instances are stopped, and some have long been in error.
-fn new_cloud(hosts: &[String]) -> World {
+fn new_cloud(site: Site, hosts: &[String]) -> World {
     let mut lines = vec!["c1,c2 controller".to_owned(), "c1,c2 decider".to_owned()];
     lines.extend(["policy drain_mode auto", "policy crash_restarts_per_hour 2"].map(str::to_owned));
     for (index, host) in hosts.iter().enumerate() {
         lines.push(format!("{host} compute"));
-        lines.push(format!("{host} levels bmc,pdu"));
+        lines.extend(site.words.iter().map(|words| format!("{host} {words}")));
         lines.push(format!("{host} slots 3"));
         lines.extend(
             ["a", "b"]

@@ -102,6 +102,11 @@ impl Operator {
                     lines.push(format!("operator recover {id}"));
                 }
                 Some((_, Phase::Fencing | Phase::Fenced | Phase::Evacuating, _)) => {}
+                Some((_, Phase::Recovering, false))
+                    if world.cloud.is_blocklisted(host) && machine.runs_daemons() =>
+                {
+                    lines.push(format!("{host} resets 60"));
+                }
                 _ if machine.run == Run::Off => lines.push(format!("{host} power-on")),
                 _ if !machine.runs_daemons() && matches!(machine.run, Run::Up { .. }) => {
                     lines.push(format!("{host} resets 60"));
@@ -192,6 +197,9 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
     let at_once = |lines: Vec<String>| lines.into_iter().map(|line| (1, line)).collect();
     match code {
         _ if is_unfenced && incident.fenced_at.is_none() && machine.is_working() => Vec::new(),
+        NeedCode::FenceFailed if incident.is_storage_fenced() => {
+            vec![(1, format!("{host} power-loss"))]
+        }
         NeedCode::FenceFailed | NeedCode::NotFenced if !machine.is_working() => vec![
             (1, format!("{host} power-loss")),
             (10, format!("operator confirm-off {id}")),

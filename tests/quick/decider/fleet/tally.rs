@@ -26,8 +26,8 @@ pub(crate) struct Tally {
     /// The recovery times in seconds, by kind of failure. Covers only hosts whose instances all recovered without an
     /// operator.
     pub recovered: BTreeMap<&'static str, Vec<Seconds>>,
-    /// The number of hosts whose instances recovered after an operator was alerted, by kind of failure and first alert.
-    pub referred: BTreeMap<(&'static str, NeedCode), u64>,
+    /// The number of hosts whose instances recovered after an operator was alerted, by first alert and kind of failure.
+    pub referred: BTreeMap<(NeedCode, &'static str), u64>,
     /// The number of restored backups that contained an open incident which had since ended.
     pub restores: u64,
     /// The number of fault bursts without a real failure in which an operator was alerted.
@@ -88,9 +88,21 @@ impl fmt::Display for Tally {
                 times.len()
             )?;
         }
-        writeln!(f, "failed hosts referred to an operator:")?;
-        for ((kind, need), count) in &self.referred {
-            writeln!(f, "{count:>9} {kind}: {need}")?;
+        let referred: u64 = self.referred.values().sum();
+        let failed = referred
+            + self
+                .recovered
+                .values()
+                .map(|it| it.len() as u64)
+                .sum::<u64>();
+        let share = |count: u64| 100.0 * count as f64 / failed.max(1) as f64;
+        writeln!(
+            f,
+            "failed hosts referred to an operator: {referred} of {failed} ({:.1} %)",
+            share(referred)
+        )?;
+        for ((need, kind), count) in &self.referred {
+            writeln!(f, "{count:>9} {need} after {kind} ({:.1} %)", share(*count))?;
         }
         writeln!(f, "other results:")?;
         writeln!(f, "{:>9} outdated backups were restored", self.restores)?;
