@@ -8,11 +8,11 @@ mod long;
 use self::lab::Lab;
 
 #[test]
-fn an_instance_with_a_port_and_a_volume_survives_a_power_loss() {
+fn an_instance_with_a_port_and_a_volume_survives_a_pulled_power_cord() {
     let lab = Lab::up(&[]);
     lab.boot(["web:node-1:port,boot-volume"]);
     lab.wait_until_protected("node-1");
-    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.run(&["fault", "power-cord", "node-1"]);
     lab.wait_for_state("evacuated");
     lab.verify(&["web"]);
 }

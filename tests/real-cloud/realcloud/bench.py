@@ -11,7 +11,7 @@ from datetime import datetime, timezone
 
 from . import bringup, faults, instances, machines, masakari, services, verify
 from .api import HOST, TENANT, Client, Json
-from .layout import CONTROL_PLANE, CONTROLLERS, NODES, Failed, Lab, wait_for
+from .layout import CONTROL_PLANE, CONTROLLERS, NODES, STORAGE, Failed, Lab, wait_for
 
 STEPS = ["verdict", "fenced", "request", "QEMU", "kernel", "first write", "last guest"]
 FEATURES = frozenset({"port", "boot-volume"})
@@ -65,6 +65,8 @@ def return_node(lab: Lab, node: str) -> None:
     client = Client()
     wait_for("Nova's tasks", lambda: not any(it["OS-EXT-STS:task_state"] for it in client.servers()))
     machines.power_off(lab, node)
+    machines.run_on(lab, STORAGE, "ceph", "osd", "blocklist", "clear")
+    faults.repair(lab, node)
     machines.power_on(lab, node)
     wait_for(f"{node} to clean up", lambda: not client.get("compute", "/os-migrations?status=done")["migrations"])
     path = f"/os-services/{compute_service(client, node)['id']}"
@@ -78,7 +80,15 @@ def seconds_of(text: str) -> float:
     return datetime.fromisoformat(text).replace(tzinfo=timezone.utc).timestamp()
 
 
-def fail_over(lab: Lab, fault: str, servers: list[Json], uses_masakari: bool) -> dict[str, float]:
+def evacuate(node: str, servers: list[Json]) -> None:
+    """The least that any tool must do, without detection or a fence."""
+    client = Client()
+    client.request("PUT", "compute", f"/os-services/{compute_service(client, node)['id']}", {"forced_down": True})
+    for server in servers:
+        client.request("POST", "compute", f"/servers/{server['id']}/action", {"evacuate": {}})
+
+
+def fail_over(lab: Lab, fault: str, servers: list[Json], tool: str) -> dict[str, float]:
     """Breaks the instances' node, and returns the seconds until each step of the first guest to write."""
     node = servers[0][HOST]
     boots = {it["id"]: verify.read_acks(lab, it["id"])[-1].boot for it in servers}
@@ -86,8 +96,10 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], uses_masakari: bool) ->
     began = time.time()
     lab.record(fault, node)
     faults.FAULTS[fault](lab, node)
-    if uses_masakari:
+    if tool == "masakari":
         masakari.notify(node)
+    elif tool == "script":
+        evacuate(node, servers)
     firsts: dict[str, verify.Ack] = {}
 
     def read_first_writes() -> bool:
@@ -107,7 +119,7 @@ def fail_over(lab: Lab, fault: str, servers: list[Json], uses_masakari: bool) ->
              "first write": first.time}
     if len(servers) > 1:
         times["last guest"] = max(it.time for it in firsts.values())
-    if not uses_masakari:
+    if tool == "product":
         incident = query(lab, "incidents", "1")["incident"]
         times |= {"verdict": seconds_of(incident["opened_at"]), "fenced": seconds_of(incident["fenced_at"])}
     return {step: at - began for step, at in times.items()}
@@ -151,8 +163,8 @@ def set_parallelism(lab: Lab, evacuations: int) -> None:
         path.write_text(text.replace("[decider]\n", f"[decider]\nparallel_evacuations = {evacuations}\n", 1))
 
 
-def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool, parallel: int | None) -> None:
-    if uses_masakari:
+def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel: int | None) -> None:
+    if tool == "masakari":
         masakari.start(lab)
     if parallel:
         set_parallelism(lab, parallel)
@@ -167,10 +179,10 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool,
             for spare in spares:
                 set_status(Client(), spare, "disabled")
             # The gates would close after earlier fences.
-            bringup.reset_product(lab, with_deciders=not uses_masakari)
-            if not uses_masakari:
+            bringup.reset_product(lab, with_deciders=tool == "product")
+            if tool == "product":
                 wait_for_gates(lab, node)
-            results.append(fail_over(lab, fault, servers, uses_masakari))
+            results.append(fail_over(lab, fault, servers, tool))
             show(f"{fault} {number}", results[-1])
             with (lab.run / "verify.log").open("w") as log, contextlib.redirect_stdout(log):
                 if not verify.verify(lab, []):
@@ -178,7 +190,7 @@ def run(lab: Lab, kinds: list[str], runs: int, guests: int, uses_masakari: bool,
             for spare in spares:
                 set_status(Client(), spare, "enabled")
             return_node(lab, node)
-            if uses_masakari:
+            if tool == "masakari":
                 masakari.end_maintenance(node)
         show(f"{fault}, median", {step: statistics.median(it[step] for it in results) for step in results[0]})
     print("No write was lost, and no disk had two writers.")

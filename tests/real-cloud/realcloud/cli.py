@@ -56,7 +56,8 @@ def parser() -> argparse.ArgumentParser:
     timing.add_argument("--runs", type=int, default=5)
     timing.add_argument("--guests", type=int, default=1)
     timing.add_argument("--parallel", type=int, help="set parallel_evacuations, also for later runs")
-    timing.add_argument("--masakari", action="store_true", help="let Masakari evacuate; use only power-loss")
+    timing.add_argument("--tool", choices=["product", "masakari", "script"], default="product",
+                        help="what evacuates; the others do not fence, so use them only with power-loss")
     add("reset-product", "restart the product with an empty database")
     credential = add("credential", "give the deciders another credential, and the services its policy files")
     credential.add_argument("kind", choices=credentials.KINDS)
@@ -139,7 +140,7 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "verify":
             sys.exit(0 if verify.verify(lab, options.names) else 1)
         case "bench":
-            bench.run(lab, options.kinds, options.runs, options.guests, options.masakari, options.parallel)
+            bench.run(lab, options.kinds, options.runs, options.guests, options.tool, options.parallel)
         case "reset-product":
             bringup.reset_product(lab)
         case "credential":

@@ -21,8 +21,7 @@ CEPH_USERS = {
     "osd.0": {"mon": "allow profile osd", "osd": "allow *", "mgr": "allow profile osd"},
     "client.openstack": {"mon": "profile rbd", "osd": "profile rbd", "mgr": "profile rbd"},
     "client.compute-ha": {"mon": ", ".join(f'allow command \\"{command}\\"' for command in [
-        "osd blocklist", "osd dump", "mon dump", "mgr metadata", "mds metadata", "sessions",
-        "get_command_descriptions"])}}
+        "osd blocklist", "osd dump", "mon dump", "mds metadata", "sessions", "get_command_descriptions"])}}
 
 
 def roles_of(machine: str) -> list[str]:

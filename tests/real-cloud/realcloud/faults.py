@@ -50,6 +50,12 @@ def bmc_loss(lab: Lab, node: str) -> None:
     services.stop(lab, RACK, f"bmc-{node}")
 
 
+def power_cord(lab: Lab, node: str) -> None:
+    """the node and its BMC lose power"""
+    bmc_loss(lab, node)
+    power_loss(lab, node)
+
+
 def qemu_crash(lab: Lab, node: str) -> None:
     """the QEMU process of every guest on the node dies"""
     script = "for file in /run/libvirt/qemu/instance-*.pid; do kill -9 $(cat $file); done"
@@ -71,4 +77,5 @@ def reconnect(lab: Lab, node: str) -> None:
 
 FAULTS: dict[str, Callable[[Lab, str], None]] = {
     fault.__name__.replace("_", "-"): fault
-    for fault in [power_loss, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss, qemu_crash]}
+    for fault in [power_loss, power_cord, storage_cut, management_cut, isolate, hang, freeze, panic, bmc_loss,
+                  qemu_crash]}
