@@ -8,6 +8,7 @@ import yaml
 
 sys.path.insert(0, str(Path(__file__).parents[2] / "packaging/ansible/roles/ceilometer_ha/filter_plugins"))
 
+from ceilometer_ha_ceph import ceph_login, monitors  # noqa: E402
 from ceilometer_ha_checks import node_failures, rule_problems  # noqa: E402
 from ceilometer_ha_fleet import devices, fleet, scrape_jobs  # noqa: E402
 from ceilometer_ha_network import collectors, network  # noqa: E402
@@ -108,12 +109,43 @@ class Fleet(unittest.TestCase):
             self.assertEqual(yaml.safe_load(merged["text"]), yaml.safe_load(expected))
             self.assertEqual(merged["unmatched"], unmatched)
 
+    def test_ceph_level_is_added_to_new_files_and_kept_as_it_is_in_others(self):
+        plain = bmcs(a="192.0.2.1", b="192.0.2.2")
+        fenced = devices("", plain, ["a", "b"], [], True, "yes")["text"]
+        self.assertNotIn("&", fenced)
+        for installed, choice, count in [("", "keep", 2), (plain, "keep", 0), (fenced, "keep", 2), (plain, "yes", 2),
+                                         (fenced, "yes", 2), (fenced, "no", 0), ("", "no", 0)]:
+            hosts = yaml.safe_load(devices(installed, plain, ["a", "b"], [], True, choice)["text"])["hosts"]
+            self.assertEqual([it["levels"][1:] for it in hosts.values() if it["levels"][1:]], [[{"ceph": "main"}]] * count)
+
+    def test_host_without_a_bmc_has_only_the_ceph_level_while_it_is_listed(self):
+        one = bmcs(a="192.0.2.1")
+        installed = devices(one, one, ["a", "c"], [], True, "keep", ["c"])["text"]
+        self.assertEqual(yaml.safe_load(installed)["hosts"],
+                         {**yaml.safe_load(one)["hosts"], "c": {"levels": [{"ceph": "main"}]}})
+        merged = devices(installed, one, ["a", "c"], [], True, "keep")
+        self.assertEqual((yaml.safe_load(merged["text"]), merged["unmatched"]), (yaml.safe_load(one), []))
+
     def test_unread_hosts_stay_scrape_targets(self):
         first, second, old, new = (machine(*it) for it in [("ctl-1", 11), ("ctl-2", 12), ("old", 21), ("new", 22)])
         installed = yaml.safe_dump(scrape_jobs("", [first, second, old], [first, second], []))
         jobs = scrape_jobs(installed, [second, new], [second], ["old"])["scrape_configs"]
         self.assertEqual([[it["targets"][0][8:] for it in job["static_configs"]] for job in jobs],
                          [["11:9180", "12:9180", "22:9180"], ["11:9181", "12:9181"], ["11:9182", "12:9182"]])
+
+
+class Ceph(unittest.TestCase):
+    def test_monitors_are_read_in_each_spelling(self):
+        for text in ("mon_host = a,b", "\tmon host=a,b # old\r\n", 'mon-host = "a,b" ; old', "mon_host=c\nmon_host=a,b"):
+            self.assertEqual(monitors([f"[global]\n{text}", "mon_host = a,b", "# mon_host = d"]), ["a,b"])
+        self.assertEqual(monitors(["mon_host = a;b", "mon_host = [v2:c:3300/0]"]), ["[v2:c:3300/0]", "a;b"])
+
+    def test_login_takes_only_the_key_of_the_decider(self):
+        keyring = '[client.compute-ha]\r\n\tkey = AQ+/x==\r\n\tcaps mon = "allow r"\r\n'
+        self.assertEqual(ceph_login(keyring, "a").splitlines()[1:], ["[client.compute-ha]", "mon_host = a", "key = AQ+/x=="])
+        for wrong in keyring.replace("compute-ha", "admin"), keyring + "[client.admin]\nkey = AQ", "[client.compute-ha]":
+            with self.assertRaisesRegex(ValueError, "key of client.compute-ha and no other"):
+                ceph_login(wrong, "a")
 
 
 class Checks(unittest.TestCase):

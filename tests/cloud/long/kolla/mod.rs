@@ -97,6 +97,14 @@ fn installed(lab: &Lab, host: &str, name: &str) -> String {
 fn assert_no_secret(lab: &Lab, text: &str) {
     let generated = fs::read_dir(lab.kolla("config/ceilometer-ha")).unwrap();
     let generated = generated.map(|it| fs::read_to_string(it.unwrap().path()).unwrap());
+    let last_word = |text: String| text.split_whitespace().last().unwrap().to_owned();
+    let generated = generated.map(|it| {
+        if it.starts_with("[client.") {
+            last_word(it)
+        } else {
+            it
+        }
+    });
     let on_host = "cd /etc/ceilometer && cut -d' ' -f3 host_key collector/host_keys | grep -E '^[0-9a-f]{64}$'; \
                    sed -n 's/.*_secret: \"\\(.*\\)\"/\\1/p' decider/clouds.yaml";
     let on_host = String::from_utf8(lab.attempt(&["ssh", "ctl-2", on_host]).stdout).unwrap();

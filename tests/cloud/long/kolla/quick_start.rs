@@ -20,6 +20,24 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
     fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
     lab.run(&["reconfigure"]);
+    assert_refused(
+        &lab,
+        "-e ceilometer_ha_ceph_fence=true",
+        &["ceph auth get-or-create client.compute-ha"],
+    );
+    let keyring = lab.run(&[
+        "on",
+        "ceph-1",
+        "ceph",
+        "auth",
+        "get-or-create",
+        "client.compute-ha",
+    ]);
+    fs::write(
+        lab.kolla("config/ceilometer-ha/ceph.client.compute-ha.keyring"),
+        keyring,
+    )
+    .unwrap();
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     assert_installation_is_clean(&lab);
 
@@ -33,7 +51,7 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         let is_protected = report["summary"]["instances"]["protected"] == 1;
         is_protected.then_some(()).ok_or(format!("{report:#}"))
     });
-    lab.run(&["fault", "power-loss", &failed]);
+    lab.run(&["fault", "power-cord", &failed]);
     wait_for_incident(&lab, &failed, "evacuated");
     lab.verify(&["web"]);
 
@@ -50,6 +68,7 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         &json!({"ceilometer_ha_mode": "approve", "ceilometer_ha_options": options}),
     );
     deploy(&lab, "--limit control");
+    lab.run(&["repair", &failed]);
     recover(&lab, &failed);
     deploy(&lab, "--limit compute -e ceilometer_ha_clusters_from=zone");
     wait_for("the cluster", || {

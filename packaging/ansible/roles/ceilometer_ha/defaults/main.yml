@@ -20,8 +20,9 @@ ceilometer_ha_bmcs: >-
 ceilometer_ha_bmc_arguments: []
 
 # An administrator's clouds.yaml and its entry, from which the decider's own credential is made. It stays on no host.
-# The further arguments of `compute-ha setup` can be [--service-role], or [--rotate] for one run. With Ceph, add
-# [--ceph-conf, /etc/ceph/ceph.conf]; the first controller then needs an administrator's keyring.
+# The further arguments of `compute-ha setup` can be [--service-role], or [--rotate] for one run. With
+# [--ceph-conf, /etc/ceph/ceph.conf] it also creates the decider's Ceph user; the first controller then needs an
+# administrator's keyring.
 ceilometer_ha_admin_file: "{{ CONFIG_DIR ~ '/clouds.yaml' if ceilometer_ha_is_kolla else ceilometer_ha_directory ~ '/admin-clouds.yaml' }}"
 ceilometer_ha_admin_cloud: "{{ 'kolla-admin-internal' if ceilometer_ha_is_kolla else '' }}"
 ceilometer_ha_setup_arguments: []
@@ -37,6 +38,17 @@ ceilometer_ha_ca_files: >-
 # Ceph configuration files on the control node. Every compute node probes their monitors, also while it has no guests.
 # They replace the contents of /etc/ceilometer/ceph.
 ceilometer_ha_ceph_configs: "{{ ceilometer_ha_kolla_ceph_configs if ceilometer_ha_is_kolla and cinder_backend_ceph | default(false) | bool else [] }}"
+
+# The decider's Ceph key on the control node, unless --ceph-conf creates it. A run without either prints the command that
+# makes it. The monitors come from a ceph.conf beside it, or else from the only cluster in ceilometer_ha_ceph_configs.
+ceilometer_ha_ceph_keyring: "{{ ceilometer_ha_directory }}/ceph.client.compute-ha.keyring"
+
+# Whether each host's last fence level is the Ceph blocklist, which needs no BMC. "auto" adds it if that key exists, or if
+# a new installation has a Ceph login, and otherwise keeps what is installed.
+ceilometer_ha_ceph_fence: auto
+
+# Compute nodes that are fenced by the Ceph blocklist alone. Read its limits in docs/guide/fence-devices.md first.
+ceilometer_ha_hosts_without_bmc: []
 
 # The inventory groups whose hosts get the tags control:true and storage:true, for the gate converged_role. A host with
 # a Ceph monitor or OSD gets storage:true in any case.

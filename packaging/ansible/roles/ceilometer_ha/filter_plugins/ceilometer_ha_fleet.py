@@ -2,11 +2,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from copy import deepcopy
 from typing import Any
 
 import yaml  # type: ignore[import-untyped]
 
 Record = Mapping[str, Any]
+
+# The blocklist of the cluster in ceph_login.conf. Each host gets a copy, because YAML would write an alias otherwise.
+CEPH_LEVEL = {"ceph": "main"}
 
 
 def fleet(results: Mapping[str, Record], controllers: Sequence[str], targets: Sequence[str],
@@ -57,17 +61,24 @@ def bmcs_of(entry: Record) -> set[tuple[str, ...]]:
 
 
 def devices(installed: str, imported: str, nodes: Sequence[str], removed: Sequence[str],
-            is_complete: bool) -> dict[str, Any]:
+            is_complete: bool, ceph_level: str = "no", without_bmc: Sequence[str] = ()) -> dict[str, Any]:
     """Merges two fence devices files. A BMC that does not answer cannot be matched, but its host keeps its entry.
 
-    `nodes` were deployed by this run. If those are all nodes, the entries of other hosts are dropped.
+    `nodes` were deployed by this run. If those are all nodes, the entries of other hosts are dropped. `ceph_level` is
+    "yes", "no", or "keep", which follows the installed hosts that have a BMC, and is "yes" without any.
     """
+    old = {name: entry for name, entry in hosts_of(installed).items() if entry.get("levels") != [CEPH_LEVEL]}
+    has_level = not old or any(CEPH_LEVEL in it.get("levels", []) for it in old.values())
+    last = [CEPH_LEVEL] if ceph_level == "yes" or ceph_level == "keep" and has_level else []
     new = hosts_of(imported)
     taken = {bmc for entry in new.values() for bmc in bmcs_of(entry)}
-    kept = {name: entry for name, entry in hosts_of(installed).items()
-            if not is_among(name, [*new, *removed]) and not bmcs_of(entry) & taken
+    kept = {name: entry for name, entry in old.items()
+            if not is_among(name, [*new, *removed, *without_bmc]) and not bmcs_of(entry) & taken
             and (is_among(name, nodes) or not is_complete)}
-    text = yaml.safe_dump({"hosts": {**kept, **new}}, default_style='"', width=1 << 30)
+    hosts = {name: {**entry, "levels": [it for it in entry.get("levels", []) if it != CEPH_LEVEL] + deepcopy(last)}
+             for name, entry in {**kept, **new}.items()}
+    hosts |= {name: {"levels": [dict(CEPH_LEVEL)]} for name in without_bmc if not is_among(name, [*new, *removed])}
+    text = yaml.safe_dump({"hosts": hosts}, default_style='"', width=1 << 30)
     return {"text": "# Managed by Ansible. Edit the list of BMCs instead.\n" + text, "unmatched": among(kept, nodes)}
 
 

@@ -25,6 +25,12 @@
           or 'decider/fence_devices.yaml' in ceilometer_ha_fleet.newest or ceilometer_ha_options.decider.fence_devices_file is defined
           or not (ceilometer_ha_has_decider and ceilometer_ha_may_act) }}"
         otherwise: "no host could be fenced; list the BMCs in {{ ceilometer_ha_directory }}/bmcs.csv, or stay in observe mode"
+      - holds: "{{ ceilometer_ha_ceph_fence | string | lower in ['auto', 'true', 'false', 'yes', 'no'] }}"
+        otherwise: ceilometer_ha_ceph_fence must be auto, true or false
+      - holds: "{{ ceilometer_ha_has_ceph_login or ceilometer_ha_ceph_level != 'yes' and ceilometer_ha_hosts_without_bmc | length == 0 }}"
+        otherwise: "the Ceph fence needs a key. {{ ceilometer_ha_ceph_advice }}"
+      - holds: "{{ ceilometer_ha_ceph_keyring is not file or ceilometer_ha_ceph_monitors | length == 1 }}"
+        otherwise: "copy a ceph.conf with the mon_host of the key's cluster to {{ ceilometer_ha_own_ceph_conf }}"
       - holds: "{{ not (ceilometer_ha_uses_sasl and libvirt_tls | default(false) | bool) }}"
         otherwise: with libvirt_tls, open libvirt's read-only socket and set ceilometer_ha_options.compute.libvirt_uri
 

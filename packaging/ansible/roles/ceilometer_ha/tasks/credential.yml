@@ -28,9 +28,3 @@
       ansible.builtin.debug:
         var: ceilometer_ha_setup.output
       when: inventory_hostname == ceilometer_ha_source
-
-- name: Test the Ceph login; "Malformed input" means that ceph-common is too old for the key
-  ansible.builtin.command: >-
-    ceph --conf=/etc/ceilometer/decider/ceph_login.conf --keyring=/dev/null --name=client.compute-ha --connect-timeout=20 mon dump
-  changed_when: false
-  when: ceilometer_ha_has_ceph_login

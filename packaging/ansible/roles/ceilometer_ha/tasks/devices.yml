@@ -1,6 +1,6 @@
 ---
 - name: Import the list of BMCs
-  when: ceilometer_ha_state == 'present'
+  when: ceilometer_ha_state == 'present' and ceilometer_ha_bmcs | length > 0
   delegate_to: "{{ ceilometer_ha_source }}"
   vars:
     imported: /run/ceilometer-ha-devices.yaml
@@ -51,7 +51,8 @@
   vars:
     merged: >-
       {{ ceilometer_ha_previous.content | default('') | b64decode | ceilometer_ha_devices(
-           ceilometer_ha_imported.content | default('') | b64decode, ceilometer_ha_node_names, ceilometer_ha_removed, ceilometer_ha_is_complete) }}
+           ceilometer_ha_imported.content | default('') | b64decode, ceilometer_ha_node_names, ceilometer_ha_removed, ceilometer_ha_is_complete,
+           ceilometer_ha_ceph_level, ceilometer_ha_hosts_without_bmc) }}
   block:
     - name: Give the deciders the devices
       ansible.builtin.copy:

@@ -10,7 +10,7 @@
   register: ceilometer_ha_validated
   failed_when: ceilometer_ha_validated.rc | default(1) not in [0, 2]
   when: inventory_hostname == ceilometer_ha_source and ceilometer_ha_has_decider and ceilometer_ha_makes_devices
-    and ceilometer_ha_decider_files | length == 0
+    and ceilometer_ha_bmcs | length > 0 and ceilometer_ha_decider_files | length == 0
 
 - name: Find this node's cluster
   ansible.builtin.include_tasks: cluster.yml
@@ -34,6 +34,10 @@
 - name: Set up the decider's credential
   ansible.builtin.include_tasks: credential.yml
   when: ceilometer_ha_has_decider and ceilometer_ha_makes_credential
+
+- name: Set up the decider's Ceph login
+  ansible.builtin.include_tasks: ceph.yml
+  when: ceilometer_ha_has_decider and ceilometer_ha_has_ceph_login
 
 - name: Start the services
   ceilometer_ha_units:

@@ -28,3 +28,9 @@
           {{ [ceilometer_ha_protection.summary | default(ceilometer_ha_protection.msg) if ceilometer_ha_may_act
               else 'The mode is observe, so no instance is protected yet']
              + (ceilometer_ha_doctor.stdout | from_json).before_auto | default([]) }}
+
+- name: Show how to add the Ceph fence
+  ansible.builtin.debug:
+    msg: "A host that loses power together with its BMC waits for a person. {{ ceilometer_ha_ceph_advice }}"
+  when: ceilometer_ha_ceph_fence == 'auto' and ceilometer_ha_ceph_texts | length > 0 and not ceilometer_ha_has_ceph_login
+    and ceilometer_ha_makes_devices

@@ -103,7 +103,8 @@ ceilometer_ha_makes_database: >-
   {{ ceilometer_ha_database_servers | length > 0
      and ceilometer_ha_options.database | default({}) | select('in', ['connection', 'connection_file']) | list | length == 0 }}
 ceilometer_ha_makes_credential: "{{ ceilometer_ha_admin_file is file and 'clouds.yaml' not in ceilometer_ha_given_files }}"
-ceilometer_ha_makes_devices: "{{ ceilometer_ha_bmcs | length > 0 and 'fence_devices.yaml' not in ceilometer_ha_given_files }}"
+ceilometer_ha_makes_devices: >-
+  {{ (ceilometer_ha_bmcs | length > 0 or ceilometer_ha_hosts_without_bmc | length > 0) and 'fence_devices.yaml' not in ceilometer_ha_given_files }}
 ceilometer_ha_uses_sasl: >-
   {{ ceilometer_ha_is_kolla and ceilometer_ha_has_own_agent and ceilometer_ha_options.compute.libvirt_uri is not defined }}
 
@@ -141,4 +142,18 @@ ceilometer_ha_ceph_words: >-
   {{ ceilometer_ha_setup_arguments[ceilometer_ha_setup_arguments.index('--ceph-conf'):][:2] if '--ceph-conf' in ceilometer_ha_setup_arguments
      else ceilometer_ha_setup_arguments | select('match', '--ceph-conf=') | list }}
 ceilometer_ha_has_ceph_login: >-
-  {{ ceilometer_ha_makes_credential and ceilometer_ha_ceph_words | length > 0 or 'decider/ceph_login.conf' in ceilometer_ha_fleet.newest }}
+  {{ ceilometer_ha_makes_credential and ceilometer_ha_ceph_words | length > 0 or ceilometer_ha_ceph_keyring is file
+     or 'decider/ceph_login.conf' in ceilometer_ha_fleet.newest }}
+ceilometer_ha_own_ceph_conf: "{{ ceilometer_ha_ceph_keyring | dirname }}/ceph.conf"
+ceilometer_ha_ceph_monitors: >-
+  {{ ([lookup('ansible.builtin.unvault', ceilometer_ha_own_ceph_conf)] if ceilometer_ha_own_ceph_conf is file
+      else ceilometer_ha_ceph_texts.values() | list) | ceilometer_ha_monitors }}
+
+# "yes", "no", or "keep" for what the installed devices file has.
+ceilometer_ha_ceph_level: >-
+  {{ ('yes' if ceilometer_ha_ceph_fence | bool else 'no') if ceilometer_ha_ceph_fence != 'auto'
+     else 'no' if not ceilometer_ha_has_ceph_login else 'yes' if ceilometer_ha_ceph_keyring is file else 'keep' }}
+ceilometer_ha_ceph_advice: >-
+  Run this as Ceph's administrator, and save its output as {{ ceilometer_ha_ceph_keyring }}:
+  ceph auth get-or-create client.compute-ha mon 'allow command "osd blocklist", allow command "osd dump", allow command "mon dump",
+  allow command "mds metadata", allow command "sessions", allow command "get_command_descriptions"'
