@@ -248,6 +248,8 @@ fn nodes_of_bifrost_ironic_and_tripleo_keep_their_names() {
     import(&sample("instackenv.json"))
         .has(&["a: 192.0.2.11"])
         .reports(&["host b: pm_type is for neither IPMI nor Redfish"]);
+    import(r#"{"nodes": [{"name": "a", "pm_type": "IPMI", "pm_addr": "192.0.2.11"}]}"#)
+        .has(&["a: 192.0.2.11"]);
     let nested = "a: {x: {ipmi_address: 192.0.2.1}}\nb: {x: {ipmi_address: 192.0.2.2}}";
     assert_refused(nested, "line 1 has the same key or name");
 }

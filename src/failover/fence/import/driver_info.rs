@@ -145,8 +145,9 @@ pub(super) fn entry<'a>(
         .filter_map(|key| scalar(variables.get(key)?));
     let driver = drivers
         .chain(agent)
+        .map(str::to_ascii_lowercase)
         .find(|it| it.contains("ipmi") || it.contains("redfish"));
-    let prefers_redfish = driver.is_some_and(|it| it.contains("redfish"));
+    let prefers_redfish = driver.as_ref().is_some_and(|it| it.contains("redfish"));
     let mut entry = Entry::new(line);
     let (keys, agent) = match ["ipmi_address", "redfish_address", "pm_addr"].map(|it| has(&it)) {
         [true, true, _] if prefers_redfish => {
