@@ -26,7 +26,7 @@ pub(crate) fn assert_leads_with(output: &Output, codes: &[&str], part: &str) {
     let first = table.lines().next().unwrap_or_default();
     let is_named = codes
         .iter()
-        .any(|it| first.starts_with(&format!("fail  {it} ")))
+        .any(|it| first.starts_with("fail  ") && first.ends_with(&format!("[{it}]")))
         && first.contains(part);
     assert!(
         is_named,

@@ -141,7 +141,7 @@ impl Report {
 
     /// Renders the report as newline-terminated lines, wrapped to the width in `options`.
     pub fn table(&self, options: &TableOptions) -> String {
-        let mut lines = Vec::from_iter(self.findings.iter().map(|it| (it.check.to_string(), it)));
+        let mut lines = Vec::from_iter(self.findings.iter().map(|it| (None, it)));
         lines.sort_by_key(|(_, finding)| (finding.check, finding.verdict));
         table::render(&lines, &self.host, self.seconds, options)
     }

@@ -69,7 +69,9 @@ fn worst_first(diagnoses: &[Diagnosis]) -> Vec<Line<'_>> {
         (Reverse(it.finding.verdict), it.is_unchecked(), first)
     });
     let lines = sorted.into_iter();
-    lines.map(|it| (it.code.to_string(), &it.finding)).collect()
+    lines
+        .map(|it| (Some(it.code.to_string()), &it.finding))
+        .collect()
 }
 
 #[cfg(test)]
@@ -88,10 +90,26 @@ mod tests {
             Code::queue_missing,
         ];
         let diagnoses = codes.map(|it| it.found(""));
-        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().map(|it| it.0));
+        let names = Vec::from_iter(worst_first(&diagnoses).into_iter().filter_map(|it| it.0));
         let expected =
             "queue_missing queue_missing broker_hung queue_backlog ntp_unchecked broker_ok";
         assert_eq!(names.join(" "), expected);
+    }
+
+    #[test]
+    fn a_line_keeps_the_released_columns_and_ends_with_the_code() {
+        let diagnoses = [Code::ntp_unchecked.found("why")];
+        let options = crate::status::TableOptions {
+            width: 200,
+            colour: false,
+        };
+        let table = table::render(&worst_first(&diagnoses), "n1", 0.0, &options);
+        let lines = Vec::from_iter(table.lines());
+        assert_eq!(
+            lines[0],
+            "warn  clock  this machine: could not be checked: why [ntp_unchecked]"
+        );
+        assert_eq!(lines[2], "n1: 1 warned (clock), in 0.0 s");
     }
 
     #[test]

@@ -2,18 +2,20 @@
 //!
 //! Pure: no I/O and no clock.
 
+use std::collections::BTreeSet;
+
 use super::finding::{CheckResult, Finding};
 use crate::status::printer::{Printer, TableOptions, Tone, tie_code};
 
-/// Maximum number of findings shown per name and verdict, so that a node with 1,000 gateways does not print 1,000
+/// Maximum number of findings shown per code and verdict, so that a node with 1,000 gateways does not print 1,000
 /// lines. The rest are counted, and the JSON output has all.
 const LINES_MAX: usize = 20;
 
-/// A finding, and the name under which it is listed.
-pub(super) type Line<'a> = (String, &'a Finding);
+/// A finding, and its code if it has one.
+pub(super) type Line<'a> = (Option<String>, &'a Finding);
 
 /// Renders the findings and a summary as newline-terminated lines, wrapped to the width in `options`. Lines with the
-/// same name and verdict must be adjacent.
+/// same check, code and verdict must be adjacent. Scripts rely on the check in the second column, so the code comes last.
 pub(super) fn render(
     lines: &[Line<'_>],
     host: &str,
@@ -21,19 +23,23 @@ pub(super) fn render(
     options: &TableOptions,
 ) -> String {
     let mut printer = Printer::new(options);
-    let name_columns = lines.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    for group in lines.chunk_by(|a, b| (&a.0, a.1.verdict) == (&b.0, b.1.verdict)) {
-        let [(name, first), ..] = group else { continue };
+    let name_columns = lines.iter().map(|(_, it)| it.check.to_string().len());
+    let name_columns = name_columns.max().unwrap_or(0);
+    for group in
+        lines.chunk_by(|a, b| (&a.0, a.1.check, a.1.verdict) == (&b.0, b.1.check, b.1.verdict))
+    {
+        let [(code, first), ..] = group else { continue };
+        let code = code.as_ref().map_or(String::new(), |it| format!(" [{it}]"));
         let (word, tone) = match first.verdict {
             CheckResult::Pass => ("pass", Tone::Good),
             CheckResult::Warn => ("warn", Tone::Doubtful),
             CheckResult::Fail => ("fail", Tone::Bad),
         };
         let word = printer.paint(word, Some(tone));
-        let prefix = format!("{word}  {name:<name_columns$}  ");
+        let prefix = format!("{word}  {:<name_columns$}  ", first.check);
         for (_, finding) in group.iter().take(LINES_MAX) {
             let colon = if finding.subject.is_empty() { "" } else { ": " };
-            let words = format!("{}{colon}{}", finding.subject, finding.found);
+            let words = format!("{}{colon}{}{code}", finding.subject, finding.found);
             printer.paragraph(&prefix, &words, None);
             if let Some(advice) = &finding.advice {
                 let arrow = format!("{}-> ", " ".repeat("pass    ".len() + name_columns));
@@ -50,15 +56,14 @@ pub(super) fn render(
     printer.text
 }
 
-/// Lists the distinct names of the lines with this verdict.
+/// Lists the distinct checks of the lines with this verdict.
 pub(super) fn names(lines: &[Line<'_>], verdict: CheckResult) -> String {
     let lines = lines.iter().filter(|(_, it)| it.verdict == verdict);
-    let mut names = Vec::from_iter(lines.map(|(name, _)| name.as_str()));
-    names.dedup();
-    names.join(", ")
+    let checks = BTreeSet::from_iter(lines.map(|(_, it)| it.check));
+    Vec::from_iter(checks.iter().map(ToString::to_string)).join(", ")
 }
 
-/// Counts the verdicts, such as `1 failed (gateway_down), 2 warned (ntp_off, links_single), 14 passed`.
+/// Counts the verdicts, such as `1 failed (gateway), 2 warned (clock, ways), 14 passed`.
 fn counts(lines: &[Line<'_>]) -> String {
     let part =
         |verdict, words: &str| match lines.iter().filter(|(_, it)| it.verdict == verdict).count() {

@@ -285,10 +285,12 @@ fn check_passes_on_a_healthy_node_and_reports_each_network_fault() {
     );
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(
-        text.starts_with("fail  ") && text.contains("\nwarn  links_single"),
+        text.starts_with("fail  ")
+            && text.contains("\nwarn  ways ")
+            && text.contains("[links_single]"),
         "{text}"
     );
-    assert!(text.contains("\nnode-1: 5 failed (gateway_"), "{text}");
+    assert!(text.contains("\nnode-1: 5 failed (gateway, "), "{text}");
 }
 
 /// Starts an agent as `nobody` without capabilities, with `state` as its state directory.

@@ -164,7 +164,8 @@ fn findings(output: &Output) -> Vec<String> {
             .any(|it| line.starts_with(it))
     });
     lines
-        .map(|line| Vec::from_iter(line.split_whitespace().take(2)).join(" "))
+        .filter_map(|line| Some((&line[..4], line.strip_suffix(']')?.rsplit_once('[')?.1)))
+        .map(|(verdict, code)| format!("{verdict} {code}"))
         .collect()
 }
 
@@ -305,7 +306,7 @@ fn doctor_names_a_hung_or_stopped_ceph_monitor() {
         let output = doctor();
         let table = String::from_utf8_lossy(&output.stdout);
         assert!(
-            table.starts_with("fail  ceph_unavailable") && !table.contains("--ceph-conf"),
+            findings(&output)[0] == "fail ceph_unavailable" && !table.contains("--ceph-conf"),
             "{table}"
         );
     };
