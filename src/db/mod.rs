@@ -9,6 +9,7 @@
 //! | `store`, `write` | the write path: one transaction per batch |
 //! | `plan` | the write path's decisions, as pure functions |
 //! | `queries` | reads of current state and history |
+//! | `overdue` | the search for overdue agents, which readers and the write path share |
 //! | `maintenance` | retention, host removal, quarantine management |
 //! | `accounts` | the accounts on a database server, and their privileges |
 //! | `server_logs` | a server's binary log and redo log settings |
@@ -22,6 +23,7 @@ pub(crate) mod error;
 mod json;
 mod maintenance;
 mod migrate;
+pub(crate) mod overdue;
 mod plan;
 pub(crate) mod queries;
 pub(crate) mod schema;

@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use sqlx::AssertSqlSafe;
 
 use super::fleet::{self, PATH_TIMEOUT};
-use super::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::database::{Database, with_reader};
 use crate::db::error::StoreError;
+use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::plan::rounds::HEARTBEAT_ROUND;
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::db::schema::layout::Layout;

@@ -7,7 +7,6 @@ pub(super) mod host_keys;
 mod liveness;
 pub(crate) mod name_lists;
 mod notifications;
-pub(crate) mod overdue;
 #[cfg(any(feature = "collector", feature = "decider"))]
 mod probe_targets;
 pub(super) mod search;

@@ -2,9 +2,9 @@
 
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
+use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::plan::listening::Period;
 use crate::db::plan::silence::{OverdueHost, Silence};
-use crate::db::queries::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::schema::conditions::{JOINS, TIMEOUT};
 use crate::db::schema::layout::Layout;
 use crate::db::schema::steady_views::{self, LATEST};

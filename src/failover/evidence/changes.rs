@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::db::error::StoreError;
-use crate::db::queries::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::db::schema::layout::Layout;
 use crate::db::session::{DbSession, values};

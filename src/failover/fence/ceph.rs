@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use futures_util::future::try_join_all;
 use tokio::sync::Mutex;
 
+use super::ceph_maps as maps;
 use super::process::{self, Deadline, Invocation, RunError};
-use super::{ceph_clients, ceph_maps as maps};
 use crate::failover::core::{CephCluster, Failure, FailureKind};
 use crate::model::Secret;
 use crate::support::clock;
@@ -77,8 +77,13 @@ impl Cluster {
         })
     }
 
-    /// Like [`Cluster::inspect`], and also lists the clients and checks that the user may change the blocklist.
-    pub(super) async fn check(&self, deadline: Deadline) -> Result<CephCluster, Failure> {
+    /// Like [`Cluster::inspect`], and also checks that the user may change the blocklist. `clients` lists the clients'
+    /// addresses, and is not polled if a recent result can be reused.
+    pub(super) async fn check(
+        &self,
+        clients: impl Future<Output = Option<BTreeSet<IpAddr>>>,
+        deadline: Deadline,
+    ) -> Result<CephCluster, Failure> {
         let mut last = self.last_check.lock().await;
         if let Some((at, result)) = &*last
             && clock::now() < *at + CHECK_REUSE
@@ -86,13 +91,9 @@ impl Cluster {
             return result.clone();
         }
         let rights = self.run(&["osd", "blocklist", "rm", ABSENT_ENTRY], deadline);
-        // `doctor` reports a login that may not list the clients.
-        let clients = async { Ok(ceph_clients::list(self, deadline).await.ok()) };
+        let clients = async { Ok(clients.await) };
         let result = tokio::try_join!(self.inspect(deadline), rights, clients);
-        let result = result.map(|(cluster, _, clients)| CephCluster {
-            clients: clients.map(|all| all.iter().map(|it| it.address.ip()).collect()),
-            ..cluster
-        });
+        let result = result.map(|(cluster, _, clients)| CephCluster { clients, ..cluster });
         *last = Some((clock::now(), result.clone()));
         result
     }

@@ -189,7 +189,16 @@ impl Fencer {
     }
 
     async fn check_storage(&self, level: &StorageLevel, deadline: Deadline) -> LevelCheck {
-        let result = async { self.cluster(&level.cluster)?.check(deadline).await }.await;
+        let check = async {
+            let cluster = self.cluster(&level.cluster)?;
+            // `doctor` reports a login that may not list the clients.
+            let clients = async {
+                let clients = ceph_clients::list(cluster, deadline).await.ok()?;
+                Some(clients.iter().map(|it| it.address.ip()).collect())
+            };
+            cluster.check(clients, deadline).await
+        };
+        let result = check.await;
         LevelCheck {
             level: level.id.clone(),
             power: result

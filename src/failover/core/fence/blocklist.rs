@@ -94,10 +94,6 @@ impl StorageLevel {
     }
 }
 
-/// Why a level is refused if [`HostRecord::has_unlisted_clients`] is set.
-pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no monitor has a client at the host's \
-    addresses; list the clients' address in addresses";
-
 impl HostRecord {
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {

@@ -10,11 +10,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::blocklist::{UNLISTED_CLIENTS, unfenced_disk, unfenced_instance};
+use super::blocklist::{unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
 use crate::failover::core::data::timer::{POWER_AGE_MAX, backoff, seconds};
 use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
+use crate::failover::core::judge::identity::UNLISTED_CLIENTS;
 use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};

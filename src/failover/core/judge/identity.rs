@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use crate::failover::core::data::timer::{Timer, seconds};
-use crate::failover::core::fence::blocklist::UNLISTED_CLIENTS;
 use crate::failover::core::{
     DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
     Verification,
@@ -18,6 +17,10 @@ const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
 /// The delay before a device that reported off is checked again. A host that has just lost power still counts as
 /// running for some seconds, so one such report is inconclusive.
 const RECHECK_OFF_AFTER: Duration = seconds(30);
+
+/// Why a level is refused if [`HostRecord::has_unlisted_clients`] is set.
+pub(crate) const UNLISTED_CLIENTS: &str = "the host's guests use Ceph, but no monitor has a client at the host's \
+    addresses; list the clients' address in addresses";
 
 impl DeviceProblem {
     fn new(message: String, is_wrong_device: bool) -> DeviceProblem {
