@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::failover::core::coverage::Protection;
+use crate::failover::core::coverage::{HostFailure, Protection};
 use crate::failover::core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
 use crate::status::ProblemKind;
 use crate::status::i18n::{Language, code_name};
@@ -38,6 +38,7 @@ fn decider_keys() -> Vec<String> {
         .chain(NeedCode::ALL.map(|name| format!("need-{name}")))
         .chain(InstanceState::ALL.map(|name| format!("evacuation-{name}")))
         .chain(["evacuable", "excluded", "reported"].map(|name| format!("evacuation-{name}")))
+        .chain(HostFailure::ALL.map(|name| format!("failure-{name}")))
         .chain(Protection::ALL.map(|name| format!("protection-{name}")))
         .collect()
 }

@@ -104,7 +104,7 @@ mod tests {
             ];
             let mut poll = Batch::from([]);
             emitter.emit(Duration::from_secs(1), samples, |it| poll = it.into());
-            let frames = [("udp://a", 1200), ("udp://b", 130)]
+            let frames = [("udp://a", 1200), ("udp://b", 1)]
                 .map(|(path, limit)| wire::frames(poll.iter(), path, &signing, limit));
             assert!(frames[1].len() > 1);
             (Vec::from(frames), poll)

@@ -320,7 +320,8 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
         fleet.observer("ctl").probe(&name, true, &["10.1.0.7"]);
     }
     assert_eq!(fleet.run(1).await, 303);
-    assert_eq!(fleet.run(1).await, 6, "only the rolling refresh");
+    assert_eq!(fleet.run(1).await, 0, "the rolling refresh reads batches");
+    assert_eq!(fleet.run(4).await, 30, "only the rolling refresh");
     if !fleet.scratch.is_sqlite() {
         // MariaDB and MySQL keep their status tables in different schemas.
         let lookups = |scratch: &mut Scratch| -> u64 {
@@ -341,7 +342,7 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     fleet
         .agent("node-2")
         .set("compute.heartbeat", "node-2", 0.0, tags);
-    assert_eq!(fleet.run(1).await, 7);
+    assert_eq!(fleet.run(1).await, 1);
     assert!(matches!(
         fleet.hosts["node-1"].storage,
         Storage::Lost { .. }
