@@ -116,7 +116,8 @@ class Fleet(unittest.TestCase):
         for installed, choice, count in [("", "keep", 2), (plain, "keep", 0), (fenced, "keep", 2), (plain, "yes", 2),
                                          (fenced, "yes", 2), (fenced, "no", 0), ("", "no", 0)]:
             hosts = yaml.safe_load(devices(installed, plain, ["a", "b"], [], True, choice)["text"])["hosts"]
-            self.assertEqual([it["levels"][1:] for it in hosts.values() if it["levels"][1:]], [[{"ceph": "main"}]] * count)
+            added = [it["levels"][1:] for it in hosts.values() if it["levels"][1:]]
+            self.assertEqual(added, [[{"ceph": "main"}]] * count)
 
     def test_host_without_a_bmc_has_only_the_ceph_level_while_it_is_listed(self):
         one = bmcs(a="192.0.2.1")
@@ -136,14 +137,17 @@ class Fleet(unittest.TestCase):
 
 class Ceph(unittest.TestCase):
     def test_monitors_are_read_in_each_spelling(self):
-        for text in ("mon_host = a,b", "\tmon host=a,b # old\r\n", 'mon-host = "a,b" ; old', "mon_host=c\nmon_host=a,b"):
+        for text in ("mon_host = a,b", "\tmon host=a,b # old\r\n", 'mon-host = "a,b" ; old',
+                     "mon_host=c\nmon_host=a,b"):
             self.assertEqual(monitors([f"[global]\n{text}", "mon_host = a,b", "# mon_host = d"]), ["a,b"])
         self.assertEqual(monitors(["mon_host = a;b", "mon_host = [v2:c:3300/0]"]), ["[v2:c:3300/0]", "a;b"])
 
     def test_login_takes_only_the_key_of_the_decider(self):
         keyring = '[client.compute-ha]\r\n\tkey = AQ+/x==\r\n\tcaps mon = "allow r"\r\n'
-        self.assertEqual(ceph_login(keyring, "a").splitlines()[1:], ["[client.compute-ha]", "mon_host = a", "key = AQ+/x=="])
-        for wrong in keyring.replace("compute-ha", "admin"), keyring + "[client.admin]\nkey = AQ", "[client.compute-ha]":
+        self.assertEqual(ceph_login(keyring, "a").splitlines()[1:],
+                         ["[client.compute-ha]", "mon_host = a", "key = AQ+/x=="])
+        with_admin = keyring + "[client.admin]\nkey = AQ"
+        for wrong in keyring.replace("compute-ha", "admin"), with_admin, "[client.compute-ha]":
             with self.assertRaisesRegex(ValueError, "key of client.compute-ha and no other"):
                 ceph_login(wrong, "a")
 

@@ -154,6 +154,6 @@ ceilometer_ha_ceph_level: >-
   {{ ('yes' if ceilometer_ha_ceph_fence | bool else 'no') if ceilometer_ha_ceph_fence != 'auto'
      else 'no' if not ceilometer_ha_has_ceph_login else 'yes' if ceilometer_ha_ceph_keyring is file else 'keep' }}
 ceilometer_ha_ceph_advice: >-
-  Run this as Ceph's administrator, and save its output as {{ ceilometer_ha_ceph_keyring }}:
+  Run this as Ceph's administrator, without any backslashes, and save its output as {{ ceilometer_ha_ceph_keyring }}:
   ceph auth get-or-create client.compute-ha mon 'allow command "osd blocklist", allow command "osd dump", allow command "mon dump",
   allow command "mds metadata", allow command "sessions", allow command "get_command_descriptions"'
