@@ -28,7 +28,7 @@ const ROW: &str = "node,192.0.2.1,fencer,secret\n";
 /// A file's name, whether it is valid, and its text.
 type Extreme = (&'static str, bool, fn() -> String);
 
-const EXTREMES: [Extreme; 15] = [
+const EXTREMES: [Extreme; 18] = [
     ("table of 64 MiB", false, || {
         ROW.repeat(4 * FULL / ROW.len())
     }),
@@ -54,6 +54,17 @@ const EXTREMES: [Extreme; 15] = [
     ("inventory of 100,000 hosts", false, || inventory(100_000)),
     ("16 MiB of YAML values", false, || {
         filled("hosts:\n", "- a\n", "")
+    }),
+    ("inventory of 100,000 hosts in racks", false, || {
+        let host = |n| format!("    node-{n}:\n      ipmi_address: bmc-{n}.invalid\n");
+        let rack = |r| format!("rack-{r}:\n  hosts:\n{}", each(50, |n| host(r * 50 + n)));
+        each(2_000, rack)
+    }),
+    ("Bifrost inventory of 25,000 nodes", false, || {
+        bifrost(25_000)
+    }),
+    ("16 MiB of nested YAML lists", false, || {
+        filled("hosts:\n", &format!("-\n{}", " - a\n".repeat(1000)), "")
     }),
     ("16 MiB of JSON values", false, || {
         filled("{\"hosts\": [", "1,", "1]}")

@@ -117,16 +117,24 @@ pub(crate) fn is_unprintable(character: char) -> bool {
 /// Returns a hint to append to a parse error if the file contains artefacts of copying from a web page. Otherwise
 /// returns an empty string.
 pub(crate) fn paste_hint(file: &str) -> String {
-    let found = (1..)
-        .zip(file.lines())
-        .find_map(|(number, line)| match line {
-            _ if line.starts_with("```") => Some((number, "a Markdown code fence")),
-            _ if line.contains('\u{a0}') => Some((number, "a no-break space")),
-            _ => None,
-        });
+    let fence = find_line(file, "```", |line| line.starts_with("```"));
+    let space = find_line(file, "\u{a0}", |_| true);
+    let found = [
+        (fence, "a Markdown code fence"),
+        (space, "a no-break space"),
+    ];
+    let found = found.into_iter().filter_map(|it| Some((it.0?, it.1))).min();
     found.map_or(String::new(), |(number, what)| {
         format!("; line {number} has {what}")
     })
+}
+
+/// The number of the first line that contains `part` and meets the condition. Most files lack `part`, and are then not
+/// split into lines, which is slow for millions of them.
+pub(crate) fn find_line(file: &str, part: &str, condition: impl Fn(&str) -> bool) -> Option<usize> {
+    let mut lines = file.contains(part).then(|| file.lines())?;
+    let index = lines.position(|line| line.contains(part) && condition(line))?;
+    Some(index + 1)
 }
 
 #[cfg(test)]

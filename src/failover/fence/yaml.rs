@@ -21,6 +21,9 @@ const EXPANDED_BYTES_MAX: usize = 64 << 20;
 /// The same for a file that is imported, which may thus have about 800,000 keys and values. A larger one is refused.
 const FOREIGN_BYTES_MAX: usize = 32 << 20;
 
+/// Maximum number of items in one list or mapping of an imported file. A file with more is refused.
+pub(super) const FOREIGN_ITEMS_MAX: usize = 50_000;
+
 /// The fixed size that each node counts towards these limits, in addition to the length of its text.
 const NODE_BYTES: usize = 32;
 
@@ -133,8 +136,8 @@ impl Reader<'_> {
                 self.bytes += text.len();
                 Value::Text(Rc::from(&**text))
             }
-            Event::SequenceStart(..) => Value::List(self.children(depth)?.into()),
-            Event::MappingStart(..) => Value::Map(entries(self.children(depth)?)?.into()),
+            Event::SequenceStart(..) => Value::List(self.children(depth, 1)?.into()),
+            Event::MappingStart(..) => Value::Map(entries(self.children(depth, 2)?)?.into()),
             _ => self.alias(event, line)?,
         };
         self.bytes += NODE_BYTES;
@@ -157,9 +160,15 @@ impl Reader<'_> {
         Ok(node)
     }
 
-    fn children(&mut self, depth: usize) -> Result<Vec<Node>, Problem> {
+    fn children(&mut self, depth: usize, nodes_per_item: usize) -> Result<Vec<Node>, Problem> {
         let mut nodes = Vec::new();
         while let Some(node) = self.node(depth + 1)? {
+            if self.is_foreign && nodes.len() >= FOREIGN_ITEMS_MAX * nodes_per_item {
+                let message = format!(
+                    "a list or mapping has more than {FOREIGN_ITEMS_MAX} items; export only the compute hosts"
+                );
+                return Err(Problem::at(node.line, message));
+            }
             nodes.push(node);
         }
         Ok(nodes)

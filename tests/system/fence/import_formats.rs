@@ -477,6 +477,10 @@ fn limits_stop_the_import_where_they_are_exceeded() {
     // The unclosed quote would be the error if the rest of the file were read.
     let rows = format!("host,address\n{}\"", "a,\n".repeat(20_001));
     assert_refused(&rows, "line 20002: more than 20000 devices");
+    let list = format!("hosts:\n{}", "- a\n".repeat(50_001));
+    assert_refused(&list, "line 50002: a list or mapping has more than 50000");
+    let devices = "<primitive class='stonith'/>".repeat(20_001);
+    assert_refused(&format!("<cib>{devices}</cib>"), "more than 20000 devices");
     import(&format!(
         "host,address\na,192.0.2.11\n{}",
         ",\r\n".repeat(1 << 20)

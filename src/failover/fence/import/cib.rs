@@ -9,7 +9,7 @@ use std::rc::Rc;
 use roxmltree::{Node, NodeId};
 
 use super::entry::Entry;
-use super::ledger::{Ledger, OPTIONS_MAX};
+use super::ledger::{IMPORTED_MAX, Ledger, OPTIONS_MAX, too_many_devices};
 use super::topology::Topology;
 use super::{bmc, pacemaker, xml};
 use crate::failover::fence::problem::Problem;
@@ -44,6 +44,12 @@ struct Cib<'a, 'input> {
 pub(super) fn read(text: &str, ledger: &mut Ledger) -> Result<(), Problem> {
     ledger.format("a Pacemaker CIB");
     let document = xml::parse(text.trim_start())?;
+    // Counting the devices takes a fraction of the time to read them.
+    let is_device =
+        |it: &Node| it.has_tag_name("primitive") && it.attribute("class") == Some("stonith");
+    if document.descendants().filter(is_device).count() > IMPORTED_MAX {
+        return Err(Problem::of_file(too_many_devices()));
+    }
     let topology = Topology::read(document.root())?;
     let shared = ["template", PARAMETERS, META, "nvpair"];
     let shared = document

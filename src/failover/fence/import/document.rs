@@ -11,6 +11,7 @@ use super::tree::{child, children, items, scalar, text};
 use super::{fencing_config, inventory};
 use crate::failover::fence::problem::Problem;
 use crate::failover::fence::yaml::{self, Node};
+use crate::support::text::find_line;
 
 /// Keys that only a YAML or JSON source has.
 const MARKERS: [&str; 6] = [
@@ -64,19 +65,12 @@ pub(super) fn read(source: &str, ledger: &mut Ledger) -> Result<(), Problem> {
 
 fn parse(source: &str) -> Result<Vec<Node>, Problem> {
     // YAML would read the key and its value as one text, and the setting would be lost.
-    let is_pasted = |line: &str| line.contains(":\u{a0}") && !line.trim_start().starts_with('#');
-    if let Some(index) = source.lines().position(is_pasted) {
-        return Err(Problem::at(
-            index + 1,
-            "a key must be followed by a plain space",
-        ));
+    if let Some(line) = find_line(source, ":\u{a0}", |it| !it.trim_start().starts_with('#')) {
+        return Err(Problem::at(line, "a key must be followed by a plain space"));
     }
     yaml::read_foreign(source).map_err(|problem| {
-        match source
-            .lines()
-            .position(|it| it.trim_start().starts_with("//"))
-        {
-            Some(index) => Problem::at(index + 1, "JSON has no comments; remove the line"),
+        match find_line(source, "//", |it| it.trim_start().starts_with("//")) {
+            Some(line) => Problem::at(line, "JSON has no comments; remove the line"),
             None => problem,
         }
     })

@@ -9,12 +9,12 @@ use super::groups::{Group, Groups};
 use super::ledger::Ledger;
 use super::tree::{child, children, items, scalar, text};
 use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::Node;
+use crate::failover::fence::yaml::{FOREIGN_ITEMS_MAX, Node};
 use crate::model::is_host_name;
 use crate::support::text::counted;
 
 /// Maximum number of hosts, and of groups, in an inventory. Not all hosts have a BMC. A larger inventory is refused.
-const MEMBERS_MAX: usize = 50_000;
+const MEMBERS_MAX: usize = FOREIGN_ITEMS_MAX;
 
 /// Maximum number of hosts without a BMC that are named. The rest are counted.
 const NAMED_MAX: usize = 5;

@@ -10,7 +10,7 @@ use crate::failover::fence::problem::Problem;
 use crate::support::text::counted;
 
 /// Maximum number of devices in a source, including those that are left out. A larger source is refused.
-const IMPORTED_MAX: usize = 20_000;
+pub(super) const IMPORTED_MAX: usize = 20_000;
 
 /// Maximum number of options of one device; `fence_ipmilan` has about 40. A source with more is refused.
 pub(super) const OPTIONS_MAX: usize = 64;
@@ -39,6 +39,10 @@ pub(super) struct Ledger {
     notes: BTreeMap<String, Option<(usize, usize)>>,
     is_truncated: bool,
     bytes: usize,
+}
+
+pub(super) fn too_many_devices() -> String {
+    format!("more than {IMPORTED_MAX} devices; export only the compute hosts")
 }
 
 impl Ledger {
@@ -118,9 +122,7 @@ impl Ledger {
         let sizes = values.chain(entry.notes.iter().map(String::len));
         self.bytes += sizes.map(|it| it + VALUE_BYTES).sum::<usize>();
         if self.count() >= IMPORTED_MAX {
-            Err(format!(
-                "more than {IMPORTED_MAX} devices; export only the compute hosts"
-            ))
+            Err(too_many_devices())
         } else if entry.settings.len() > OPTIONS_MAX {
             Err(format!("a device has more than {OPTIONS_MAX} options"))
         } else if self.bytes > ENTRIES_BYTES_MAX {
