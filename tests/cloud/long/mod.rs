@@ -1,6 +1,7 @@
 //! Long cloud tests, each of which takes about ten minutes.
 
 mod access;
+mod converged;
 mod credentials;
 mod disks;
 mod doctor;

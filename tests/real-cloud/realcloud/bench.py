@@ -3,7 +3,6 @@ import contextlib
 import json
 import random
 import re
-
 import statistics
 import subprocess
 import time
@@ -164,6 +163,8 @@ def set_parallelism(lab: Lab, evacuations: int) -> None:
 
 
 def run(lab: Lab, kinds: list[str], runs: int, guests: int, tool: str, parallel: int | None) -> None:
+    if lab.converged.exists():
+        raise Failed("the benchmark needs a lab that is not converged")
     if tool == "masakari":
         masakari.start(lab)
     if parallel:

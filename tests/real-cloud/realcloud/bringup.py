@@ -10,8 +10,9 @@ from typing import Any
 
 from . import adopt, kolla, machines, proxy, services, stock
 from .api import CATALOG, ENCRYPTED_TYPE, IMAGE, NETWORK_NAME, TENANT, Client, url
-from .configure import FSID, MON_HOST
-from .layout import (CONTROL_PLANE, CONTROLLERS, MACHINES, NODES, RACK, STORAGE, Failed, Lab, address, run, timed,
+from .configure import FSID, monitor_address
+from .galera import galera
+from .layout import (CONTROL_PLANE, MACHINES, NODES, RACK, STORAGE, Failed, Lab, address, run, stable_uuid, timed,
                      wait_for, write)
 from .machines import run_on
 
@@ -56,17 +57,20 @@ def hardware(lab: Lab) -> None:
 
 
 def ceph(lab: Lab) -> None:
-    run_on(lab, STORAGE, "sh", "-ec", f"""
-        mkdir -p /run/ceph /var/lib/ceph/mon
-        monmaptool --create --clobber --enable-all-features --fsid {FSID} --addv a '{MON_HOST}' /run/monmap
-        ceph-mon --mkfs --id a --monmap /run/monmap --keyring /etc/ceph/keyring""")
-    services.start(lab, STORAGE, "ceph-mon")
-    run_on(lab, STORAGE, "sh", "-ec", """
-        uuid=$(cat /proc/sys/kernel/random/uuid)
-        ceph osd new $uuid
-        ceph-osd --mkfs --no-mon-config --id 0 --osd-uuid $uuid""")
+    monitors = " ".join(f"--addv {host} '{monitor_address(host)}'" for host in lab.ceph_hosts)
+    for host in lab.ceph_hosts:
+        run_on(lab, host, "sh", "-ec", f"""
+            mkdir -p /run/ceph /var/lib/ceph/mon
+            monmaptool --create --clobber --enable-all-features --fsid {FSID} {monitors} /run/monmap
+            ceph-mon --mkfs --id {host} --monmap /run/monmap --keyring /var/lib/ceph/first.keyring""")
+        services.start(lab, host, "ceph-mon")
+    for number, host in enumerate(lab.ceph_hosts):
+        uuid = str(stable_uuid(f"osd-{number}"))
+        run_on(lab, STORAGE, "ceph", "osd", "new", uuid, str(number))
+        run_on(lab, host, "ceph-osd", "--mkfs", "--no-mon-config", "--id", str(number), "--osd-uuid", uuid)
+        services.start(lab, host, "ceph-osd")
     # Nova needs the manager: without it, `ceph df` lists no pools.
-    services.start(lab, STORAGE, "ceph-osd", "ceph-mgr")
+    services.start(lab, STORAGE, "ceph-mgr")
     for pool in POOLS:
         run_on(lab, STORAGE, "ceph", "osd", "pool", "create", pool, "1")
         run_on(lab, STORAGE, "ceph", "osd", "pool", "application", "enable", pool, "rbd")
@@ -158,7 +162,7 @@ def compute(lab: Lab) -> None:
 
 def product(lab: Lab) -> None:
     run_on(lab, CONTROL_PLANE, "ceilometer-collector-ha", "dbsync")
-    for controller in CONTROLLERS:
+    for controller in lab.controllers:
         services.start(lab, controller, "collector", "agent")
     for node in NODES:
         services.start(lab, node, "agent")
@@ -249,13 +253,15 @@ def keys(lab: Lab) -> None:
 
 Steps = list[Callable[[Lab], None]]
 STEPS: Steps = [hardware, ceph, databases, identity, catalog, control_plane, compute, product, volumes, networks]
+CONVERGED_STEPS: Steps = [hardware, ceph, galera, *STEPS[2:]]
 KOLLA_STEPS: Steps = [hardware, ceph, databases, kolla_settings, identity, kolla_catalog, control_plane, compute, hosts,
                       volumes, networks]
 
 
 def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
     (lab.run / "done").mkdir(exist_ok=True)
-    for step in (KOLLA_STEPS if is_kolla else STEPS) + [keys] * has_barbican:
+    steps = KOLLA_STEPS if is_kolla else CONVERGED_STEPS if lab.converged.exists() else STEPS
+    for step in steps + [keys] * has_barbican:
         if not (marker := lab.run / "done" / step.__name__).exists():
             with timed(step.__name__):
                 step(lab)
@@ -264,11 +270,11 @@ def bring_up(lab: Lab, has_barbican: bool, is_kolla: bool) -> None:
 
 def reset_product(lab: Lab, with_deciders: bool = True) -> None:
     """Restarts the product with an empty database, so that earlier fences no longer close the decider's gates."""
-    for controller in CONTROLLERS:
+    for controller in lab.controllers:
         services.stop(lab, controller, "decider", "agent", "collector")
-    run_on(lab, CONTROL_PLANE, "mariadb", "-e", "DROP DATABASE ceilometer; CREATE DATABASE ceilometer")
+    run_on(lab, lab.database_hosts[0], "mariadb", "-e", "DROP DATABASE ceilometer; CREATE DATABASE ceilometer")
     for node in NODES:
         services.stop(lab, node, "agent")
     product(lab)
-    for controller in CONTROLLERS if with_deciders else []:
+    for controller in lab.controllers if with_deciders else []:
         services.start(lab, controller, "decider")

@@ -12,7 +12,7 @@ from typing import NoReturn
 from . import (bench, bringup, configure, credentials, faults, init, install, instances, kolla, machines, proxy,
                services, verify, witness)
 from .api import CATALOG, HOST, TENANT, Client
-from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab
+from .layout import MACHINES, PROJECT, RACK, SOURCE, Failed, Lab, write
 
 INSIDE_RACK = "LAB_INSIDE_RACK"
 # Machines have their own versions of these directories.
@@ -33,6 +33,8 @@ def parser() -> argparse.ArgumentParser:
     up.add_argument("--credential", choices=credentials.KINDS, default="restricted")
     variant = up.add_mutually_exclusive_group()
     variant.add_argument("--barbican", action="store_true")
+    variant.add_argument("--converged", action="store_true",
+                         help="run Ceph, Galera and the product's controller daemons on the three nodes")
     variant.add_argument("--kolla", action="store_true",
                          help="use kolla-ansible's settings, boot Debian 13 hosts, and do not install the product")
     add("down", "stop everything; logs stay until the next `up`")
@@ -44,6 +46,8 @@ def parser() -> argparse.ArgumentParser:
     fault.add_argument("kind", choices=faults.FAULTS, metavar="KIND",
                        help="\n".join(f"{name}: {function.__doc__}" for name, function in faults.FAULTS.items()))
     fault.add_argument("node", choices=MACHINES)
+    outage = add("api-outage", "make all of OpenStack's APIs answer 503, and return when that is over")
+    outage.add_argument("seconds", type=float)
     repair = add("repair", "end a node's faults; a node that is off stays off")
     repair.add_argument("node", choices=MACHINES)
     repair.add_argument("--except-bmc", action="store_true")
@@ -90,12 +94,14 @@ def continue_in_rack(lab: Lab) -> NoReturn:
     os.execvpe(command[0], command, lab.environment() | {INSIDE_RACK: "1"})
 
 
-def prepare_rack(lab: Lab, programs: Path, is_kolla: bool) -> None:
+def prepare_rack(lab: Lab, programs: Path, is_kolla: bool, is_converged: bool) -> None:
     if not lab.image.exists():
         raise Failed("run scripts/install-test-parts first")
     is_new = not machines.pid_of(lab, RACK)
     if is_new:
         shutil.rmtree(lab.run, ignore_errors=True)
+        if is_converged:
+            write(lab.converged, "")
         configure.configure(lab)
     if not is_kolla:
         configure.install_product(lab, programs)
@@ -129,6 +135,8 @@ def inside_rack(lab: Lab, options: argparse.Namespace) -> None:
         case "fault":
             lab.record(options.kind, options.node)
             faults.FAULTS[options.kind](lab, options.node)
+        case "api-outage":
+            faults.api_outage(lab, options.seconds)
         case "repair":
             lab.record("repair", options.node)
             (faults.reconnect if options.except_bmc else faults.repair)(lab, options.node)
@@ -189,7 +197,7 @@ def dispatch() -> None:
         kolla.remove_cgroups(lab)
     else:
         if options.command == "up":
-            prepare_rack(lab, options.programs, options.kolla)
+            prepare_rack(lab, options.programs, options.kolla, options.converged)
         continue_in_rack(lab)
 
 

@@ -13,19 +13,29 @@ from .layout import (CONTROL_PLANE, CONTROLLERS, DOMAIN, MACHINES, NODES, PREFIX
 
 PROGRAMS = ["ceilometer-polling-ha", "ceilometer-collector-ha", "compute-ha"]
 FSID, SECRET_UUID = stable_uuid("ceph"), stable_uuid("libvirt-secret")
-MON_HOST = "[v2:{0}:3300/0,v1:{0}:6789/0]".format(address(STORAGE, "storage"))
 CEPH_USERS = {
     "mon.": {"mon": "allow *"},
     "client.admin": {"mon": "allow *", "osd": "allow *", "mgr": "allow *"},
     "mgr.a": {"mon": "allow profile mgr", "osd": "allow *"},
-    "osd.0": {"mon": "allow profile osd", "osd": "allow *", "mgr": "allow profile osd"},
+    **{f"osd.{number}": {"mon": "allow profile osd", "osd": "allow *", "mgr": "allow profile osd"}
+       for number in range(len(NODES))},
     "client.openstack": {"mon": "profile rbd", "osd": "profile rbd", "mgr": "profile rbd"},
     "client.compute-ha": {"mon": ", ".join(f'allow command \\"{command}\\"' for command in [
         "osd blocklist", "osd dump", "mon dump", "mds metadata", "sessions", "get_command_descriptions"])}}
 
 
-def roles_of(machine: str) -> list[str]:
-    members = {"all": MACHINES, "controller": CONTROLLERS, "control-plane": [CONTROL_PLANE], "node": NODES}
+def monitor_address(machine: str) -> str:
+    return "[v2:{0}:3300/0,v1:{0}:6789/0]".format(address(machine, "storage"))
+
+
+def with_decider_files(lab: Lab) -> list[str]:
+    """The control plane has them in any case, so that all commands work there."""
+    return sorted({CONTROL_PLANE, *lab.controllers})
+
+
+def roles_of(lab: Lab, machine: str) -> list[str]:
+    members = {"all": MACHINES, "controller": with_decider_files(lab), "control-plane": [CONTROL_PLANE], "node": NODES,
+               "converged": NODES if lab.converged.exists() else []}
     return [role for role, machines in members.items() if machine in machines]
 
 
@@ -34,25 +44,32 @@ def common_values(lab: Lab) -> dict[str, object]:
              "project_name": "service", "user_domain_id": "default", "project_domain_id": "default",
              "region_name": "RegionOne"}
     fence_host = "  {}:\n    levels:\n      - {{template: ipmi, ip: {}}}\n      - ceph: main"
+    mon_host = ",".join(map(monitor_address, lab.ceph_hosts))
+    probes = f"storage_server_address = {address(STORAGE, 'storage')}, ceph://{mon_host}\nstorage_quorum = majority"
+    is_converged = lab.converged.exists()
     return {
-        "venv": lab.venv, "fsid": FSID, "secret_uuid": SECRET_UUID, "mon_host": MON_HOST,
-        "ceph": address(STORAGE, "storage"), "storage_network": f"{PREFIXES['storage']}.0/24",
+        "venv": lab.venv, "fsid": FSID, "secret_uuid": SECRET_UUID, "mon_host": mon_host,
+        "storage_probes": "storage_discovery = true" if is_converged else probes,
+        "storage_network": f"{PREFIXES['storage']}.0/24", "replicas": len(lab.ceph_hosts),
+        "objectstore": "bluestore" if is_converged else "memstore",
+        "database_hosts": ",".join(map(address, lab.database_hosts)),
         "control_plane": address(CONTROL_PLANE), "keystone": url("identity"),
         "database": f"mysql+pymysql://lab:lab@{address(CONTROL_PLANE)}",
         "transport_url": f"rabbit://guest:guest@{address(CONTROL_PLANE)}/",
         "service_login": "\n".join(f"{key} = {value}" for key, value in login.items()),
         "barbican": url("key-manager"), "master_key": base64.urlsafe_b64encode(secrets.token_bytes(32)).decode(),
         "telemetry_secret": secrets.token_hex(24),
-        "collectors": ", ".join(address(it, network) for it in CONTROLLERS for network in ("mgmt", "storage")),
+        "collectors": ", ".join(address(it, network) for it in lab.controllers for network in ("mgmt", "storage")),
         "fence_hosts": "\n".join(fence_host.format(node, address(node, "bmc")) for node in NODES)}
 
 
 def render(lab: Lab, machine: str, common: dict[str, object]) -> None:
+    namespaces = ["compute"] * (machine in NODES) + ["central"] * (machine in lab.controllers)
     values = common | {"my_ip": address(machine), "system_uuid": stable_uuid(machine),
-                       "polling_namespaces": "compute" if machine in NODES else "central"}
+                       "polling_namespaces": ", ".join(namespaces or ["central"])}
     texts: dict[Path, str] = {}
     for base in SOURCE / "etc", lab.dir / "override":
-        for role in roles_of(machine):
+        for role in roles_of(lab, machine):
             for path in filter(Path.is_file, (base / role).rglob("*")):
                 name = path.relative_to(base / role)
                 texts[name] = texts.get(name, "") + path.read_text()
@@ -70,11 +87,13 @@ def write_ceph_keys(lab: Lab) -> None:
     entries = {user: f"[{user}]\nkey = {keys[user]}\n" + "".join(f'caps {to} = "{cap}"\n' for to, cap in caps.items())
                for user, caps in CEPH_USERS.items()}
     write(lab.root(STORAGE) / "etc/ceph/keyring", "".join(entries.values()), 0o600)
-    for daemon, user in ("mgr/ceph-a", "mgr.a"), ("osd/ceph-0", "osd.0"):
-        write(lab.root(STORAGE) / "var/lib/ceph" / daemon / "keyring", entries[user], 0o600)
+    write(lab.root(STORAGE) / "var/lib/ceph/mgr/ceph-a/keyring", entries["mgr.a"], 0o600)
+    for number, machine in enumerate(lab.ceph_hosts):
+        write(lab.root(machine) / "var/lib/ceph/first.keyring", "".join(entries.values()), 0o600)
+        write(lab.root(machine) / f"var/lib/ceph/osd/ceph-{number}/keyring", entries[f"osd.{number}"], 0o600)
     for machine in CONTROL_PLANE, *NODES:
         write(lab.root(machine) / "etc/ceph/ceph.client.openstack.keyring", entries["client.openstack"], 0o600)
-    for machine in CONTROLLERS:
+    for machine in with_decider_files(lab):
         write(lab.root(machine) / "etc/ceilometer/decider/ceph.keyring", entries["client.compute-ha"], 0o600)
     for node in NODES:
         secret = lab.root(node) / f"etc/libvirt/secrets/{SECRET_UUID}"
@@ -87,7 +106,7 @@ def write_host_keys(lab: Lab) -> None:
     keys = {machine: f"{machine} 1 {secrets.token_hex(32)}\n" for machine in CONTROLLERS + NODES}
     for machine, line in keys.items():
         write(lab.root(machine) / "etc/ceilometer/host_key", line)
-    for machine in CONTROLLERS:
+    for machine in with_decider_files(lab):
         write(lab.root(machine) / "etc/ceilometer/host_keys", "".join(f"key {line}" for line in keys.values()))
 
 
@@ -128,7 +147,7 @@ def configure(lab: Lab) -> None:
     for machine in CONTROLLERS + NODES:
         state, config = lab.root(machine) / "var/lib/ceilometer-ha", lab.root(machine) / "etc/ceilometer"
         state.mkdir(parents=True)
-        files = ["ceilometer_ha.conf", "host_key"] + ["host_keys"] * (machine in CONTROLLERS)
+        files = ["ceilometer_ha.conf", "host_key"] + ["host_keys"] * (machine in with_decider_files(lab))
         for path, mode in (state, 0o750), *((config / name, 0o600) for name in files):
             os.chown(path, SERVICE_UID, SERVICE_UID)
             path.chmod(mode)

@@ -3,7 +3,7 @@ import json
 
 from . import services
 from .api import Client, Json, url
-from .layout import CONTROL_PLANE, CONTROLLERS, PROJECT, Lab, write
+from .layout import CONTROL_PLANE, PROJECT, Lab, write
 
 # The roles of the decider's user.
 KINDS = {"restricted": ["admin"], "admin": ["admin"], "evacuator": ["evacuator"]}
@@ -47,8 +47,8 @@ def use(lab: Lab, kind: str, further_roles: list[str]) -> None:
     if kind == "restricted":
         login, cloud["auth_type"] = restricted_login(user), "v3applicationcredential"
     clouds = {"clouds": {"lab": cloud | {"auth": login | {"auth_url": url("identity")}}}}
-    for controller in CONTROLLERS:
-        write(lab.root(controller) / "etc/ceilometer/decider/clouds.yaml", json.dumps(clouds), 0o600)
-        services.stop(lab, controller, "decider")
-    for controller in CONTROLLERS:
+    for machine in CONTROL_PLANE, *lab.controllers:
+        write(lab.root(machine) / "etc/ceilometer/decider/clouds.yaml", json.dumps(clouds), 0o600)
+        services.stop(lab, machine, "decider")
+    for controller in lab.controllers:
         services.start(lab, controller, "decider")

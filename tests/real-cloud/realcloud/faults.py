@@ -1,9 +1,11 @@
 """Faults of a machine. Only compute nodes have a BMC. Each function's docstring is its help text."""
 import signal
+import time
 from collections.abc import Callable
 
 from . import machines, services
-from .layout import NODES, RACK, Lab, address, networks_of, run
+from .api import CATALOG
+from .layout import CONTROL_PLANE, NODES, RACK, Lab, address, networks_of, run, write
 
 
 def power_loss(lab: Lab, node: str) -> None:
@@ -60,6 +62,16 @@ def qemu_crash(lab: Lab, node: str) -> None:
     """the QEMU process of every guest on the node dies"""
     script = "for file in /run/libvirt/qemu/instance-*.pid; do kill -9 $(cat $file); done"
     machines.run_on(lab, node, "sh", "-ec", script)
+
+
+def api_outage(lab: Lab, seconds: float) -> None:
+    """Stands for the time in which a control plane recovers from the loss of a member."""
+    files = [lab.root(CONTROL_PLANE) / f"etc/api-faults/{port}" for _, port, _ in CATALOG.values()]
+    for file in files:
+        write(file, "503 .\n")
+    time.sleep(seconds)
+    for file in files:
+        write(file, "")
 
 
 def repair(lab: Lab, node: str) -> None:

@@ -59,8 +59,25 @@ class Lab:
         self.run = self.dir / "run"
         # Stands for /etc/kolla of the deployment host, and exists only with --kolla.
         self.kolla = self.run / "kolla"
+        # Exists only with --converged.
+        self.converged = self.run / "converged"
         self.acks = self.run / "acks"
         self.events = self.run / "events.log"
+
+    @property
+    def controllers(self) -> list[str]:
+        """The machines with a collector, an observer and a decider."""
+        return NODES if self.converged.exists() else CONTROLLERS
+
+    @property
+    def ceph_hosts(self) -> list[str]:
+        """The machines with a monitor and an OSD."""
+        return NODES if self.converged.exists() else [STORAGE]
+
+    @property
+    def database_hosts(self) -> list[str]:
+        """The machines with the product's database, in the order in which its daemons try them."""
+        return NODES if self.converged.exists() else [CONTROL_PLANE]
 
     def root(self, machine: str) -> Path:
         """The machine's local disk, which survives its power cycles."""

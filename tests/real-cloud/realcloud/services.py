@@ -18,6 +18,11 @@ ovs-vsctl --retry --no-wait -- init -- --may-exist add-br br-tenant -- set bridg
     -- --may-exist add-port br-tenant tenant
 exec ovs-vswitchd
 """
+# Only the first start of the first member creates the cluster.
+GALERA = """
+if rm /var/lib/new-cluster 2>/dev/null; then set -- --wsrep-new-cluster; fi
+exec mariadbd "$@"
+"""
 
 
 def scripts(lab: Lab) -> dict[str, str]:
@@ -31,10 +36,11 @@ def scripts(lab: Lab) -> dict[str, str]:
         "witness": "exec " + shlex.join(lab.command("_witness")),
         **{f"bmc-{node}": f"cd {lab.root(RACK)}/bmc-{node}\nexec ipmi_sim -n -p -c lan.conf -f commands -s state"
            for node in NODES},
-        "ceph-mon": "exec ceph-mon -d --id a",
+        "ceph-mon": "mkdir -p /run/ceph\nexec ceph-mon -d --id $(hostname)",
         "ceph-mgr": "exec ceph-mgr -d --id a",
-        "ceph-osd": "exec ceph-osd -d --id 0",
+        "ceph-osd": "set -- /var/lib/ceph/osd/*\nexec ceph-osd -d --id ${1##*-}",
         "mariadb": "exec mariadbd",
+        "galera": GALERA,
         "rabbitmq": "export RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS='+S 1 +sbwt none +sbwtdcpu none +sbwtdio none'\n"
                     "exec /usr/lib/rabbitmq/bin/rabbitmq-server",
         "keystone": api("identity", "keystone.wsgi.api"),
