@@ -3,6 +3,7 @@
 mod access;
 mod converged;
 mod credentials;
+mod dead_bmc;
 mod disks;
 mod doctor;
 mod drain;
