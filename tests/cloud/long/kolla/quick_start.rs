@@ -4,12 +4,44 @@ use serde_json::json;
 
 use super::*;
 
-#[test]
-fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
+/// Returns a cloud with a list of BMCs, and the ID of its instance on node-1.
+fn prepare() -> (Lab, String) {
     let lab = Lab::up(&["--kolla"]);
     let [web] = lab.boot(["web:node-1:port,boot-volume"]);
     fs::write(lab.kolla("config/ceilometer-ha/bmcs.csv"), BMCS).unwrap();
     set_globals(&lab, &json!({"ceilometer_ha_mode": "auto"}));
+    (lab, web)
+}
+
+fn correct_cinder(lab: &Lab) {
+    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
+    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
+    lab.run(&["reconfigure"]);
+}
+
+fn create_ceph_key(lab: &Lab) {
+    let create = "on ceph-1 ceph auth get-or-create client.compute-ha";
+    let keyring = lab.run(&Vec::from_iter(create.split(' ')));
+    let path = lab.kolla("config/ceilometer-ha/ceph.client.compute-ha.keyring");
+    fs::write(path, keyring).unwrap();
+}
+
+/// This fence closes the gate `mass_failure` for 30 minutes, so it needs a cloud of its own.
+#[test]
+fn a_pulled_power_cord_needs_no_operator_after_one_playbook_run() {
+    let (lab, _) = prepare();
+    correct_cinder(&lab);
+    create_ceph_key(&lab);
+    assert_contains(&deploy(&lab, ""), &["1 protected"]);
+    lab.run(&["fault", "power-cord", "node-1"]);
+    wait_for_incident(&lab, "node-1", "evacuated");
+    lab.verify(&["web"]);
+    print!("{}", command(&lab, "incidents 1"));
+}
+
+#[test]
+fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
+    let (lab, web) = prepare();
     assert_refused(
         &lab,
         "-e enable_masakari=yes -e migration_interface=eth7",
@@ -17,27 +49,13 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
     );
     assert_refused(&lab, "", &REMEDIES);
 
-    let correction = "[keystone_authtoken]\nservice_type = block-storage\n";
-    fs::write(lab.kolla("config/cinder.conf"), correction).unwrap();
-    lab.run(&["reconfigure"]);
+    correct_cinder(&lab);
     assert_refused(
         &lab,
         "-e ceilometer_ha_ceph_fence=true",
         &["ceph auth get-or-create client.compute-ha"],
     );
-    let keyring = lab.run(&[
-        "on",
-        "ceph-1",
-        "ceph",
-        "auth",
-        "get-or-create",
-        "client.compute-ha",
-    ]);
-    fs::write(
-        lab.kolla("config/ceilometer-ha/ceph.client.compute-ha.keyring"),
-        keyring,
-    )
-    .unwrap();
+    create_ceph_key(&lab);
     assert_contains(&deploy(&lab, ""), &["1 protected"]);
     assert_installation_is_clean(&lab);
 
@@ -51,7 +69,7 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         let is_protected = report["summary"]["instances"]["protected"] == 1;
         is_protected.then_some(()).ok_or(format!("{report:#}"))
     });
-    lab.run(&["fault", "power-cord", &failed]);
+    lab.run(&["fault", "power-loss", &failed]);
     wait_for_incident(&lab, &failed, "evacuated");
     lab.verify(&["web"]);
 
@@ -68,7 +86,6 @@ fn playbook_and_drill_protect_a_cloud_from_one_list_of_bmcs() {
         &json!({"ceilometer_ha_mode": "approve", "ceilometer_ha_options": options}),
     );
     deploy(&lab, "--limit control");
-    lab.run(&["repair", &failed]);
     recover(&lab, &failed);
     deploy(&lab, "--limit compute -e ceilometer_ha_clusters_from=zone");
     wait_for("the cluster", || {
