@@ -258,10 +258,15 @@ impl<'a> Episode<'a> {
                 true => world.policy.domain_grace,
                 false => world.policy.grace,
             };
-            let is_duplicated = machine
-                .guests
-                .keys()
-                .any(|id| world.auditor.duplicated.contains(id));
+            // A blocklisted host keeps running its copies, and gets a new incident if the first was abandoned.
+            let is_copy = |id: &String| {
+                let instance = world.cloud.nova.instances.get(id);
+                world.cloud.is_blocklisted(host)
+                    && machine.may_run(id)
+                    && instance.is_some_and(|it| it.host() != host)
+            };
+            let is_duplicated = (machine.guests.keys())
+                .any(|id| world.auditor.duplicated.contains(id) || is_copy(id));
             if self.failure_of(host).is_some() || machine.was_off_at >= Some(now - 20) {
                 tally.fences_of_failed_hosts += 1;
             } else if is_duplicated {

@@ -176,12 +176,14 @@ fn strays(world: &World, source: Option<&String>) -> Vec<String> {
     let cloud = &world.cloud;
     let stray = |id: &String| {
         let instance = cloud.nova.instances.get(id)?;
-        let mut others = cloud
-            .machines
-            .iter()
-            .filter(|(host, _)| *host != instance.host());
-        let (host, _) = others.find(|(_, it)| it.is_connected() && it.guests.contains_key(id))?;
-        let is_due = instance.server.vm_state == "error"
+        let mut rows = cloud.nova.migrations.iter();
+        let failed = rows.rfind(|it| it.instance == *id && it.kind == "live-migration")?;
+        let host = failed.destination.as_ref()?;
+        let machine = &cloud.machines[host];
+        let is_due = host != instance.host()
+            && machine.is_connected()
+            && machine.guests.contains_key(id)
+            && instance.server.vm_state == "error"
             && instance.server.task_state.is_none()
             && source.is_none_or(|it| it == instance.host());
         is_due.then(|| format!("{id} admin-assigns {host}"))

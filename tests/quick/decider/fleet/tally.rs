@@ -74,7 +74,7 @@ impl fmt::Display for Tally {
         )?;
         writeln!(
             f,
-            "{:>9} had guests that were evacuated by hand",
+            "{:>9} still ran guests that had been evacuated",
             self.fences_of_duplicates
         )?;
         writeln!(f, "failed hosts recovered without an operator:")?;

@@ -313,6 +313,10 @@ impl Nova {
         };
         machine.guests.insert(migration.instance.clone(), state);
         owner.launched_at = Some(now);
+        // A stop that the evacuation has replaced does not explain a later one.
+        server
+            .is_stopped_by_user
+            .take_if(|_| state != GuestState::Stopped);
         let stores = &machine.hosting.nova_storage;
         if !stores.is_empty() && disks.iter().flatten().any(|disk| !stores.contains(disk)) {
             *rebuilt_on = Some(destination);

@@ -1,7 +1,7 @@
 //! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
 
 use ceilometer_ha::failover::core::{
-    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Resources, Server,
+    Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Power, Resources, Server,
     StorageLevel,
 };
 use serde_json::{Value, json};
@@ -185,6 +185,7 @@ impl World {
                 let movable = nova.instances.iter().filter(|(_, it)| is_movable(it));
                 for id in Vec::from_iter(movable.map(|(id, _)| id.clone())) {
                     if nova.evacuate(&id, None, now).is_ok() {
+                        nova.instances.get_mut(&id).unwrap().overrule_owner();
                         self.auditor.duplicated.insert(id);
                     }
                 }
@@ -293,6 +294,7 @@ impl World {
                 set_guest(host, GuestState::Running);
                 machines.get_mut(instance.host()).unwrap().guests.remove(id);
                 instance.server.host = Some(host.to_owned());
+                instance.overrule_owner();
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
@@ -378,7 +380,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
             machine.halt(boot(time(duration)));
         }
         ["power-loss"] => machine.halt(Run::Off),
-        ["power-on"] => machine.power_on(now),
+        ["power-on"] => machine.switch("pdu", Power::On, now),
         ["resets", _] if machine.run == Run::Off => {}
         ["reboots", _] if !machine.runs_daemons() => {}
         ["resets", duration] => machine.halt(boot(time(duration))),

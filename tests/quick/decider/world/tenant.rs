@@ -33,6 +33,8 @@ pub(crate) struct Owner {
     /// When the guest went down, until Nova has noticed that.
     pub(super) down_since: Option<Seconds>,
     pub(super) launched_at: Option<Seconds>,
+    /// When the host last executed the owner's start.
+    started_at: Option<Seconds>,
 }
 
 impl Owner {
@@ -40,6 +42,15 @@ impl Owner {
     pub(super) fn lose_request(&mut self, now: Seconds) {
         if self.pending_since.take().is_some_and(|at| now - at < RACE) {
             self.intent = Intent::Either;
+        }
+    }
+}
+
+impl Instance {
+    /// An administrator's repair starts an instance in error, whatever its owner wants.
+    pub(super) fn overrule_owner(&mut self) {
+        if self.owner.intent == Intent::Off && self.server.vm_state == "error" {
+            self.owner.intent = Intent::Either;
         }
     }
 }
@@ -101,7 +112,9 @@ impl Nova {
     pub(super) fn serve_owners(&mut self, machines: &mut Machines) {
         let now = self.now;
         for (id, instance) in &mut self.instances {
-            let has_just_started = instance.owner.launched_at == Some(now - LAUNCH_LIFE);
+            // The owner sees the result of a launch that the owner has ordered.
+            let has_just_started = instance.owner.launched_at == Some(now - LAUNCH_LIFE)
+                && instance.owner.started_at != instance.owner.launched_at;
             if has_just_started
                 && instance.faults.has(InstanceFault::LaunchFails)
                 && machines[instance.host()].may_run(id)
@@ -110,6 +123,12 @@ impl Nova {
 
                 machine.guests.insert(id.clone(), GuestState::Stopped);
                 instance.owner.down_since = Some(now);
+            }
+            // The agent could not report this guest before its host failed.
+            if instance.owner.started_at == Some(now - 1)
+                && !machines[instance.host()].runs_daemons()
+            {
+                instance.owner.intent = Intent::Either;
             }
             if instance.owner.pending_since.is_none() && instance.owner.down_since.is_none() {
                 continue;
@@ -123,9 +142,8 @@ impl Nova {
             }
             if is_ready && owner.pending_since.take().is_some() {
                 if server.task_state.take().as_deref() == Some("powering-on") {
+                    owner.started_at = Some(now);
                     instance.launch(machine, now);
-                    // The owner sees the result of this launch.
-                    instance.faults.clear(&[InstanceFault::LaunchFails]);
                 } else {
                     server.vm_state = "stopped".to_owned();
                     machine.guests.insert(id.clone(), GuestState::Stopped);
