@@ -9,7 +9,7 @@ use crate::failover::core::data::timer::seconds;
 use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Incident, InstanceState};
+use crate::failover::core::{Guest, Incident, InstanceState};
 
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);
@@ -42,6 +42,15 @@ pub(crate) fn lift(
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
     let tenancy = turn.tenancy(&incident.host, turn.watch.survey()?)?;
+    // Someone may have evacuated a guest by hand. The next survey reads it by its ID.
+    let is_unread = |it: &Guest| {
+        tenancy.server(&it.instance).is_none()
+            && !incident.instances.contains_key(&it.instance)
+            && !turn.watch.surveyed.contains(&it.instance)
+    };
+    if tenancy.own_guests().any(is_unread) {
+        return None;
+    }
     let leftovers = leftovers(incident, tenancy);
     if !leftovers.is_empty() {
         let names = name_list(&leftovers);
