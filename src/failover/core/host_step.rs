@@ -100,11 +100,13 @@ pub(super) fn run(
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
     // After a reboot, libvirt may report the guests of the old boot as crashed.
-    if turn.finding.verdict == Verdict::Healthy && !turn.has_new_boot() {
+    let is_healthy = turn.finding.verdict == Verdict::Healthy;
+    // In a maintenance, no crash is taken in, but the earlier ones still get their outcome.
+    if (is_healthy || turn.case.host.is_in_maintenance()) && !turn.has_new_boot() {
         crashes::advance(
             &mut turn,
             incident.as_ref().filter(|it| it.closed.is_none()),
-            &crashes,
+            if is_healthy { &crashes } else { &[] },
         );
     }
     explain(

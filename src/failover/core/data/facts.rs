@@ -273,6 +273,10 @@ impl Host {
         self.is_alive() && (!self.is_compute || matches!(self.storage, Storage::Reachable { .. }))
     }
 
+    pub(crate) fn is_in_maintenance(&self) -> bool {
+        self.excuse == Some(Excuse::Maintenance)
+    }
+
     pub(crate) fn answers_pings(&self) -> bool {
         let mut results = self.probes.iter().map(|probe| probe.result);
         results.any(|result| result == ProbeResult::Answers)

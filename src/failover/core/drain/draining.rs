@@ -17,8 +17,8 @@ use crate::failover::core::data::timer::seconds;
 use crate::failover::core::host::{observing, wanted};
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Drain, DrainReport, Ending, EventKind, Excuse, GuestState, Incident, InstanceState,
-    Mode, NeedCode, Phase, Verdict,
+    Action, Drain, DrainReport, Ending, EventKind, GuestState, Incident, InstanceState, Mode,
+    NeedCode, Phase, Verdict,
 };
 
 /// How often a drained host is checked for guests.
@@ -215,7 +215,7 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     let is_empty = migrating::advance(turn, incident, drain.moves_stopped);
     let drain = incident.drain.get_or_insert_default();
     (drain.was_disabled, drain.is_empty) = (true, is_empty.unwrap_or(drain.is_empty));
-    if is_empty == Some(true) && turn.case.host.excuse == Some(Excuse::Maintenance) {
+    if is_empty == Some(true) && turn.case.host.is_in_maintenance() {
         drain.drained_at = Some(turn.timer.now);
         let why = format!(
             "no guest runs on the host, which stays in maintenance until `compute-ha recover {}`",

@@ -267,7 +267,7 @@ fn start(
 
     if is_restart
         && !entry.is_approved
-        && let Some(why) = restart_refusal(turn, server)
+        && let Some(why) = restart_refusal(turn, server, tenancy)
     {
         return Progress::Stuck(why);
     }
@@ -354,13 +354,15 @@ fn readiness(
     ))
 }
 
-fn restart_refusal(turn: &Turn<'_>, server: &Server) -> Option<String> {
+fn restart_refusal(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
     let policy = &turn.case.policy;
     let restarts = turn.case.record.restarts(&server.id, turn.timer);
     if let Some(why) = server.opt_out(policy) {
         Some(why.to_string())
     } else if turn.case.mode() == Mode::Observe {
         Some("the cluster is in observe mode".to_owned())
+    } else if tenancy.is_here(server) && turn.case.host.is_in_maintenance() {
+        Some("its host is in maintenance".to_owned())
     } else if policy.crash_restarts_per_hour == 0 {
         Some("its guest has died, and crash_restarts_per_hour is 0".to_owned())
     } else {

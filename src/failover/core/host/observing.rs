@@ -132,7 +132,7 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
 /// left to the caller, at the returned pace.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
-    if turn.case.host.excuse.is_some() && incident.is_none() {
+    if turn.case.host.excuse.is_some() && incident.is_none() && turn.case.record.ledger.is_empty() {
         turn.watch
             .survey
             .take_if(|_| turn.watch.explaining_since.is_none());

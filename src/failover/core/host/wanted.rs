@@ -20,7 +20,7 @@ use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::memory::services::disabled_reason;
 use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Action, Excuse, Incident, NeedCode, Phase, Service};
+use crate::failover::core::{Action, Incident, NeedCode, Phase, Service};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
@@ -93,7 +93,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, incident: Option<u64>, is_wan
     let [start, end] = [true, false].map(|is_on| Action::SetMaintenance { is_on });
     if is_wanted {
         let host = turn.facts.hosts.get(&turn.case.name);
-        let is_set = host.is_none_or(|it| it.excuse == Some(Excuse::Maintenance));
+        let is_set = host.is_none_or(|it| it.is_in_maintenance());
         if !is_set {
             let what = "starting the host's maintenance".to_owned();
             let is_sent = turn.ensure_for(incident, start, MAINTENANCE_RETRY, what);
