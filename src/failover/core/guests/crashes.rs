@@ -56,14 +56,16 @@ impl HostRecord {
 /// Takes in the new crashes, and advances the restarts.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let timer = turn.timer;
+    let owes = |it: &Incident, id: &String| it.ledger.get(id).is_some_and(Entry::should_run);
     for crash in crashes {
         let (id, record) = (&crash.instance, &mut turn.case.record);
         record.note_crash(id, crash.at, false, timer);
-        let mut incidents = turn.other_incidents.values().chain(incident);
-        if !incidents.any(|it| it.ledger.get(id).is_some_and(Entry::should_run)) {
+        if !turn.other_incidents.values().any(|it| owes(it, id)) {
             record.ledger.insert(id.clone(), Entry::crashed(timer.now));
         }
     }
+    // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
+    (turn.case.record.ledger).retain(|id, _| !incident.is_some_and(|it| owes(it, id)));
     if turn.case.record.ledger.is_empty() {
         return;
     }
