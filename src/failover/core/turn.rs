@@ -231,14 +231,13 @@ impl<'a> Turn<'a> {
         };
         let pending = || self.requests.like(&action);
         if pending().count() < limit && !pending().any(is_pending) {
-            self.send(
-                self.case.incident.as_ref().map(|incident| incident.id),
-                action,
-            );
+            self.send(None, action);
         }
     }
 
+    /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
     fn send(&mut self, incident: Option<u64>, action: Action) {
+        let incident = incident.or(self.case.incident.as_ref().map(|it| it.id));
         let request = self
             .requests
             .send((&self.case.name, incident), action, self.timer.now);
