@@ -58,8 +58,9 @@ pub(crate) use self::survey::sampling::all_samples;
 pub use self::survey::selection::MARK_KEY;
 pub use self::survey::tenancy::Stakes;
 
-/// Maximum age of the crashes that [`Action::ListCrashes`] returns.
-pub const CRASH_AGE_MAX: Duration = Duration::from_secs(120);
+/// Maximum age of the crashes that [`Action::ListCrashes`] returns. It outlasts an ordinary outage of the database or of
+/// all deciders.
+pub const CRASH_AGE_MAX: Duration = Duration::from_secs(30 * 60);
 
 /// The extra time that a listing takes while the database of one cell hangs. Nova waits 60 s for that database.
 pub const CELL_WAIT: Duration = Duration::from_secs(60);
