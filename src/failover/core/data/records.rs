@@ -82,6 +82,9 @@ pub struct HostRecord {
     pub crashes: Vec<PastCrash>,
     /// The ID of the latest boot that has been handled, meaning that the guests to restart after it are known.
     pub boot_id: Option<String>,
+    /// When the agent first listed the guests that were stopped after that boot. It is not the time of their stop.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub relisted_at: Option<UtcTime>,
     /// By level, a system UUID that the BMC reports and that matches no known host.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub unrelated_uuids: BTreeMap<String, String>,

@@ -59,7 +59,7 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
     let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
     let servers = tenancy.servers.iter();
     for server in servers.filter(|it| tenancy.is_here(it) || is_active_here(it)) {
-        let goal = match tenancy.was_running(server, incident.failed_at) {
+        let goal = match tenancy.was_running(server, incident.failed_at, &turn.case.record) {
             true => running,
             false => Goal::Off,
         };

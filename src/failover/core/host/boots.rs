@@ -12,9 +12,7 @@ use std::time::Duration;
 use crate::failover::core::data::sorted::seek;
 use crate::failover::core::data::timer::seconds;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{
-    Excuse, Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, Write,
-};
+use crate::failover::core::{Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, Write};
 
 /// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
 /// used.
@@ -61,7 +59,7 @@ pub(crate) fn track_boots(
                 .get(name)
                 .is_some_and(|it| it.drain.is_some())
         };
-        let is_left_to_operator = host.excuse == Some(Excuse::Maintenance) && !is_drained()
+        let is_left_to_operator = host.is_in_maintenance() && !is_drained()
             || record.is_some_and(|it| it.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
             || !facts.decider.has_nova;
@@ -110,6 +108,8 @@ pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
     };
     let guests = list.guests.iter().filter(was_running);
     let stopped = BTreeSet::from_iter(guests.map(|guest| guest.instance.clone()));
+    let inactive = list.guests.iter().filter(|it| !it.is_active());
+    turn.case.record.relisted_at = inactive.map(|it| it.since).max();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
     turn.watch.booted_at = None;
     (!stopped.is_empty()).then_some(stopped)

@@ -4,7 +4,7 @@
 
 use super::tenancy::Tenancy;
 use crate::failover::core::data::timer::between;
-use crate::failover::core::{Entry, Guest, GuestState, SHUTDOWN_SLACK, Server};
+use crate::failover::core::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server};
 use crate::model::{UtcTime, is_same_host};
 
 /// The states in which Nova expects no guest.
@@ -12,11 +12,19 @@ const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", 
 
 impl<'a> Tenancy<'a> {
     /// Whether the instance ran when its host's trouble began. A user's later stop is not considered.
-    pub(crate) fn was_running(self, server: &Server, failed_at: UtcTime) -> bool {
+    pub(crate) fn was_running(
+        self,
+        server: &Server,
+        failed_at: UtcTime,
+        record: &HostRecord,
+    ) -> bool {
         let is_victim = |guest: &Guest| {
-            // A later `since` may only mark the end of a gap in the readings.
-            let distance = between(guest.since, failed_at).max(between(failed_at, guest.since));
-            guest.is_active() || distance <= SHUTDOWN_SLACK
+            // A `since` long after the failure, or from the first list after a boot, only marks the end of a gap.
+            let is_near =
+                |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
+            let is_relisted =
+                (record.relisted_at).is_some_and(|at| guest.since <= at && is_near(at));
+            guest.is_active() || is_near(failed_at) && !is_relisted
         };
         server.vm_state == "active"
             || self.own_guest(&server.id).is_some_and(is_victim)
