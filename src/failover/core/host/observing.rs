@@ -149,7 +149,13 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         return None;
     }
     let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
-    let since = since.max(turn.case.nova.resumed_at.unwrap_or(since));
+    // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
+    let unreported = (turn.case.nova.history.as_ref()).filter(|it| it.report.is_none());
+    let starts = [
+        unreported.map(|it| it.still_since),
+        turn.case.nova.resumed_at,
+    ];
+    let since = starts.into_iter().flatten().fold(since, Ord::max);
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);
     if verdict == Verdict::Unknown && !turn.watch.is_empty {

@@ -102,6 +102,13 @@ impl Services {
         let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
         let Ok(services) = result else { return };
         let previous = self.listing.replace(Listing { id, sent_at, at });
+        // A new leader cannot tell whether the services reported while Nova did not answer it. It assumes an outage of
+        // theirs only if none reports within one interval from now.
+        if previous.is_none() {
+            self.reported_at = self
+                .reported_at
+                .max(Some(at.before(report_interval.as_secs_f64())));
+        }
         if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
             self.by_host.retain(|host, _| services.contains_key(host));
             for (host, service) in services {
