@@ -99,13 +99,16 @@ pub(super) fn run(
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
-    // After a reboot, libvirt may report the guests of the old boot as crashed.
     let is_healthy = turn.finding.verdict == Verdict::Healthy;
     // In a maintenance, no crash is taken in, but the earlier ones still get their outcome.
-    if (is_healthy || turn.case.host.is_in_maintenance()) && !turn.has_new_boot() {
+    let is_due = is_healthy || turn.case.host.is_in_maintenance();
+    // A request of this step would belong to an incident that has just closed.
+    let has_closed = incident.as_ref().is_some_and(|it| it.closed.is_some());
+    // After a reboot, libvirt may report the guests of the old boot as crashed.
+    if is_due && !has_closed && !turn.has_new_boot() {
         crashes::advance(
             &mut turn,
-            incident.as_ref().filter(|it| it.closed.is_none()),
+            incident.as_ref(),
             if is_healthy { &crashes } else { &[] },
         );
     }
@@ -130,6 +133,8 @@ pub(super) fn run(
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
         state.watches.insert(name.to_owned(), watch);
+    } else if is_known && case.record.has_work() {
+        state.unfinished.push(name.to_owned());
     }
     store(
         state,

@@ -27,7 +27,7 @@ pub struct State {
     pub(crate) watches: BTreeMap<String, Watch>,
     /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
     pub(crate) fenced_or_abandoned: BTreeSet<String>,
-    /// The hosts on which an earlier leader has left work outside an incident. The first step takes them.
+    /// The hosts on which an earlier leader or a closed incident has left work. The next step takes them.
     pub(crate) unfinished: Vec<String>,
     /// The index of the host batch that the last step assessed. Hosts are assessed in batches during a mass outage.
     pub(crate) rotation: usize,

@@ -83,7 +83,10 @@ impl Nova {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
                 (owner.intent, owner.down_since) = (Intent::Off, Some(now));
             }
-            "is-killed" if is_running && machine.sends_readings() => {
+            // The simulated agent polls once a second, and would miss a guest that dies as it starts.
+            "is-killed"
+                if is_running && machine.sends_readings() && owner.launched_at < Some(now - 1) =>
+            {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
                 machine.crashed.insert(id.to_owned(), now);
                 owner.down_since = Some(now);
