@@ -57,7 +57,10 @@ impl HostRecord {
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let timer = turn.timer;
     let owes = |it: &Incident, id: &String| it.ledger.get(id).is_some_and(Entry::should_run);
-    for crash in crashes {
+    // An incident that is cancelled may not have seen the crash, which therefore stays new until then.
+    let is_deferred =
+        |it: &&Crash| incident.and_then(|one| one.goal(&it.instance)) == Some(Goal::Running);
+    for crash in crashes.iter().filter(|it| !is_deferred(it)) {
         let (id, record) = (&crash.instance, &mut turn.case.record);
         record.note_crash(id, crash.at, false, timer);
         if !turn.other_incidents.values().any(|it| owes(it, id)) {
@@ -65,7 +68,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes:
         }
     }
     // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
-    (turn.case.record.ledger).retain(|id, _| !incident.is_some_and(|it| owes(it, id)));
+    (turn.case.record.ledger)
+        .retain(|id, _| incident.and_then(|it| it.goal(id)) != Some(Goal::Start));
     if turn.case.record.ledger.is_empty() {
         return;
     }
