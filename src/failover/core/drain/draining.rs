@@ -13,8 +13,10 @@
 use std::time::Duration;
 
 use super::{degradation, drain_plan, migrating};
+use crate::failover::core::data::names::name_list;
 use crate::failover::core::data::timer::seconds;
 use crate::failover::core::host::{observing, wanted};
+use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Action, Drain, DrainReport, Ending, EventKind, GuestState, Incident, InstanceState, Mode,
@@ -247,5 +249,27 @@ fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
     if guests.any(|it| it.is_current && it.state != GuestState::Stopped) {
         incident.drain.get_or_insert_default().is_empty = false;
         turn.enter(incident, Phase::Draining, "a guest has started on the host");
+    } else if !turn.case.host.is_healthy() {
+        report_starts(turn, incident);
+    }
+}
+
+/// Names the instances that stayed on a drained host, and that their owners try to start while it is down.
+fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
+    if !(incident.instances.values()).any(|it| it.state == InstanceState::OptedOut) {
+        return;
+    }
+    turn.poll_survey(Pace::Routine(REVIEW_INTERVAL), Vec::new(), Vec::new());
+    let survey = turn.watch.survey();
+    let tenancy = survey.and_then(|it| turn.tenancy(&incident.host, it));
+    let starting = tenancy.into_iter().flat_map(Tenancy::residents);
+    let starting = starting.filter(|it| it.is_starting() || it.vm_state == "active");
+    let names = Vec::from_iter(starting.map(|it| it.name.as_str()));
+    if !names.is_empty() {
+        let message = format!(
+            "{}: started by the owner, but the drained host is down; bring the host back",
+            name_list(&names)
+        );
+        turn.need(NeedCode::DrainStalled, message);
     }
 }
