@@ -56,16 +56,16 @@ impl HostRecord {
 /// Takes in the new crashes, and advances the restarts.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
     let timer = turn.timer;
-    let owes = |it: &Incident, id: &String| it.ledger.get(id).is_some_and(Entry::should_run);
-    // An incident that is cancelled may not have seen the crash, which therefore stays new until then.
-    let is_deferred =
-        |it: &&Crash| incident.and_then(|one| one.goal(&it.instance)) == Some(Goal::Running);
-    for crash in crashes.iter().filter(|it| !is_deferred(it)) {
+    // A crash stays new while an incident is responsible for the guest, since that may end without having seen it.
+    let is_owed = |id: &str| {
+        let mut others = turn.other_incidents.values();
+        incident.is_some_and(|it| it.ledger.get(id).is_some_and(Entry::should_run))
+            || others.any(|it| it.goal(id) == Some(Goal::Start))
+    };
+    for crash in crashes.iter().filter(|it| !is_owed(&it.instance)) {
         let (id, record) = (&crash.instance, &mut turn.case.record);
         record.note_crash(id, crash.at, false, timer);
-        if !turn.other_incidents.values().any(|it| owes(it, id)) {
-            record.ledger.insert(id.clone(), Entry::crashed(timer.now));
-        }
+        record.ledger.insert(id.clone(), Entry::crashed(timer.now));
     }
     // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
     (turn.case.record.ledger)
