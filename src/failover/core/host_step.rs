@@ -99,18 +99,16 @@ pub(super) fn run(
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
     turn.refresh(incident.as_ref());
     advance(&mut turn, incident.as_mut());
-    let is_healthy = turn.finding.verdict == Verdict::Healthy;
-    // In a maintenance, no crash is taken in, but the earlier ones still get their outcome.
-    let is_due = is_healthy || turn.case.host.is_in_maintenance();
     // A request of this step would belong to an incident that has just closed.
     let has_closed = incident.as_ref().is_some_and(|it| it.closed.is_some());
     // After a reboot, libvirt may report the guests of the old boot as crashed.
-    if is_due && !has_closed && !turn.has_new_boot() {
-        crashes::advance(
-            &mut turn,
-            incident.as_ref(),
-            if is_healthy { &crashes } else { &[] },
-        );
+    if !has_closed && !turn.has_new_boot() {
+        if turn.finding.verdict != Verdict::NotEvaluated {
+            crashes::enter(&mut turn, incident.as_ref(), &crashes);
+        }
+        if turn.finding.verdict == Verdict::Healthy || turn.case.host.is_in_maintenance() {
+            crashes::advance(&mut turn, incident.as_ref());
+        }
     }
     explain(
         &mut turn,

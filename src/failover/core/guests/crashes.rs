@@ -1,4 +1,4 @@
-//! Enters the crashed guests of a healthy host in that host's own ledger, and journals what becomes of each.
+//! Enters the crashed guests of a host in that host's own ledger, and journals what becomes of each.
 //!
 //! A crash opens no incident, because a tenant could then keep one open.
 //!
@@ -53,20 +53,20 @@ impl HostRecord {
     }
 }
 
-/// Takes in the new crashes, and advances the restarts.
-pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
-    let timer = turn.timer;
-    // A crash stays new while an incident is responsible for the guest, since that may end without having seen it.
-    let is_owed = |id: &str| {
-        let mut others = turn.other_incidents.values();
-        incident.is_some_and(|it| it.ledger.get(id).is_some_and(Entry::should_run))
-            || others.any(|it| it.goal(id) == Some(Goal::Start))
-    };
+/// Enters the new crashes. One stays new while an incident is to start its guest, which may end without having done so.
+pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &[Crash]) {
+    let incidents = || turn.other_incidents.values().chain(incident);
+    let is_owed = |id: &str| incidents().any(|it| it.goal(id) == Some(Goal::Start));
     for crash in crashes.iter().filter(|it| !is_owed(&it.instance)) {
         let (id, record) = (&crash.instance, &mut turn.case.record);
-        record.note_crash(id, crash.at, false, timer);
-        record.ledger.insert(id.clone(), Entry::crashed(timer.now));
+        record.note_crash(id, crash.at, false, turn.timer);
+        (record.ledger).insert(id.clone(), Entry::crashed(turn.timer.now));
     }
+}
+
+/// Advances the restarts of a host that is healthy or in maintenance.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
+    let timer = turn.timer;
     // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
     (turn.case.record.ledger)
         .retain(|id, _| incident.and_then(|it| it.goal(id)) != Some(Goal::Start));
@@ -88,7 +88,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes:
             (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),
         };
-        let age = timer.held(entry.since);
+        let age = timer.held((turn.watch.healthy_since).map_or(entry.since, |at| at.max(entry.since)));
         let outcome = match progress {
             Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
             Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),

@@ -53,9 +53,11 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
         Some(_) => Goal::Start,
         None => Goal::Running,
     };
-    // The incident takes over the restarts that its host has not completed.
-    let restarts = std::mem::take(&mut turn.case.record.ledger).into_keys();
-    (incident.ledger).extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
+    if running == Goal::Start {
+        // A fenced host cannot complete the restarts of its crashed guests.
+        let restarts = std::mem::take(&mut turn.case.record.ledger).into_keys();
+        (incident.ledger).extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
+    }
     let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
     let servers = tenancy.servers.iter();
     for server in servers.filter(|it| tenancy.is_here(it) || is_active_here(it)) {
@@ -92,7 +94,9 @@ pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, no
 
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
 pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
-    let guests = turn.watch.survey().into_iter().flat_map(|it| &it.guests);
+    // If restarts are enabled, the host's own ledger has the crashes.
+    let survey = (turn.watch.survey()).filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
+    let guests = survey.into_iter().flat_map(|it| &it.guests);
     let crashed = guests.filter(|it| it.host == incident.host && it.has_crashed);
     let crashed = BTreeSet::from_iter(crashed.map(|it| &it.instance));
     for (id, entry) in &mut incident.ledger {

@@ -88,7 +88,9 @@ impl Oracle {
             needs.any(|need| need.message.contains(name) || homes().any(|it| it == host))
         });
         let is_given_up = |(_, line): &(_, String)| {
-            line.contains(&format!("({id}) crashed and")) && !line.ends_with("and runs again")
+            let subject = line.split_once(" crashed and").map(|(before, _)| before);
+            subject.is_some_and(|it| it.trim_end_matches(')').ends_with(id))
+                && !line.ends_with("and runs again")
         };
         let is_taken_over = |host: &String| {
             self.taken_over.contains(host)
