@@ -88,7 +88,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),
         };
-        let age = timer.held((turn.watch.healthy_since).map_or(entry.since, |at| at.max(entry.since)));
+        let age =
+            timer.held((turn.watch.healthy_since).map_or(entry.since, |at| at.max(entry.since)));
         let outcome = match progress {
             Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
             Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),
