@@ -4,9 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::super::world::World;
-use super::super::world::faults::HostFault;
+use super::super::world::faults::{CloudFault, HostFault};
 use super::super::world::tenant::Intent;
 use super::super::world::trace::Trace;
+
+/// How many seconds a working decider may take to list a crash.
+const LISTED_WITHIN: u32 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Oracle {
@@ -14,6 +17,10 @@ pub(super) struct Oracle {
     homes: BTreeMap<String, BTreeSet<String>>,
     /// The hosts that an administrator has taken over, by `abandon` or a maintenance window.
     taken_over: BTreeSet<String>,
+    /// The host of each guest that has crashed, and for how many seconds a decider could work since.
+    crashes: BTreeMap<String, (String, u32)>,
+    /// The instances that someone has moved before a decider could see their crash.
+    moved_unseen: BTreeSet<String>,
 }
 
 impl Oracle {
@@ -33,6 +40,28 @@ impl Oracle {
             machines.filter(|(_, it)| it.faults.has(HostFault::Maintenance) && !it.is_drained);
         self.taken_over
             .extend(excused.map(|(host, _)| host.clone()));
+        self.observe_crashes(world);
+    }
+
+    fn observe_crashes(&mut self, world: &World) {
+        let cloud = &world.cloud;
+        let outages = [CloudFault::CollectorDown, CloudFault::DatabaseDown];
+        let can_work = !cloud.faults.has_any(&outages) && world.leader().is_some();
+        self.crashes.retain(|id, (host, seconds)| {
+            *seconds += u32::from(can_work);
+            let has_moved = (cloud.nova.instances.get(id)).is_some_and(|it| it.host() != host);
+            if has_moved && *seconds < LISTED_WITHIN {
+                self.moved_unseen.insert(id.clone());
+            }
+            cloud.machines[host].crashed.contains_key(id)
+        });
+        for (host, machine) in cloud.machines.iter().filter(|_| !can_work) {
+            for (id, _) in
+                (machine.crashed.iter()).filter(|(_, at)| cloud.now - **at < LISTED_WITHIN.into())
+            {
+                self.crashes.entry(id.clone()).or_insert((host.clone(), 0));
+            }
+        }
     }
 
     /// The instances that should work but do not.
@@ -65,7 +94,8 @@ impl Oracle {
                 .iter()
                 .any(|it| cloud.machines[*it].is_working())
         };
-        let down = Self::down(world).filter(runs_nowhere).find(is_unnoticed);
+        let down = Self::down(world).filter(|id| !self.moved_unseen.contains(*id));
+        let down = down.filter(runs_nowhere).find(is_unnoticed);
         let unwanted = Self::unwanted(world).find(is_unnoticed);
         let mut twice = cloud
             .nova
