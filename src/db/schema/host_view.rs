@@ -48,6 +48,8 @@ pub(super) fn definition(engine: Engine, states: &str) -> String {
         "json_extract(shutdown_state.metadata, '$.running_instances')",
         "(JSON_EXTRACT(shutdown_state.metadata, '$.running_instances') + 0)",
     );
+    // MariaDB cannot index a derived table by a column as wide as a name, and would compare every pair of hosts.
+    let checksum = engine.choose("", "crc32");
     let is_dead =
         "is_proven = 1 AND answers = 0 AND ignores_pings = 0 AND is_legacy = 0 AND excuse IS NULL";
     format!(
@@ -95,13 +97,14 @@ FROM (
     LEFT JOIN ha_maintenance AS ended_maintenance ON ended_maintenance.observer = agent.observer AND ended_maintenance.expires_at <= clock.now
     LEFT JOIN (
         SELECT coalesce(alias.observer, probe.host) AS host,
+            min({checksum}(coalesce(alias.observer, probe.host))) AS host_key,
             max(CASE WHEN {is_valid} THEN probe.value END) AS answers,
             max(CASE WHEN {is_valid} THEN probe.since END) AS since,
             min(CASE WHEN probe.value = 1 THEN probe.age END) AS answered_age
         FROM ha_present AS probe LEFT JOIN ha_host_alias AS alias ON alias.alias = probe.host
         WHERE probe.meter = 'host.connectivity' AND probe.observer <> coalesce(alias.observer, probe.host)
         GROUP BY coalesce(alias.observer, probe.host)
-    ) AS probes ON probes.host = agent.observer
+    ) AS probes ON probes.host_key = {checksum}(agent.observer) AND probes.host = agent.observer
     WHERE instr(agent.observer, '@') = 0
 ) AS classified;
 "

@@ -180,7 +180,7 @@ mod tests {
             "da48c7d2a9cae5bb",
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
-            "1dfb77d3c7642924",
+            "211443179255df8a",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let views = |engine| {

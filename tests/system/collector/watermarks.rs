@@ -142,6 +142,12 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
         );
         assert!(scans.is_empty(), "{view}: {plan:#?}");
     }
+    let plan = server.sql("EXPLAIN SELECT * FROM ha_host");
+    let has_key = |step: &String| step.contains("\t<derived") && step.contains("key0");
+    assert!(
+        plan.iter().any(has_key),
+        "the probes have no index: {plan:#?}"
+    );
 }
 
 #[test]
