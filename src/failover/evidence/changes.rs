@@ -4,7 +4,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use crate::db::error::StoreError;
 use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
-use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::db::schema::conditions::{
+    CONFLICT_MICROS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared,
+};
 use crate::db::schema::layout::Layout;
 use crate::db::session::{DbSession, values};
 use crate::model::UtcTime;
@@ -91,10 +93,11 @@ pub(super) async fn read(
 
 /// Lists the hosts whose readings are overdue or dated in the future, and the hosts that have an identity conflict or
 /// are in maintenance. These conditions can begin without adding a row to `ha_change`. A host that is merely overdue
-/// is not urgent until a collector has proven its silence.
+/// is not urgent until a collector has proven its silence. Finding only the urgent ones is cheap even if all are overdue.
 pub(super) async fn overdue_or_excused(
     session: &mut DbSession,
     now: UtcTime,
+    is_urgent_only: bool,
 ) -> Result<Vec<Hint>, StoreError> {
     // The first filter uses the shortest possible timeout. It excludes nearly all hosts before the joins are evaluated.
     let text = format!(
@@ -105,8 +108,14 @@ pub(super) async fn overdue_or_excused(
         shared = is_shared()
     );
     let (layout, now) = (Layout::read(session).await?, now.unix_micros());
-    let mut rows: Vec<(String, i64)> =
-        fetch_overdue(session, (layout, now), text, values![now]).await?;
+    let mut rows: Vec<(String, i64)> = if is_urgent_only {
+        let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
+             UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
+        let values = values![now, now - CONFLICT_MICROS];
+        (session.fetch_all("failed to list silent hosts", text, values)).await?
+    } else {
+        fetch_overdue(session, (layout, now), text, values![now]).await?
+    };
     let text = "SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?";
     let operation = "failed to list hosts in maintenance";
     rows.extend(

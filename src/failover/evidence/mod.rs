@@ -43,6 +43,12 @@ const REFRESH_SECONDS: f64 = 50.0;
 const REFRESH_HOSTS: f64 = 32.0;
 const REFRESH_PAUSE_SECONDS: f64 = 5.0;
 
+/// After a pass that took longer than this, the reads that no decision is waiting for pause for [`REST_FACTOR`] times as
+/// long, up to [`REST_SECONDS_MAX`]. They would otherwise keep an overloaded database from recovering.
+const SLOW_SECONDS: f64 = 0.1;
+const REST_FACTOR: f64 = 10.0;
+const REST_SECONDS_MAX: f64 = 10.0;
+
 /// Keeps a map of hosts up to date incrementally. A pass reads only the hosts that are unhealthy, requested by the
 /// caller or possibly changed.
 #[derive(Debug)]
@@ -51,6 +57,8 @@ pub struct Evidence {
     /// None if the next pass must read every host.
     cursor: Option<Cursor>,
     backlog: Backlog,
+    /// When the latest slow pass ended, and for how many seconds only urgent hosts are read after it.
+    rest: Option<(UtcTime, f64)>,
     /// The hosts that the rolling refresh has yet to read.
     unrefreshed: Vec<String>,
     refreshed_at: UtcTime,
@@ -78,6 +86,7 @@ impl Evidence {
             topology,
             cursor: None,
             backlog: Backlog::default(),
+            rest: None,
             unrefreshed: Vec::new(),
             refreshed_at: UtcTime::from_unix_micros(0),
             similar_names: Vec::new(),
@@ -117,8 +126,11 @@ impl Evidence {
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         let is_full = changed.is_none();
+        (self.rest)
+            .take_if(|(since, seconds)| !(0.0..*seconds).contains(&began_at.seconds_since(*since)));
+        let is_resting = self.rest.is_some();
         if let Some(mut hints) = changed {
-            hints.extend(changes::overdue_or_excused(session, began_at).await?);
+            hints.extend(changes::overdue_or_excused(session, began_at, is_resting).await?);
             let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
             hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
             for (name, is_urgent) in hints {
@@ -127,8 +139,10 @@ impl Evidence {
                     false => self.backlog.add(name),
                 }
             }
-            wanted.extend(self.backlog.take());
-            wanted.extend(self.due(session, hosts, began_at).await?);
+            if !is_resting {
+                wanted.extend(self.backlog.take());
+                wanted.extend(self.due(session, hosts, began_at).await?);
+            }
         } else {
             self.backlog = Backlog::default();
             wanted = every_name(session, hosts).await?;
@@ -144,6 +158,10 @@ impl Evidence {
         self.mark_conflicts(hosts);
         let ended_at = UtcTime::from_unix_micros(session.now().await?);
         self.cursor = Some(cursor);
+        let took = ended_at.seconds_since(began_at);
+        if took > SLOW_SECONDS && !is_resting && !is_full {
+            self.rest = Some((ended_at, REST_SECONDS_MAX.min(took * REST_FACTOR)));
+        }
         Ok(Pass {
             began_at,
             ended_at,
