@@ -15,10 +15,14 @@ use crate::model::{ProbeTargets, Shared};
 use crate::support::clock;
 use crate::support::log::now_and_then;
 
-const POLL_EVERY: Duration = Duration::from_secs(2);
+/// The pause between two reads of the addresses grows with the fleet.
+const PAUSE_PER_HOST: Duration = Duration::from_millis(20);
+const PAUSE_MIN: Duration = Duration::from_secs(2);
+/// The longest such pause.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
 /// Time allowed for all observers to read their updated target files after a host is forgotten. Until then they may
 /// still report probe results for that host.
-const LAST_PROBES_WITHIN: Duration = Duration::from_secs(10);
+const LAST_PROBES_WITHIN: Duration = Duration::from_secs(8);
 
 type Hosts = BTreeMap<String, Vec<String>>;
 
@@ -33,11 +37,14 @@ pub(super) async fn maintain(
     let mut removed: BTreeMap<String, Instant> = BTreeMap::new();
     loop {
         let (path, is_enabled) = (path.clone(), *is_enabled.get());
+        let count = u32::try_from(known.as_ref().map_or(0, Hosts::len)).unwrap_or(u32::MAX);
+        let pause = (PAUSE_PER_HOST * count).clamp(PAUSE_MIN, PAUSE_MAX);
         // Errors are ignored here, because the writer already logs database errors.
         if is_enabled && let Ok(hosts) = database.reported_addresses().await {
             let gone = known.iter().flat_map(Hosts::keys);
             let gone = gone.filter(|host| !hosts.contains_key(*host));
-            removed.extend(gone.map(|host| (host.clone(), clock::now() + LAST_PROBES_WITHIN)));
+            removed
+                .extend(gone.map(|host| (host.clone(), clock::now() + pause + LAST_PROBES_WITHIN)));
             known = Some(hosts);
         }
         let hosts = known.clone();
@@ -49,7 +56,7 @@ pub(super) async fn maintain(
                 removed.insert(host, at);
             }
         }
-        tokio::time::sleep(POLL_EVERY).await;
+        tokio::time::sleep(pause).await;
     }
 }
 
