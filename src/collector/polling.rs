@@ -90,9 +90,15 @@ pub(super) async fn fleet(database: Arc<Database>) {
 
 /// Keeps comparing external probe results with what the agents report.
 pub(super) async fn cross_check(database: Arc<Database>) {
+    // The latest change at the last comparison, if that left nothing to follow up.
+    let (mut compared, mut due_at) = (None, clock::now());
     loop {
         let begun = clock::now();
-        let _ = database.cross_check().await;
+        let latest = database.news_mark().await.ok().map(|it| it.change);
+        if compared.is_none() || compared != latest || begun >= due_at {
+            let is_calm = matches!(database.cross_check().await, Ok(false));
+            (compared, due_at) = (latest.filter(|_| is_calm), begun + CALM_PAUSE_MAX);
+        }
         let took = clock::now().saturating_duration_since(begun);
         tokio::time::sleep(CROSS_CHECK_EVERY.max(took * FLEET_SHARE)).await;
     }

@@ -89,14 +89,15 @@ impl Database {
         })
     }
 
-    /// Compares external probe results with the agents' own reports, and stores the resulting corrections.
+    /// Compares external probe results with the agents' own reports, and stores the resulting corrections. Returns
+    /// whether that must be repeated even if no state changes.
     #[cfg(feature = "collector")]
-    pub(crate) async fn cross_check(&self) -> Result<(), StoreError> {
+    pub(crate) async fn cross_check(&self) -> Result<bool, StoreError> {
         let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;
         if corrections.is_empty() {
-            return Ok(());
+            return Ok(corrections.has_doubts);
         }
-        with_writer!(self, false, |transaction| transaction.correct(corrections))
+        with_writer!(self, false, |transaction| transaction.correct(corrections)).map(|()| true)
     }
 
     /// Stores Nova notifications, ignoring duplicates.

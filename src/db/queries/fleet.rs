@@ -69,7 +69,7 @@ fn sort(fleet: &mut Fleet) {
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeCursor {
     /// The ID of the newest change that the snapshot includes.
-    change: i64,
+    pub(crate) change: i64,
     /// When the snapshot was taken, by the database's clock.
     at: UtcTime,
 }

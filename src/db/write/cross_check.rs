@@ -28,6 +28,8 @@ pub(in crate::db) struct Corrections {
     aliases: Option<BTreeSet<(String, String)>>,
     /// New values of `ha_liveness.ping_failed_at`.
     ping_failed: Vec<(String, Option<i64>)>,
+    /// Whether a host fails a probe or is marked. Otherwise, only a change of state can call for a correction.
+    pub(in crate::db) has_doubts: bool,
 }
 
 impl Corrections {
@@ -61,6 +63,7 @@ pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, 
     let failing = failing.map(|(name, _)| agent_of(name).unwrap_or(name));
     let marked = agents.iter().filter(|(_, failed_at)| failed_at.is_some());
     let doubtful = BTreeSet::from_iter(failing.chain(marked.map(|(host, _)| host.as_str())));
+    let has_doubts = !doubtful.is_empty();
     let spellings = probed.iter().map(|(name, _)| name.as_str());
     let spellings =
         Vec::from_iter(spellings.filter(|name| doubtful.contains(agent_of(name).unwrap_or(name))));
@@ -98,6 +101,7 @@ pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, 
     Ok(Corrections {
         ping_failed: ping_failed.collect(),
         aliases: (aliases != BTreeSet::from_iter(stored)).then_some(aliases),
+        has_doubts,
     })
 }
 
