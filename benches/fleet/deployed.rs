@@ -92,6 +92,7 @@ pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
         .arg(&configs[0]);
     let simulation = Process::start(&mut simulation, &sites[0].path("fleet.log"));
     sleep(settled);
+    print_state("after the start", &sites, &collectors, &deciders);
 
     let pids = |processes: &[Process]| Vec::from_iter(processes.iter().map(Process::pid));
     let groups = [
@@ -126,10 +127,10 @@ pub(super) fn measure(fleet: Run, is_lossy: bool, has_outage: bool) {
         "  cores: server {:.3}, collectors {:.3}, deciders {:.3}, simulation {:.2}",
         cores[0], cores[1], cores[2], cores[3]
     );
-    print_state(&sites, &collectors, &deciders);
+    print_state("after the run", &sites, &collectors, &deciders);
     if has_outage {
         interrupt(&mut server, &mut collectors, off);
-        print_state(&sites[1..], &collectors, &deciders);
+        print_state("after the faults", &sites[1..], &collectors, &deciders);
     }
 }
 
@@ -145,7 +146,7 @@ fn isolate_network(is_lossy: bool) {
     }
 }
 
-fn print_state(sites: &[Site], collectors: &[Process], deciders: &[Process]) {
+fn print_state(when: &str, sites: &[Site], collectors: &[Process], deciders: &[Process]) {
     let memory = |processes: &[Process]| {
         processes
             .iter()
@@ -164,7 +165,7 @@ fn print_state(sites: &[Site], collectors: &[Process], deciders: &[Process]) {
             .sum()
     });
     println!(
-        "  peak memory: collectors {} MB, deciders {} MB; dropped: {datagrams} datagrams, {readings} readings",
+        "  {when}: peak memory of collectors {} MB, of deciders {} MB; dropped so far: {datagrams} datagrams, {readings} readings",
         memory(collectors),
         memory(deciders)
     );
