@@ -8,19 +8,15 @@ use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
 use crate::app::Stop;
 use crate::db::error::is_conflict;
-use crate::db::{
-    Database, HeldBack, IdentityConflict, Repeats, RowRefusal, StoreError, StoreReport,
-    WaitingFrames,
-};
+use crate::db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
 use crate::model::Authentication;
 use crate::model::{Received, Shared, Standing, meters};
 use crate::support::clock;
 use crate::support::log::{Chain, now_and_then};
 use crate::support::metrics::metrics;
-use crate::transport::receiver::intake::{DROPPED, Job, Outlet, Work};
+use crate::transport::receiver::intake::{DROPPED, Outlet, Work};
 use crate::transport::receiver::latest_state::newest_of;
 use crate::transport::receiver::receipt::Receipt;
-use crate::transport::receiver::repeat_queue::RepeatBatch;
 use crate::transport::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
 use crate::transport::wire::RepeatedFrame;
 
@@ -37,6 +33,9 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// Kept frames are accounted for at each collector heartbeat, and after this long if none arrives.
 const VOUCH_AFTER: Duration = Duration::from_millis(1100);
+
+/// How many frames that were kept in vain are decoded and stored together.
+const FRAMES_PER_BATCH: usize = 512;
 
 metrics! {
     /// Metrics of database writes.
@@ -87,106 +86,61 @@ impl BatchWriter {
     /// Runs until the queue is closed and drained, or until a write is abandoned during shutdown.
     pub(super) async fn run(self, from: Outlet) {
         QUARANTINED.set(&[], 0_u32);
-        let mut waiting = WaitingFrames::default();
-        if self.store_all(&from, &mut waiting).await.is_none() {
-            record_shutdown_loss(
-                from.only_here() + waiting.readings() + self.database.kept_readings(),
-            );
+        if self.store_all(&from).await.is_none() {
+            record_shutdown_loss(from.only_here() + self.database.kept_readings());
         }
         self.database.close().await;
     }
 
     /// Returns `None` if a write was abandoned.
-    async fn store_all(&self, from: &Outlet, waiting: &mut WaitingFrames) -> Option<()> {
+    async fn store_all(&self, from: &Outlet) -> Option<()> {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
-        let mut vouched_at = clock::now();
-        while let Some(job) = from.next_job(|| self.limits(thins)).await {
-            if let Job::Work(work) = &job
-                && self
-                    .store_frames_before(work, waiting, &mut vouched_at)
-                    .await
-                    .is_none()
-            {
-                record_shutdown_loss(match work {
-                    Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
-                    Work::States(states) => states.alone.len(),
-                });
-                return None;
+        let mut vouch_at = clock::now() + VOUCH_AFTER;
+        loop {
+            if clock::now() >= vouch_at {
+                vouch_at = self.vouch(from).await?;
             }
-            let report = match job {
-                Job::Work(Work::States(states)) => {
-                    self.store_states(states, from, &mut pause).await;
-                    continue;
-                }
-                Job::Work(Work::Batch(batch)) => self.store(batch).await?,
-                Job::Repeats(RepeatBatch { frames, since }) => {
-                    let mut frames = self.database.keep_unchanged(frames);
-                    if clock::now() > vouched_at + VOUCH_AFTER {
-                        frames.extend(self.vouch(&mut vouched_at).await?);
-                    }
-                    if frames.is_empty() {
-                        from.committed(clock::now());
-                        continue;
-                    }
-                    let repeats = waiting.before_frames(frames, clock::now());
-                    self.store_repeats(repeats, since, waiting).await?
-                }
+            let next = from.next(|| self.limits(thins));
+            let work = match tokio::time::timeout_at(vouch_at.into(), next).await {
+                Ok(Some(work)) => work,
+                Ok(None) => return self.vouch(from).await.map(drop),
+                Err(_) => continue,
             };
-            from.committed(clock::now());
-            thins = report.thins;
-        }
-        let returned = self.vouch(&mut vouched_at).await?;
-        self.store_waited(waiting.before_frames(returned, clock::now()), waiting)
-            .await?;
-        self.store_waited(waiting.before_shutdown(), waiting).await
-    }
-
-    /// Stores the waiting frames of the work's hosts, and before a heartbeat also the kept ones and those that are due.
-    async fn store_frames_before(
-        &self,
-        work: &Work,
-        waiting: &mut WaitingFrames,
-        vouched_at: &mut Instant,
-    ) -> Option<()> {
-        let (queued, alone, heartbeat) = match work {
-            Work::Batch(batch) => (&batch.messages, &[][..], batch.sign),
-            Work::States(states) => (&states.waiting, &states.alone[..], states.sign),
-        };
-        let messages = queued.iter().chain(alone.iter().map(|it| &it.message));
-        // A frame that was accounted for after its host's shutdown would make the host a user of its path again.
-        let has_shutdown = messages
-            .clone()
-            .any(|it| it.meter.name == meters::SHUTDOWN.name);
-        let hosts = messages.filter_map(|it| Some(it.identity.as_ref()?.observer.as_str()));
-        let of_hosts = waiting.before_messages(hosts);
-        self.store_waited(of_hosts, waiting).await?;
-        if heartbeat.is_some() || has_shutdown {
-            let returned = self.vouch(vouched_at).await?;
-            let due = waiting.before_frames(returned, clock::now());
-            self.store_waited(due, waiting).await?;
-        }
-        Some(())
-    }
-
-    /// Accounts for the kept frames, and returns those that must be stored after all.
-    async fn vouch(&self, vouched_at: &mut Instant) -> Option<Vec<RepeatedFrame>> {
-        let size = self.database.kept_readings();
-        let vouched = match self.database.keeps_frames() {
-            true => {
-                self.persist((size, 0), clock::now(), || self.database.vouch())
-                    .await?
+            if follows_kept_frames(&work) {
+                let Some(next) = self.vouch(from).await else {
+                    record_shutdown_loss(match work {
+                        Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
+                        Work::States(states) => states.alone.len(),
+                    });
+                    return None;
+                };
+                vouch_at = next;
             }
-            false => return Some(Vec::new()),
-        };
-        *vouched_at = clock::now();
-        self.record_frames(vouched.arrivals.iter().map(|it| &it.frame), *vouched_at);
-        record_report(
-            &vouched.report,
-            &[] as &[Received],
-            &self.health,
-            *vouched_at,
-        );
-        Some(vouched.returned)
+            match work {
+                Work::States(states) => self.store_states(states, from, &mut pause).await,
+                Work::Batch(batch) => {
+                    thins = self.store(batch).await?.thins;
+                    from.committed(clock::now());
+                }
+            }
+        }
+    }
+
+    /// Accounts for the kept frames, and stores those that need it after all. Returns when that is due again.
+    async fn vouch(&self, from: &Outlet) -> Option<Instant> {
+        if self.database.keeps_frames() {
+            let size = (self.database.kept_readings(), 0);
+            let vouched = self.persist(size, clock::now(), || self.database.vouch());
+            let (vouched, now) = (vouched.await?, clock::now());
+            from.committed(now);
+            self.record_frames(vouched.arrivals.iter().map(|it| &it.frame), now);
+            record_report(&vouched.report, &[] as &[Received], &self.health, now);
+            DROPPED.add(&["queue_full"], vouched.lost);
+            for frames in vouched.returned.chunks(FRAMES_PER_BATCH) {
+                self.store(Batch::of_frames(frames, now)).await?;
+            }
+        }
+        Some(clock::now() + VOUCH_AFTER)
     }
 
     /// Records the observers and clock offsets of frames.
@@ -197,13 +151,6 @@ impl BatchWriter {
                 observers.record_reading(&frame.observer, last.observed_at, *arrived_at, now);
             }
         }
-    }
-
-    async fn store_waited(&self, repeats: Repeats, waiting: &mut WaitingFrames) -> Option<()> {
-        if !repeats.frames.is_empty() {
-            self.store_repeats(repeats, clock::now(), waiting).await?;
-        }
-        Some(())
     }
 
     /// Returns the current batch limits. If history is downsampled (`thins`), batches consist mostly of current-state
@@ -238,28 +185,6 @@ impl BatchWriter {
         record_observers(&messages, &self.health, now);
         warn_of_legacy_agent(&messages, now);
         record_report(&report, &messages, &self.health, now);
-        Some(report)
-    }
-
-    async fn store_repeats(
-        &self,
-        repeats: Repeats,
-        since: Instant,
-        waiting: &mut WaitingFrames,
-    ) -> Option<StoreReport> {
-        let (frames, began_at) = (&repeats.frames, clock::now());
-        let size = frames.iter().map(|frame| frame.measurements.len()).sum();
-        let stored = self.persist((size, size), since, || {
-            self.database.store_repeats(&repeats)
-        });
-        let stored = stored.await?;
-        waiting.keep(&repeats, &stored.waiting, began_at);
-        let now = clock::now();
-        self.record_frames(frames.iter().skip(repeats.waited), now);
-        let (report, decoded) = (stored.report, stored.decoded);
-        record_report(&report, &decoded, &self.health, now);
-        // Freeing the frames takes a tenth as long as storing them, so do it on another thread.
-        tokio::task::spawn_blocking(move || drop((repeats, decoded)));
         Some(report)
     }
 
@@ -431,6 +356,17 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
             "stored weakly authenticated readings of an outdated agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
         );
     }
+}
+
+/// Whether the kept frames must be accounted for first. A heartbeat proves that all earlier frames are stored, and a
+/// frame that followed its host's shutdown would make the host a user of its path again.
+fn follows_kept_frames(work: &Work) -> bool {
+    let (queued, alone, heartbeat) = match work {
+        Work::Batch(batch) => (&batch.messages, &[][..], batch.sign),
+        Work::States(states) => (&states.waiting, &states.alone[..], states.sign),
+    };
+    let mut messages = queued.iter().chain(alone.iter().map(|it| &it.message));
+    heartbeat.is_some() || messages.any(|it| it.meter.name == meters::SHUTDOWN.name)
 }
 
 /// Updates the metrics from a batch's report, and logs conflicts and readings that were not stored.

@@ -42,8 +42,6 @@ pub(crate) use self::maintenance::windows::MaintenanceChange;
 #[cfg(feature = "decider")]
 pub(crate) use self::plan::first_samples::SMALL_FLEET;
 pub use self::plan::identity::IdentityConflict;
-#[cfg(feature = "collector")]
-pub(crate) use self::plan::ownership::{Repeats, WaitingFrames};
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;
 pub(crate) use self::queries::change_feed::{ChangeFeed, Roster};

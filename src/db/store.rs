@@ -6,12 +6,11 @@ use std::sync::Arc;
 use super::connection::ManagedConnection;
 use super::database::{Database, with_writer};
 use super::error::StoreError;
-use super::plan::ownership::Repeats;
 use super::session::Access;
 #[cfg(feature = "collector")]
 use super::write::cross_check;
 use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
-use super::write::report::{StoreReport, StoredRepeats};
+use super::write::report::StoreReport;
 use super::write::steady::Vouched;
 use crate::model::{NovaNotification, Received};
 use crate::transport::wire::RepeatedFrame;
@@ -26,17 +25,10 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Like [`Database::store`], for frames that repeat earlier ones.
-    pub(crate) async fn store_repeats(
-        &self,
-        repeats: &Repeats,
-    ) -> Result<StoredRepeats, StoreError> {
-        self.writer()?.await.store_repeats(repeats).await
-    }
-
-    /// Keeps the frames in memory that may need no storing, and returns the others. [`Database::vouch`] must follow.
-    pub(crate) fn keep_unchanged(&self, frames: Vec<RepeatedFrame>) -> Vec<RepeatedFrame> {
-        self.steady.lock().keep(frames)
+    /// Keeps a frame in memory if it may need no storing, and returns the frames to store. [`Database::vouch`] must
+    /// follow.
+    pub(crate) fn keep_unchanged(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
+        self.steady.lock().keep(frame)
     }
 
     /// Whether [`Database::vouch`] has anything to do.

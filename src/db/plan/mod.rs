@@ -6,7 +6,6 @@ pub(super) mod batch;
 pub(super) mod bisect;
 pub(super) mod downsampling;
 pub(super) mod first_samples;
-pub(super) mod frame_layout;
 pub(super) mod identity;
 pub(super) mod instance_lists;
 pub(super) mod instance_rounds;

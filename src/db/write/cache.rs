@@ -10,14 +10,12 @@ use std::time::Instant;
 use foldhash::{HashMap, HashSet};
 
 use crate::db::plan::batch::{EpochWindow, KnownState, ReceivePaths, StateKey};
-use crate::db::plan::frame_layout::FrameLayout;
 use crate::db::plan::identity::ObserverEpoch;
 use crate::db::plan::instance_lists::InstanceList;
 use crate::db::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::db::plan::rows::ResourceOf;
 use crate::db::schema::layout::Layout;
 use crate::model::{Received, ReceivedMeter};
-use crate::transport::wire::RepeatedFrame;
 
 /// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
 /// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is
@@ -26,9 +24,7 @@ const REMEMBERED_BYTES_MAX: usize = 128 << 20;
 
 /// The approximate size of a cached meter, observer or state.
 const ENTRY_BYTES: usize = 240;
-/// A host's cached layouts are cleared when, on average, more than this many of them refer to each state.
-const SLOTS_PER_STATE: usize = 3;
-/// The approximate size of a cached resource or timeout.
+/// The approximate size of a cached resource.
 const RESOURCE_BYTES: usize = 50;
 /// The size of one range of sequence numbers.
 const RUN_BYTES: usize = 16;
@@ -54,8 +50,6 @@ pub(crate) struct WriterCache {
     pub(crate) layout: Option<(Layout, Instant)>,
     /// When each (host, key number) use was last written.
     pub(crate) key_uses: HashMap<(String, u32), i64>,
-    /// By frame layout, how long its readings are valid. Only frames of other collectors' hosts need this.
-    pub(crate) timeouts: HashMap<u64, i64>,
     observers: HashMap<String, Observer>,
     /// Counts the transactions before which another collector had written.
     generation: u64,
@@ -88,8 +82,6 @@ pub(crate) struct Observer {
     pub(crate) rounds: HashMap<i64, SharedRound>,
     /// Whether `states` and `rounds` have been fully loaded.
     pub(crate) is_read: bool,
-    /// The layouts of recent frames, by ID. They refer to `states` by index.
-    layouts: Vec<(u64, Arc<FrameLayout>)>,
     /// The host's stored instance list; None if the next poll cannot be recorded as a repeat.
     pub(crate) instances: Option<InstanceList>,
 }
@@ -129,44 +121,6 @@ impl Observer {
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         let (_, state) = self.states.get(self.find(key).ok()?)?;
         Some(state)
-    }
-
-    /// The meter and the state at an index taken from a [`FrameLayout`].
-    pub(crate) fn state_at(&self, index: usize) -> Option<(&str, &KnownState)> {
-        let (name, state) = self.states.get(index)?;
-        Some((&name.meter, state))
-    }
-
-    pub(crate) fn set_state_at(&mut self, index: usize, state: KnownState) {
-        if let Some((_, known)) = self.states.get_mut(index) {
-            *known = state;
-        }
-    }
-
-    pub(crate) fn layout(&self, id: u64) -> Option<&Arc<FrameLayout>> {
-        let known = self.layouts.iter().find(|(known, _)| *known == id);
-        known.map(|(_, layout)| layout)
-    }
-
-    /// Returns a frame's layout. If the layout is not cached, the frame is decoded and its readings are mapped to the
-    /// cached states. If that mapping fails, the decoded readings are returned as the error.
-    pub(crate) fn bind(
-        &mut self,
-        frame: &RepeatedFrame,
-    ) -> Result<Arc<FrameLayout>, Vec<Received>> {
-        if let Some(layout) = self.layout(frame.layout) {
-            return Ok(Arc::clone(layout));
-        }
-        let readings = frame.readings();
-        let find = |key: StateKey<'_>| self.find(key).ok().filter(|_| self.is_read);
-        let layout = Arc::new(FrameLayout::bind(&readings, find).ok_or(readings)?);
-        let slots: usize = self.layouts.iter().map(|(_, it)| it.slots.len()).sum();
-        if slots > SLOTS_PER_STATE * self.states.len() {
-            self.layouts.clear();
-        }
-        self.layouts.reserve_exact(1);
-        self.layouts.push((frame.layout, Arc::clone(&layout)));
-        Ok(layout)
     }
 
     /// The index of a state, or the index at which to insert it.
@@ -225,8 +179,7 @@ impl WriterCache {
     pub(crate) fn clear_if_full(&mut self) {
         let entries =
             self.meters.len() + self.observers.len() + self.key_uses.len() + self.paths.len();
-        let hashes = self.resources.len() + self.timeouts.len();
-        let bytes = self.bytes + entries * ENTRY_BYTES + hashes * RESOURCE_BYTES;
+        let bytes = self.bytes + entries * ENTRY_BYTES + self.resources.len() * RESOURCE_BYTES;
         if bytes > REMEMBERED_BYTES_MAX {
             *self = WriterCache::default();
         }
@@ -265,11 +218,6 @@ impl WriterCache {
         self.observers.entry(observer.to_owned()).or_default()
     }
 
-    /// The cached data of an observer, if any, for modification.
-    pub(crate) fn known_observer_mut(&mut self, observer: &str) -> Option<&mut Observer> {
-        self.observers.get_mut(observer)
-    }
-
     /// Looks up a cached state.
     pub(crate) fn state(&self, key: StateKey<'_>) -> Option<&KnownState> {
         self.observer(key.observer)?.state(key)
@@ -301,7 +249,6 @@ impl WriterCache {
             known.states.reserve_exact(known.states.len() / 4 + 2);
         }
         known.states.insert(at, (name, state));
-        known.layouts.clear();
         self.bytes += ENTRY_BYTES;
     }
 

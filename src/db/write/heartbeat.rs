@@ -160,6 +160,8 @@ pub(crate) async fn read_reception(
     let previous = own.map(|index| others.swap_remove(index).1);
     let (running, stopped): (Vec<_>, Vec<_>) =
         (others.into_iter()).partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
+    // A collector that is late itself would take an overload for stopped collectors and idle paths, and prolong it.
+    let stopped = (previous >= Some(now - HEARTBEAT_GAP_MICROS)).then_some(stopped);
     let read = read_liveness(session, &listener.collector, stopped, now).await;
     Ok(Reception {
         now,
@@ -169,10 +171,11 @@ pub(crate) async fn read_reception(
     })
 }
 
+/// `stopped` lists the other collectors without a recent heartbeat. It is None if this one has none either.
 async fn read_liveness(
     session: &mut DbSession,
     collector: &str,
-    stopped: Vec<(String, i64)>,
+    stopped: Option<Vec<(String, i64)>>,
     now: i64,
 ) -> Result<LivenessTables, StoreError> {
     let operation = "failed to read the collector's listening periods";
@@ -185,6 +188,9 @@ async fn read_liveness(
         listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
         overdue: silence::overdue_hosts(session, now).await?,
         ..LivenessTables::default()
+    };
+    let Some(stopped) = stopped else {
+        return Ok(tables);
     };
     let is_idle = |it: &Listener| it.is_remote && it.is_idle(now);
     if tables.listeners.values().any(is_idle) {

@@ -20,8 +20,6 @@ mod ownership;
 mod ownership_tests;
 mod postdated;
 mod quarantine;
-mod repeat_planner;
-mod repeated_frames;
 #[cfg(test)]
 #[cfg(feature = "publisher")]
 mod repeated_frames_tests;

@@ -4,55 +4,39 @@
 //! cache, so what it has cached about its own hosts stays valid. See also [`crate::db::plan::ownership`].
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use foldhash::{HashMap, HashSet};
 
 use super::state::OBSERVERS;
-use super::transaction::{Transaction, received_at};
+use super::transaction::Transaction;
 use crate::db::error::StoreError;
 use crate::db::plan::batch::distinct;
-use crate::db::plan::ownership::{BACKLOG_AGE_MICROS, Decision, ForeignHost, Repeats};
-use crate::db::plan::rows::{self, AgentReading, ReadingOrder, Row};
+use crate::db::plan::ownership::{BACKLOG_AGE_MICROS, ForeignHost};
+use crate::db::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::db::plan::seq_set::SeqSet;
 use crate::db::session::{FromRow, SqlRow, values};
 use crate::model::meters;
-use crate::transport::wire::{Measurement, RepeatedFrame};
-
-/// What remains to be done with a transaction's repeated frames.
-#[derive(Default)]
-pub(super) struct Remaining {
-    /// The indexes of the frames to store now.
-    pub(super) to_store: Vec<usize>,
-    /// The indexes of the frames that are left to their owners, and how long each may wait.
-    pub(super) waiting: Vec<(usize, Duration)>,
-    /// The number of readings that are discarded in favour of their owners' copies.
-    pub(super) duplicates: usize,
-}
 
 impl Transaction {
-    /// Makes this collector the owner of the rows' hosts. Under overload, and while unchanged frames are not stored, a host is left to its owner if that can do
-    /// without all its rows. Those rows are removed, and their number is returned.
+    /// Makes this collector the owner of the rows' hosts. A host is left to its owner if that can do without all its
+    /// rows. Those rows are removed, and their number is returned.
     pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
         let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
         let mut foreign = self.foreign_hosts(hosts).await?;
-        let mut copies = Vec::new();
         let datagrams = rows.iter().filter(|row| is_datagram(row));
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
-        if self.is_contended || self.is_quiet {
-            let needed = rows
-                .iter()
-                .filter(|row| !is_dispensable(row, &foreign, self.is_contended));
-            let claimed = HashSet::from_iter(needed.filter_map(|row| Some(row.reading?.observer)));
-            let is_left =
-                |row: &mut Row<'_>| row.reading.is_some_and(|it| !claimed.contains(it.observer));
-            copies.extend(rows.extract_if(.., is_left));
-            foreign.retain(|host, _| claimed.contains(host.as_str()));
-            let arrivals = copies
-                .iter()
-                .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
-            self.record_arrivals(arrivals.collect()).await?;
-        }
+        let needed = rows
+            .iter()
+            .filter(|row| !is_dispensable(row, &foreign, self.is_contended));
+        let claimed = HashSet::from_iter(needed.filter_map(|row| Some(row.reading?.observer)));
+        let is_left =
+            |row: &mut Row<'_>| row.reading.is_some_and(|it| !claimed.contains(it.observer));
+        let copies = Vec::from_iter(rows.extract_if(.., is_left));
+        foreign.retain(|host, _| claimed.contains(host.as_str()));
+        let arrivals = copies
+            .iter()
+            .filter_map(|row| Some((row.received.path.as_deref()?, row.reading?)));
+        self.record_arrivals(arrivals.collect()).await?;
 
         self.take_over(distinct(foreign.keys().map(String::as_str)))
             .await?;
@@ -79,69 +63,6 @@ impl Transaction {
             self.cache.confirm_ownership(host);
         }
         Ok(())
-    }
-
-    /// Records the arrival of frames that other collectors have stored or may still store, and returns what remains.
-    pub(super) async fn leave_to_owners(
-        &mut self,
-        repeats: &Repeats,
-    ) -> Result<Remaining, StoreError> {
-        let frames = &repeats.frames;
-        let foreign = self
-            .foreign_hosts(frames.iter().map(|it| it.observer.as_str()))
-            .await?;
-        let (ahead, now) = (self.ahead, self.now);
-        let arrivals = frames.iter().filter_map(|it| it.measurements.last());
-        self.observe_backlog(arrivals.map(|(_, at)| received_at(Some(*at), ahead, now)));
-        let decisions = Vec::from_iter(frames.iter().map(|frame| {
-            let (host, newest) = (foreign.get(&frame.observer)?, self.newest_reading(frame)?);
-            let order = |(it, _): &(Measurement, _)| {
-                Some(ReadingOrder {
-                    seq: it.seq.try_into().ok()?,
-                    ..newest.order
-                })
-            };
-            let readings: Vec<ReadingOrder> = frame
-                .measurements
-                .iter()
-                .map(order)
-                .collect::<Option<_>>()?;
-            match host.decide(&readings, &newest, self.now, self.is_contended) {
-                Decision::Store => None,
-                Decision::Wait(_) if !repeats.may_wait => None,
-                decision => Some((decision, newest)),
-            }
-        }));
-        // A host that is taken over has no other owner to wait for.
-        let stored = frames
-            .iter()
-            .zip(&decisions)
-            .filter(|(_, decision)| decision.is_none());
-        let stored = stored.map(|(frame, _)| frame.observer.as_str());
-        let taken_over = HashSet::from_iter(stored.filter(|host| foreign.contains_key(*host)));
-
-        let (mut remaining, mut arrivals) = (Remaining::default(), Vec::new());
-        for (index, (frame, decision)) in frames.iter().zip(decisions).enumerate() {
-            let newest = match decision {
-                Some((Decision::Discard, newest)) => {
-                    remaining.duplicates += frame.measurements.len();
-                    newest
-                }
-                Some((Decision::Wait(wait), newest)) if !taken_over.contains(newest.observer) => {
-                    remaining.waiting.push((index, wait));
-                    newest
-                }
-                _ => {
-                    remaining.to_store.push(index);
-                    continue;
-                }
-            };
-            if index >= repeats.waited {
-                arrivals.push((frame.path.as_str(), newest));
-            }
-        }
-        self.record_arrivals(arrivals).await?;
-        Ok(remaining)
     }
 
     /// Notes an overload if a datagram has waited long while another collector is writing.
@@ -192,37 +113,11 @@ impl Transaction {
         }
         Ok(foreign)
     }
-
-    /// Returns a frame's newest reading. Only the first frame of each layout is decoded, to learn its timeout.
-    fn newest_reading<'f>(&mut self, frame: &'f RepeatedFrame) -> Option<AgentReading<'f>> {
-        let believed_for = match self.cache.timeouts.get(&frame.layout) {
-            Some(known) => *known,
-            None => {
-                let first = frame.first_readings(1);
-                let rows = rows::rows_of(&Vec::from_iter(&first), &mut Vec::new());
-                let timeout = rows.first()?.live()?.believed_for;
-                self.cache.timeouts.insert(frame.layout, timeout);
-                timeout
-            }
-        };
-        let (newest, arrived_at) = frame.measurements.iter().max_by_key(|(it, _)| it.seq)?;
-        Some(AgentReading {
-            observer: &frame.observer,
-            order: ReadingOrder {
-                epoch: i64::try_from(frame.epoch).ok()?,
-                seq: i64::try_from(newest.seq).ok()?,
-            },
-            volume: newest.volume,
-            observed_at: newest.observed_at,
-            received_at: received_at(Some(*arrived_at), self.ahead, self.now),
-            interval: None,
-            believed_for,
-        })
-    }
 }
 
-/// Whether the host's owner has stored this row, or under overload is likely to have its own copy. RabbitMQ delivers each message to
-/// only one collector. A shutdown never counts, because it also ends this collector's expectation of further readings.
+/// Whether the host's owner has stored this row, or under overload is likely to have its own copy. RabbitMQ delivers
+/// each message to only one collector. A shutdown never counts, because it also ends this collector's expectation of
+/// further readings.
 fn is_dispensable(
     row: &Row<'_>,
     foreign: &HashMap<String, ForeignHost>,

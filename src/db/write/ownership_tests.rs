@@ -3,18 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::RandomState;
 use std::ops::Range;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
-use super::repeated_frames_tests::repeated_frame;
+use super::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::config::pipeline::Emitter;
-use crate::db::plan::ownership::WaitingFrames;
 use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
 use crate::model::{Metadata, Sample, Secret, UtcTime, meters};
-use crate::support::clock;
 use crate::transport::wire::RepeatedFrame;
 
 /// Hosts report every four steps, and collectors write every three.
@@ -35,25 +33,21 @@ struct Collector {
     /// The steps in which host 1 cannot reach this collector.
     cut: Range<i64>,
     queue: Vec<RepeatedFrame>,
-    waiting: WaitingFrames,
     /// Each received frame's host and step.
     arrivals: BTreeSet<(String, i64)>,
 }
 
 impl Collector {
     /// Does what the collector's writer does at a heartbeat.
-    async fn flush(&mut self, now: Instant, is_contended: bool) {
-        let repeats = self
-            .waiting
-            .before_frames(std::mem::take(&mut self.queue), now);
+    async fn flush(&mut self, is_contended: bool) {
         let mut writer = self.database.writer().unwrap().await;
-        let mut transaction = writer.begin().await.unwrap();
         // The frames' arrival times are already by the database's virtual clock.
-        (transaction.ahead, transaction.is_contended) = (0, is_contended);
-        let stored = transaction.store_repeats(&repeats).await;
-        let stored = writer.end(transaction, stored).await.unwrap();
+        let frames = std::mem::take(&mut self.queue);
+        store_frames(&mut writer, &frames, |it| {
+            (it.ahead, it.is_contended) = (0, is_contended);
+        })
+        .await;
         drop(writer);
-        self.waiting.keep(&repeats, &stored.waiting, now);
         let heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
             lost: None,
@@ -103,14 +97,13 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
             },
             cut: cut_at..cut_at + i64::from(has_faults) * 5 * SECOND,
             queue: Vec::new(),
-            waiting: WaitingFrames::default(),
             arrivals: BTreeSet::new(),
         });
     }
     let dies_at = random.random_range(6 * SECOND..14 * SECOND);
     let agents =
         Vec::from_iter((0..HOSTS).map(|host| Emitter::new(&host.to_string(), 1, Metadata::new())));
-    let (hasher, began) = (RandomState::new(), clock::now());
+    let hasher = RandomState::new();
     let (mut silent, mut owners) = (Vec::new(), BTreeMap::new());
     for step in 0..STEPS {
         rows(
@@ -138,8 +131,7 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
         }
         for collector in &mut collectors {
             if step < collector.killed_at && step % FLUSH == collector.phase {
-                let now = began + Duration::from_micros((step * STEP_MICROS).unsigned_abs());
-                collector.flush(now, step < contended_until).await;
+                collector.flush(step < contended_until).await;
             }
         }
 
@@ -204,9 +196,9 @@ async fn no_received_frame_is_lost_or_taken_for_silence_when_owners_change() {
 }
 
 #[tokio::test]
-async fn hosts_keep_their_owners_while_nothing_fails() {
+async fn hosts_keep_their_owners_during_contention() {
     for seed in 0..2 {
-        simulate(seed, false, 0).await;
+        simulate(seed, false, STEPS).await;
     }
 }
 

@@ -1,4 +1,4 @@
-//! Checks that the fast paths for unchanged hosts store the same data as individual messages written without a cache.
+//! Checks that frames written with the cache store the same data as individual messages written without it.
 
 use std::hash::RandomState;
 use std::time::Duration;
@@ -7,11 +7,13 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
-use super::report::StoredRepeats;
+use super::report::StoreReport;
+use super::transaction::Transaction;
+use super::writer::Writer;
 use crate::config::HistorySettings;
 use crate::config::pipeline::Emitter;
 use crate::db::Database;
-use crate::db::plan::ownership::WaitingFrames;
+use crate::db::plan::bisect::BatchParts;
 use crate::model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
 use crate::support::clock;
 use crate::transport::wire::{self, Frame, RepeatedFrame, Signing, Verifier, Via};
@@ -173,14 +175,28 @@ pub(super) fn repeated_frame(
     }
 }
 
+/// Stores frames in one transaction, which `adjust` may change first.
+pub(super) async fn store_frames(
+    writer: &mut Writer,
+    frames: &[RepeatedFrame],
+    adjust: impl FnOnce(&mut Transaction),
+) {
+    let readings = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+    if let Some(whole) = BatchParts::of(readings.len()).take() {
+        let mut transaction = writer.begin().await.unwrap();
+        adjust(&mut transaction);
+        let (batch, mut report) = (Vec::from_iter(&readings), StoreReport::default());
+        let stored = transaction.store(&batch, &whole, &mut report).await;
+        writer.end(transaction, stored).await.unwrap();
+    }
+}
+
 /// Two databases that get the same readings: one as frames, the other as messages and without a cache.
 struct Pair {
     directory: tempfile::TempDir,
     databases: [Database; 2],
     signing: Signing,
     hasher: RandomState,
-    /// How many readings the first database stored without decoding them.
-    undecoded: usize,
 }
 
 impl Pair {
@@ -201,7 +217,6 @@ impl Pair {
             directory,
             signing: Signing::new("openstack", Secret::new("secret")),
             hasher: RandomState::new(),
-            undecoded: 0,
         }
     }
 
@@ -248,11 +263,8 @@ impl Pair {
                 messages.push(message);
             }
         }
-        let repeats = WaitingFrames::default().before_frames(frames, clock::now());
-        let StoredRepeats {
-            report, decoded, ..
-        } = self.databases[0].store_repeats(&repeats).await.unwrap();
-        self.undecoded += messages.len() - decoded.len();
+        let decoded = Vec::from_iter(frames.iter().flat_map(RepeatedFrame::readings));
+        let report = self.databases[0].store(&decoded).await.unwrap();
         self.databases[1].close().await;
         let expected = self.databases[1].store(&messages).await.unwrap();
         let counts = [report, expected].map(|it| (it.stored, it.duplicates, it.thinned));
@@ -292,7 +304,6 @@ fn converges(history_seconds: u64) {
         Ok(())
     });
     outcome.unwrap();
-    assert!(pair.borrow().0.undecoded > 100, "the shortcut was not used");
 }
 
 #[test]

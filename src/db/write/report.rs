@@ -2,11 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use std::time::Duration;
-
 use crate::db::plan::identity::IdentityConflict;
 use crate::db::plan::rows::{HeldBack, RowRefusal};
-use crate::model::Received;
 
 /// The result of storing a batch. Each row is counted once, in `stored`, `duplicates` or `refused`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,14 +36,4 @@ pub struct StoreReport {
     pub quarantine_size: Option<u64>,
     /// Observers with an older epoch that is still reporting alongside the newest.
     pub conflicts: Vec<IdentityConflict>,
-}
-
-/// The result of storing repeated frames.
-#[derive(Debug)]
-pub(crate) struct StoredRepeats {
-    pub(crate) report: StoreReport,
-    /// The readings that had to be decoded. The indexes in the report refer to these.
-    pub(crate) decoded: Vec<Received>,
-    /// The frames that were left to their hosts' owners, by index, and how long each may wait.
-    pub(crate) waiting: Vec<(usize, Duration)>,
 }

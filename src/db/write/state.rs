@@ -186,9 +186,9 @@ impl Transaction {
         let all = sorted.new.iter().chain(&sorted.duplicates);
         let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
         self.read_states(hosts).await?;
-        let firsts = self
-            .first_samples
-            .limit(self.cache.hosts(), sorted.new.len());
+        // The cache lacks the hosts of other collectors.
+        let fleet_size = self.cache.hosts().max(self.steady.lock().hosts());
+        let firsts = self.first_samples.limit(fleet_size, sorted.new.len());
         let mut history = HistoryPart::of(&sorted.new, self.downsampling, firsts);
         let polls = instance_lists::polls(sorted, deduplicated);
         let polls = self.put_repeats(polls, &mut history).await?;

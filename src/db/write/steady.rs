@@ -19,6 +19,9 @@ use crate::transport::wire::RepeatedFrame;
 /// How long a history sample is left to the collector that owns its host.
 const OWNER_WAIT_MICROS: i64 = 2_000_000;
 
+/// How many hosts' stored states are held in memory at once to find their bases.
+const LOOKUPS_MAX: usize = 512;
+
 /// The result of vouching.
 #[derive(Debug, Default)]
 pub(crate) struct Vouched {
@@ -27,6 +30,8 @@ pub(crate) struct Vouched {
     pub(crate) arrivals: Vec<Arrival>,
     /// The frames that must be stored after all.
     pub(crate) returned: Vec<RepeatedFrame>,
+    /// The number of readings that history may lack, because the database was unavailable for too long.
+    pub(crate) lost: usize,
 }
 
 impl Transaction {
@@ -37,17 +42,24 @@ impl Transaction {
         }
     }
 
-    /// Accounts for all kept frames. If the transaction fails, the caller must abandon the watermarks.
+    /// Accounts for all kept frames. The caller must then resume them, and abandon the watermarks after a failure.
     pub(super) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
+        // No frame of the publication may have arrived after its time.
+        self.steady.lock().pause();
+        self.now = self.session.now().await?;
         let (clock, mut publication) = (self.clock(), Publication::default());
         self.reconcile().await?;
         let wanted = self.steady.lock().advance(clock, &mut publication);
-        self.register(&wanted, &mut publication).await?;
+        for hosts in wanted.chunks(LOOKUPS_MAX) {
+            self.register(hosts, &mut publication).await?;
+        }
         self.steady.lock().publish(clock, &mut publication);
         self.put_publication(&publication).await?;
 
         let mut report = StoreReport {
             thins: true,
+            stored: publication.dropped.repeats,
+            duplicates: publication.dropped.copies,
             ..StoreReport::default()
         };
         for arrival in &publication.arrivals {
@@ -66,6 +78,7 @@ impl Transaction {
             report,
             arrivals: publication.arrivals,
             returned: Vec::new(),
+            lost: publication.dropped.samples,
         })
     }
 

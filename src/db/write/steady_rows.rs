@@ -8,8 +8,7 @@ use crate::db::error::StoreError;
 use crate::db::plan::rounds;
 use crate::db::plan::rows::ReadingOrder;
 use crate::db::plan::steady::{
-    BLOCK_READINGS, PATH_BLOCK, Publication, RowKey, SteadyRow, StoredHost, StoredReadings,
-    StoredRow,
+    BLOCK_READINGS, Publication, RowKey, SteadyRow, StoredHost, StoredReadings, StoredRow,
 };
 use crate::db::schema::steady_views::{
     EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, steady_rows,
@@ -105,15 +104,12 @@ impl Transaction {
         Ok(found)
     }
 
-    /// Returns those of the hosts for whose frames any collector has an open registration.
-    pub(super) async fn registered_hosts(
-        &mut self,
-        hosts: &[&str],
-    ) -> Result<Vec<String>, StoreError> {
-        let text = format!(
-            "SELECT DISTINCT observer FROM ha_steady WHERE observer IN (*) AND is_open = 1 AND block <> {PATH_BLOCK}"
-        );
-        self.session.fetch_for(READING, &text, vec![], hosts).await
+    /// Names `ha_steady` for a search by watermark. With only a few watermarks, MariaDB would scan the whole table.
+    fn by_watermark(&self) -> &'static str {
+        self.engine.choose(
+            "ha_steady",
+            "ha_steady FORCE INDEX (ix_ha_steady_watermark)",
+        )
     }
 
     /// Reads a watermark's newest arrival and its number of open rows. None if it does not exist.
@@ -121,12 +117,12 @@ impl Transaction {
         &mut self,
         id: i64,
     ) -> Result<Option<(i64, i64)>, StoreError> {
-        let text = "SELECT newest, (SELECT count(*) FROM ha_steady WHERE watermark = ? AND is_open = 1) \
-             FROM ha_watermark WHERE id = ?";
-        let rows = self
-            .session
-            .fetch_all(READING, text, values![id, id])
-            .await?;
+        let text = AssertSqlSafe(format!(
+            "SELECT newest, (SELECT count(*) FROM {} WHERE watermark = mark.id AND is_open = 1) \
+             FROM ha_watermark AS mark WHERE id = ?",
+            self.by_watermark()
+        ));
+        let rows = self.session.fetch_all(READING, text, values![id]).await?;
         Ok(rows.into_iter().next())
     }
 
@@ -136,7 +132,10 @@ impl Transaction {
         watermark: i64,
         is_open: bool,
     ) -> Result<Vec<RowKey>, StoreError> {
-        let text = "SELECT observer, epoch, first_seq, watermark FROM ha_steady WHERE watermark = ? AND is_open = ?";
+        let text = AssertSqlSafe(format!(
+            "SELECT observer, epoch, first_seq, watermark FROM {} WHERE watermark = ? AND is_open = ?",
+            self.by_watermark()
+        ));
         self.session
             .fetch_all(READING, text, values![watermark, is_open])
             .await

@@ -3,25 +3,22 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::RandomState;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
-use super::repeated_frames_tests::repeated_frame;
-use super::report::StoreReport;
+use super::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::config::HistorySettings;
 use crate::config::pipeline::Emitter;
 use crate::db::database::with_reader;
 use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
-use crate::db::plan::bisect::BatchParts;
 use crate::db::plan::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::db::plan::ownership::WaitingFrames;
+use crate::db::plan::steady::{Clock, Dropped, Publication, SteadyFrames};
 use crate::db::schema::layout::Layout;
 use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
 use crate::model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
-use crate::support::clock;
 use crate::transport::wire::RepeatedFrame;
 
 /// Hosts report every four steps, and collectors write every three.
@@ -29,6 +26,7 @@ const STEP_MICROS: i64 = 250_000;
 const SECOND: i64 = 4;
 const FLUSH: i64 = 3;
 const STEPS: i64 = 45 * SECOND;
+const OUTAGE: i64 = 12 * SECOND;
 const START_SECONDS: i64 = 1_800_000_000;
 const JUMP_MICROS: i64 = 3_600_000_000;
 const HISTORY_SECONDS: u64 = 10;
@@ -43,13 +41,14 @@ enum Fault {
     /// All collectors restart after a host has died, and then get its last frames again.
     Replay,
     Restore,
+    /// No collector can write for [`OUTAGE`], but all keep receiving.
+    Outage,
     ClockJump(i64),
 }
 
 struct Collector {
     database: Database,
     listener: ListeningCollector,
-    waiting: WaitingFrames,
     queue: Vec<RepeatedFrame>,
     /// The storage value and timestamp of the last frame of each layout, as the receiver remembers them.
     known: HashMap<u64, (u64, u64, i64)>,
@@ -103,7 +102,6 @@ impl Cloud {
             self.collectors.push(Collector {
                 database,
                 listener: ListeningCollector::new(name, name),
-                waiting: WaitingFrames::default(),
                 queue: Vec::new(),
                 known: HashMap::new(),
             });
@@ -130,11 +128,10 @@ impl Cloud {
     }
 
     /// Does what a collector's receiver and writer do until a heartbeat. `ahead` is the database's clock minus theirs.
-    async fn flush(&mut self, index: usize, ahead: i64, now: Instant) {
+    async fn flush(&mut self, index: usize, ahead: i64) {
         let Collector {
             database,
             listener,
-            waiting,
             queue,
             known,
         } = &mut self.collectors[index];
@@ -154,18 +151,13 @@ impl Cloud {
                 && before
                     .is_some_and(|it| it.0 == seen.0 && it.1 < seen.1 && seen.2 - it.2 <= 3_000_000)
         });
-        let mut frames = database.keep_unchanged(repeats);
+        let mut frames = Vec::from_iter(
+            repeats
+                .into_iter()
+                .flat_map(|it| database.keep_unchanged(it)),
+        );
         let mut writer = database.writer().unwrap().await;
-        let readings = Vec::from_iter(others.iter().flat_map(RepeatedFrame::readings));
-        if let Some(whole) = BatchParts::of(readings.len()).take() {
-            let mut transaction = writer.begin().await.unwrap();
-            transaction.ahead = ahead;
-            let batch = Vec::from_iter(&readings);
-            let stored = transaction
-                .store(&batch, &whole, &mut StoreReport::default())
-                .await;
-            writer.end(transaction, stored).await.unwrap();
-        }
+        store_frames(&mut writer, &others, |it| it.ahead = ahead).await;
         if self.is_quiet {
             let mut transaction = writer.begin().await.unwrap();
             transaction.ahead = ahead;
@@ -173,17 +165,7 @@ impl Cloud {
             self.frames.1 += vouched.arrivals.len();
             frames.extend(vouched.returned);
         }
-        let repeats = waiting.before_frames(frames, now);
-        if !repeats.frames.is_empty() {
-            let mut transaction = writer.begin().await.unwrap();
-            transaction.ahead = ahead;
-            let stored = transaction.store_repeats(&repeats).await;
-            waiting.keep(
-                &repeats,
-                &writer.end(transaction, stored).await.unwrap().waiting,
-                now,
-            );
-        }
+        store_frames(&mut writer, &frames, |it| it.ahead = ahead).await;
         drop(writer);
         let heartbeat = CollectorHeartbeat {
             age: Duration::ZERO,
@@ -311,7 +293,7 @@ async fn simulate(seed: u8, fault: Fault) {
         _ => random.random_range(15 * SECOND..25 * SECOND),
     };
     let agents = HOSTS.map(|host| Emitter::new(host, 1, Metadata::new()));
-    let (hasher, began) = (RandomState::new(), clock::now());
+    let hasher = RandomState::new();
     let (mut storage, mut ahead) = (1, 0);
     // The frames of the dying host, and the datagrams in transit with their step of arrival and their collector.
     let mut recorded: Vec<Vec<Reading>> = Vec::new();
@@ -382,9 +364,9 @@ async fn simulate(seed: u8, fault: Fault) {
             }
             for (collector, phase) in phases.into_iter().enumerate() {
                 let is_killed = fault == Fault::Kill && collector == 0 && step >= fails_at;
-                if step % FLUSH == phase && !is_killed {
-                    let now = began + Duration::from_micros((step * STEP_MICROS).unsigned_abs());
-                    cloud.flush(collector, ahead, now).await;
+                let is_down = fault == Fault::Outage && (0..OUTAGE).contains(&(step - fails_at));
+                if step % FLUSH == phase && !is_killed && !is_down {
+                    cloud.flush(collector, ahead).await;
                 }
             }
         }
@@ -421,7 +403,7 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
             "the change {change} at {seq} is missing with {context}"
         );
     }
-    if matches!(fault, Fault::None | Fault::Kill) {
+    if matches!(fault, Fault::None | Fault::Kill | Fault::Outage) {
         let history = "SELECT name || ' ' || timestamp, 0 FROM sample JOIN meter ON meter.id = meter_id \
              JOIN resource ON internal_id = sample.resource_id WHERE resource.resource_id = 'calm' ORDER BY 1";
         assert_eq!(
@@ -470,6 +452,63 @@ async fn replayed_frames_do_not_revive_a_host_after_the_collectors_restart() {
 #[tokio::test]
 async fn vouching_resumes_after_a_restore() {
     simulate_seeds(Fault::Restore).await;
+}
+
+#[tokio::test]
+async fn a_database_outage_interrupts_no_unchanged_state_and_loses_no_history() {
+    simulate_seeds(Fault::Outage).await;
+}
+
+/// Frames of one host, one for each second, each with one reading.
+fn heartbeats(seconds: i64) -> Vec<RepeatedFrame> {
+    let (agent, hasher) = (Emitter::new("calm", 1, Metadata::new()), RandomState::new());
+    let frame = |second| {
+        let at = UtcTime::from_unix_micros((START_SECONDS + second) * 1_000_000);
+        let readings = poll(&agent, "calm", 1, at);
+        repeated_frame(&readings[2..], "udp://ctl-0", at, &hasher)
+    };
+    (0..seconds).map(frame).collect()
+}
+
+fn keeper() -> SteadyFrames {
+    let mut steady = SteadyFrames::default();
+    steady.configure(Some(Duration::from_secs(HISTORY_SECONDS).into()));
+    steady
+}
+
+#[test]
+fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
+    let (mut steady, frames) = (keeper(), heartbeats(2));
+    steady.pause();
+    for frame in &frames {
+        assert_eq!(steady.keep(frame.clone()), []);
+    }
+    assert!(!steady.has_work());
+    steady.resume();
+    assert_eq!(steady.take_returned(), frames);
+}
+
+#[test]
+fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
+    let (mut steady, frames) = (keeper(), heartbeats(100));
+    for host in 0..10_000 {
+        steady.keep(RepeatedFrame {
+            observer: host.to_string(),
+            ..frames[0].clone()
+        });
+    }
+    let stored = frames.iter().flat_map(|it| steady.keep(it.clone())).count();
+    let kept = steady.pending_readings();
+    let (clock, mut out) = (Clock { now: 0, ahead: 0 }, Publication::default());
+    steady.advance(clock, &mut out);
+    steady.publish(clock, &mut out);
+    let returned = steady.take_returned();
+    assert_eq!((kept, returned.last()), (4, frames.last()));
+    let Dropped {
+        repeats, samples, ..
+    } = out.dropped;
+    assert!(repeats > 70 && samples > 0, "{:?}", out.dropped);
+    assert_eq!(stored + kept + repeats + samples, frames.len());
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
-use super::report::{StoreReport, StoredRepeats};
+use super::report::StoreReport;
 use super::steady::Vouched;
 use super::transaction::Transaction;
 use crate::config::HistorySettings;
@@ -18,7 +18,6 @@ use crate::db::plan::bisect::BatchParts;
 use crate::db::plan::downsampling::Downsampling;
 use crate::db::plan::first_samples::FirstSamples;
 use crate::db::plan::listening::Receptions;
-use crate::db::plan::ownership::Repeats;
 use crate::db::plan::rows::RowRefusal;
 use crate::db::plan::steady::SteadyFrames;
 use crate::db::schema;
@@ -27,7 +26,6 @@ use crate::db::session::{Access, DbSession, DbTarget, Durability, Engine, OtherW
 use crate::model::{Received, Shared};
 use crate::support::clock;
 use crate::support::log::Chain;
-use crate::transport::wire::RepeatedFrame;
 
 /// A longer wait for another collector's transaction shows that they compete for an overloaded database, as does a
 /// backlog. They then count as competing for `CONTENTION_PERIOD`.
@@ -111,32 +109,10 @@ impl Writer {
         Ok(report)
     }
 
-    /// Stores repeated frames in one transaction, or as an ordinary batch if the engine refuses some data.
-    pub(crate) async fn store_repeats(
-        &mut self,
-        repeats: &Repeats,
-    ) -> Result<StoredRepeats, StoreError> {
-        // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
-        // synchronously.
-        let mut transaction = self.begin_with(Durability::Deferred).await?;
-        let stored = transaction.store_repeats(repeats).await;
-        match self.end(transaction, stored).await {
-            Err(error) if is_data_error(&error) => {
-                let decoded =
-                    Vec::from_iter(repeats.frames.iter().flat_map(RepeatedFrame::readings));
-                Ok(StoredRepeats {
-                    report: self.store(&Vec::from_iter(&decoded)).await?,
-                    decoded,
-                    waiting: Vec::new(),
-                })
-            }
-            result => result,
-        }
-    }
-
     /// Accounts for the unchanged frames that are kept in memory, and returns those that must be stored after all.
     pub(crate) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
-        // As with repeated frames, the next collector heartbeat commits synchronously.
+        // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
+        // synchronously.
         let transaction = self.begin_with(Durability::Deferred).await?;
         self.vouch_in(transaction).await
     }
@@ -151,9 +127,12 @@ impl Writer {
         };
         let result = self.end(transaction, result).await;
         let mut steady = self.steady.lock();
-        let vouched = result.inspect_err(|_| steady.abandon())?;
-        steady.confirm();
-        Ok(Vouched {
+        match result {
+            Ok(_) => steady.confirm(),
+            Err(_) => steady.abandon(),
+        }
+        steady.resume();
+        result.map(|vouched| Vouched {
             returned: steady.take_returned(),
             ..vouched
         })

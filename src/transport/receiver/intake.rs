@@ -3,9 +3,10 @@
 //! The UDP receiver never blocks on this queue. RabbitMQ consumers wait for free space, and the writer waits until a
 //! batch or a state update is due.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -27,7 +28,7 @@ metrics! {
     /// Metrics of the write queue.
     METRICS:
     QUEUED = Gauge::new("ceilometer_ha_queued_messages", &[],
-        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 220,000 in unchanged compact frames");
+        "Messages in the database write queue; the limit is 20,000, plus 10,000 from RabbitMQ and 340,000 in unchanged compact frames");
     pub(crate) DROPPED = Counter::new("ceilometer_ha_messages_dropped_total", &["reason"],
         "Accepted messages dropped before they were stored, by reason")
         .last_label_is(|| vec!["queue_full", "state_lost", "shutdown"]);
@@ -36,15 +37,6 @@ metrics! {
 /// The maximum time between commits of a busy but working database. If no commit happens for this long, the database
 /// counts as stalled, and the UDP receiver stops waiting for free space.
 const NEXT_COMMIT_WITHIN: Duration = Duration::from_secs(2);
-
-/// Maximum number of ordinary messages that may be queued while there is a backlog of repeated frames. Ordinary
-/// messages are several times as expensive to store, but state changes and new hosts must still be processed.
-const BESIDE_REPEATS_MAX: usize = 1000;
-
-/// Number of transactions of repeated frames for each transaction of ordinary messages, while repeated frames have a
-/// backlog. If a host's repeated frames are dropped, its next frames are expensive to store. With an equal number of
-/// turns, an overload would therefore never end.
-const BACKED_UP_TURNS: usize = 4;
 
 /// Creates the queue and returns its two ends.
 pub fn intake() -> (Inlet, Outlet) {
@@ -96,17 +88,19 @@ pub enum Work {
     States(States),
 }
 
-/// Like [`Work`], with an additional case for undecoded repeated frames.
-#[derive(Debug)]
-pub(crate) enum Job {
-    Work(Work),
-    /// Store these frames, which repeat earlier ones.
-    Repeats(RepeatBatch),
+/// Takes each repeated frame before it is queued, and returns the frames of that host to queue instead.
+struct FrameFilter(Box<dyn Fn(RepeatedFrame) -> Vec<RepeatedFrame> + Send + Sync>);
+
+impl fmt::Debug for FrameFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("FrameFilter")
+    }
 }
 
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
+    filter: OnceLock<FrameFilter>,
     state: Mutex<IntakeState>,
     /// Wakes the writer when enough messages are queued or the queue is closed.
     wake_writer: Notify,
@@ -118,8 +112,8 @@ struct Intake {
 struct IntakeState {
     waiting: Waiting,
     repeats: RepeatQueue,
-    /// The number of consecutive jobs taken from `repeats`. The writer alternates between `repeats` and `waiting`.
-    repeat_turns: usize,
+    /// Whether the latest job was taken from `repeats`. The writer alternates between `repeats` and `waiting`.
+    took_repeats: bool,
     /// The number of live [`Inlet`] handles.
     inlets: usize,
     /// The number of queued messages at which the writer is woken before its deadline.
@@ -146,14 +140,13 @@ impl IntakeState {
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
         let has_turn = match is_other_due {
-            true if self.repeats.is_backed_up() => self.repeat_turns < BACKED_UP_TURNS,
-            true => self.repeat_turns == 0,
+            true => !self.took_repeats,
             false => is_due || is_closed,
         };
         let batch = has_turn
             .then(|| self.repeats.take(is_closed, now))
             .flatten();
-        self.repeat_turns = batch.as_ref().map_or(0, |_| self.repeat_turns + 1);
+        self.took_repeats = batch.is_some();
         self.forward_heartbeats();
         batch
     }
@@ -217,14 +210,7 @@ impl Inlet {
         let is_draining = state
             .committed_at
             .is_some_and(|at| now < at + NEXT_COMMIT_WITHIN);
-        let has_its_share =
-            state.repeats.is_backed_up() && state.waiting.only_here() >= BESIDE_REPEATS_MAX;
-        is_draining && (state.waiting.is_nearly_full() || has_its_share)
-    }
-
-    /// Whether the queue of repeated frames has room to spare.
-    pub(super) fn accepts_repeats(&self) -> bool {
-        !self.0.state.lock().repeats.is_nearly_full()
+        is_draining && state.waiting.is_nearly_full()
     }
 
     /// Queues the messages of one datagram, up to the sender's share of the capacity. Returns what was dropped.
@@ -249,29 +235,44 @@ impl Inlet {
         lost
     }
 
-    /// Queues a frame that repeats an earlier frame. Returns the frame to the caller if the queue has no room.
+    /// Passes every repeated frame through this function, which runs on the receiver's thread.
+    pub(crate) fn filter_repeats(
+        &self,
+        filter: impl Fn(RepeatedFrame) -> Vec<RepeatedFrame> + Send + Sync + 'static,
+    ) {
+        self.0.filter.get_or_init(|| FrameFilter(Box::new(filter)));
+    }
+
+    /// Queues a frame that repeats an earlier frame. Returns the frames for which the queue has no room.
     pub(super) fn push_repeat(
         &self,
         frame: RepeatedFrame,
         from: Option<IpAddr>,
         is_urgent: bool,
         at: Instant,
-    ) -> Option<RepeatedFrame> {
+    ) -> Vec<RepeatedFrame> {
+        let frames = match self.0.filter.get() {
+            Some(FrameFilter(filter)) => filter(frame),
+            None => vec![frame],
+        };
         let senders = &self.0.senders;
-        let host = senders.host(&frame.observer);
-        let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
-        self.0.with_repeats(|repeats| {
-            let without_room = repeats.push(QueuedFrame {
-                frame,
-                sender,
-                host,
-                at,
-            });
-            if is_urgent {
-                repeats.mark_urgent(host, at);
-            }
-            without_room
-        })
+        let push = |frame: RepeatedFrame| {
+            let host = senders.host(&frame.observer);
+            let sender = senders.of_observer(Some(&frame.observer), frame.proof, from);
+            self.0.with_repeats(|repeats| {
+                let without_room = repeats.push(QueuedFrame {
+                    frame,
+                    sender,
+                    host,
+                    at,
+                });
+                if is_urgent {
+                    repeats.mark_urgent(host, at);
+                }
+                without_room
+            })
+        };
+        frames.into_iter().filter_map(push).collect()
     }
 
     /// Marks a host's queued repeated frames as urgent, so that they are stored without delay.
@@ -342,19 +343,6 @@ impl Outlet {
     /// Waits for the next unit of work. Calls `limits` each time it checks the queue. Returns `None` once the queue is
     /// closed and empty.
     pub async fn next(&self, limits: impl Fn() -> Limits) -> Option<Work> {
-        Some(match self.next_job(limits).await? {
-            Job::Work(work) => work,
-            Job::Repeats(RepeatBatch { frames, since }) => Work::Batch(Batch {
-                messages: Vec::from_iter(frames.iter().flat_map(|it| it.readings()).map(Arc::new)),
-                receipts: Vec::new(),
-                since,
-                sign: None,
-            }),
-        })
-    }
-
-    /// Like [`Outlet::next`], but leaves repeated frames undecoded.
-    pub(crate) async fn next_job(&self, limits: impl Fn() -> Limits) -> Option<Job> {
         loop {
             let wake_at = {
                 let (limits, now) = (limits(), clock::now());
@@ -362,19 +350,17 @@ impl Outlet {
                 let is_closed = state.inlets == 0;
                 let due = state.waiting.due(limits, is_closed, now);
                 if let Some(repeats) = state.take_repeats(due, limits, now) {
-                    return Some(Job::Repeats(repeats));
+                    drop(state);
+                    let RepeatBatch { frames, since } = repeats;
+                    return Some(Work::Batch(Batch::of_frames(&frames, since)));
                 }
                 let batch_at = match due {
                     Due::Batch => {
                         self.0.room.notify_waiters();
-                        let size = match state.repeats.is_backed_up() {
-                            true => limits.size.min(BESIDE_REPEATS_MAX),
-                            false => limits.size,
-                        };
-                        return Some(Job::Work(Work::Batch(state.waiting.take(size)?)));
+                        return Some(Work::Batch(state.waiting.take(limits.size)?));
                     }
                     Due::States => {
-                        return Some(Job::Work(Work::States(state.waiting.states(limits))));
+                        return Some(Work::States(state.waiting.states(limits)));
                     }
                     Due::Nothing if is_closed => return None,
                     Due::Nothing => {
@@ -526,35 +512,6 @@ mod tests {
         };
         assert!(next(&outlet, half).await.starts_with("batch"));
         assert!(!inlet.is_congested(now), "there is room");
-    }
-
-    #[tokio::test]
-    async fn backlog_of_repeated_frames_has_priority_but_does_not_starve_other_messages() {
-        let (inlet, outlet) = intake();
-        let long_ago = clock::now().checked_sub(Duration::from_secs(1)).unwrap();
-        for host in 0..200 {
-            let frame = super::super::repeat_queue::tests::frame(host, 1000, long_ago).frame;
-            let from = Ipv4Addr::from_bits(host.try_into().unwrap()).into();
-            assert_eq!(inlet.push_repeat(frame, Some(from), false, long_ago), None);
-        }
-        for n in 1..=3000 {
-            let from = Ipv4Addr::from_bits(n).into();
-            inlet.push([message(n.into())], Some(from), long_ago);
-        }
-        let limits = Limits {
-            size: 5000,
-            timeout: Duration::ZERO,
-            states_first: false,
-        };
-        let mut jobs = Vec::new();
-        for _ in 0..13 {
-            jobs.push(match outlet.next_job(|| limits).await.unwrap() {
-                Job::Repeats(_) => "R".to_owned(),
-                Job::Work(Work::Batch(batch)) => batch.messages.len().to_string(),
-                Job::Work(Work::States(_)) => "states".to_owned(),
-            });
-        }
-        assert_eq!(jobs.join(" "), "R R R R 1000 R R R R 1000 R 1000 R");
     }
 
     #[tokio::test]

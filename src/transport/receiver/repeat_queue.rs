@@ -1,21 +1,15 @@
-//! Queues frames that report the same states as the previous frame, so that the readings of unchanged hosts are written
-//! together.
+//! Queues the frames that repeat their predecessor and must be stored. They stay undecoded, which takes a thirtieth of
+//! the memory.
 //!
-//! A transaction rewrites every database page that it touches. Many small transactions would rewrite the state tables
-//! many times a second, whereas one large transaction rewrites them once. Frames therefore wait for the collector's
-//! next heartbeat. The heartbeat leaves the queue after these frames, so it still proves that all earlier messages are
-//! stored. The frames of a host that is marked as urgent do not wait for the heartbeat.
-//!
-//! A fleet that is too large for one transaction is written in consecutive ranges of host names, which matches the
-//! order of the tables. One pass over all ranges is called a sweep. Each page is then written once per sweep instead of
-//! once per transaction, and a slower sweep costs less per frame.
+//! The frames wait for the collector's next heartbeat, so that few transactions store them. The heartbeat leaves the
+//! queue after these frames, so it still proves that all earlier messages are stored. An urgent frame ends the wait.
 //!
 //! Pure: no I/O and no clock.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 
 use super::fair_queue::{Load, Sender};
 use crate::transport::wire::RepeatedFrame;
@@ -23,25 +17,15 @@ use crate::transport::wire::RepeatedFrame;
 /// How long a frame waits at most if no collector heartbeat arrives. A heartbeat normally arrives every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
 
-/// How long a frame waits at most if the queue holds more than fits in one transaction. This leaves half a second for
-/// the transaction, so that the total delay stays within one second.
-const SWEEP_PERIOD: Duration = Duration::from_millis(500);
+/// The number of readings at which a batch is complete.
+const BATCH_READINGS: usize = 5000;
 
-/// The number of readings at which a range of hosts is complete. This is 0.75 s of traffic from 2,000 typical hosts.
-const BATCH_READINGS: usize = 16_000;
-/// Maximum number of readings in one transaction. It exceeds `BATCH_READINGS` to allow for the readings of urgent hosts
-/// and for the remaining readings of the last host in a range.
-const BATCH_READINGS_MAX: usize = 2 * BATCH_READINGS;
+/// Maximum number of queued readings: the instance polls of 2,000 hosts with 20 instances during four minutes.
+/// Additional frames go to the ordinary queue.
+const REPEATED_READINGS_MAX: usize = 340_000;
+/// Maximum size of the queued datagrams in bytes.
+const REPEATED_BYTES_MAX: usize = 32 << 20;
 
-/// The number of queued readings above which the writer is considered to be falling behind. This is what 10,000 hosts
-/// send in one `SWEEP_PERIOD`.
-const BACKED_UP_READINGS: usize = 60_000;
-
-/// Maximum number of queued readings: two seconds of traffic from 10,000 hosts. Additional frames go to the ordinary
-/// queue.
-const REPEATED_READINGS_MAX: usize = 220_000;
-/// Maximum size of the queued datagrams in bytes, twice what typical frames need.
-const REPEATED_BYTES_MAX: usize = 16 << 20;
 const CAPACITY: Load = Load {
     count: REPEATED_READINGS_MAX,
     bytes: REPEATED_BYTES_MAX,
@@ -64,11 +48,11 @@ pub(super) struct QueuedFrame {
 
 /// Frames to be stored together.
 #[derive(Debug)]
-pub(crate) struct RepeatBatch {
+pub(super) struct RepeatBatch {
     /// The frames in order of arrival.
-    pub(crate) frames: Vec<RepeatedFrame>,
+    pub(super) frames: Vec<RepeatedFrame>,
     /// When the first frame arrived.
-    pub(crate) since: Instant,
+    pub(super) since: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -80,12 +64,10 @@ pub(super) struct RepeatQueue {
     shares: HashMap<Sender, Load>,
     /// The queued heartbeats, each paired with the number of the last frame that was queued before it.
     heartbeats: VecDeque<(u64, u64)>,
-    /// The number of queued frames of each host. `urgent` holds the hosts whose frames must not wait.
+    /// The number of queued frames of each host.
     hosts: HashMap<u64, usize>,
-    urgent: HashSet<u64>,
+    /// Since when a queued frame has been urgent.
     urgent_since: Option<Instant>,
-    /// The last host name of the previous range.
-    swept_to: String,
 }
 
 impl RepeatQueue {
@@ -113,7 +95,6 @@ impl RepeatQueue {
     /// Marks a host's waiting frames as urgent.
     pub(super) fn mark_urgent(&mut self, host: u64, now: Instant) {
         if self.hosts.contains_key(&host) {
-            self.urgent.insert(host);
             self.urgent_since.get_or_insert(now);
         }
     }
@@ -149,61 +130,28 @@ impl RepeatQueue {
 
     fn all_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
-        let wait = match (self.load.count > BATCH_READINGS, self.heartbeats.is_empty()) {
-            (true, _) => SWEEP_PERIOD,
-            (false, true) => WAIT_MAX,
-            (false, false) => Duration::ZERO,
-        };
-        Some(first.at + wait)
+        match self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
+            true => Some(first.at + WAIT_MAX),
+            false => Some(first.at),
+        }
     }
 
-    /// Takes the frames of urgent hosts. Also takes the frames of the next range of hosts if that range is due or if
-    /// `is_ending` is true.
+    /// Takes the oldest frames, if any frame is due or urgent, or if `is_ending` is true.
     pub(super) fn take(&mut self, is_ending: bool, now: Instant) -> Option<RepeatBatch> {
-        let is_due = is_ending || self.all_due_at().is_some_and(|at| at <= now);
-        if !is_due && self.urgent.is_empty() {
+        if !is_ending && self.all_due_at()? > now && self.urgent_since.is_none() {
             return None;
         }
-        let mut hosts = HashSet::default();
-        if !self.urgent.is_empty() {
-            (hosts, _) = self.next_hosts(|queued| self.urgent.contains(&queued.host));
-        }
-        if is_due {
-            let (range, last) = self.next_hosts(|_| true);
-            self.swept_to = last.to_owned();
-            hosts.extend(range);
-        }
-        let (all, mut readings) = (std::mem::take(&mut self.frames).into_iter(), 0);
-        let (taken, kept): (VecDeque<_>, _) = all.partition(|(_, it)| {
-            let is_taken = readings < BATCH_READINGS_MAX && hosts.contains(&it.host);
-            readings += usize::from(is_taken) * it.frame.measurements.len();
-            is_taken
-        });
-        self.frames = kept;
-        taken.iter().for_each(|(_, queued)| self.uncount(queued));
-        self.urgent_since = self.urgent_since.filter(|_| !self.urgent.is_empty());
-        Some(RepeatBatch {
-            since: taken.front()?.1.at,
-            frames: taken.into_iter().map(|(_, queued)| queued.frame).collect(),
-        })
-    }
-
-    /// Selects enough hosts to fill one transaction, starting after the previous range. Only hosts that match
-    /// `is_wanted` are selected. Also returns the name of the last selected host.
-    fn next_hosts(&self, is_wanted: impl Fn(&QueuedFrame) -> bool) -> (HashSet<u64>, &str) {
-        let waiting = self.frames.iter().map(|(_, queued)| queued);
-        let mut waiting = Vec::from_iter(waiting.filter(|queued| is_wanted(queued)));
-        waiting.sort_unstable_by_key(|it| (it.frame.observer <= self.swept_to, &it.frame.observer));
-        let (mut hosts, mut last, mut readings) = (HashSet::default(), "", 0);
-        for queued in waiting {
-            if readings >= BATCH_READINGS {
-                break;
-            }
+        let since = self.frames.front()?.1.at;
+        let (mut frames, mut readings) = (Vec::new(), 0);
+        while readings < BATCH_READINGS
+            && let Some((_, queued)) = self.frames.pop_front()
+        {
+            self.uncount(&queued);
             readings += queued.frame.measurements.len();
-            hosts.insert(queued.host);
-            last = &queued.frame.observer;
+            frames.push(queued.frame);
         }
-        (hosts, last)
+        self.urgent_since.take_if(|_| self.frames.is_empty());
+        Some(RepeatBatch { frames, since })
     }
 
     fn uncount(&mut self, queued: &QueuedFrame) {
@@ -220,24 +168,12 @@ impl RepeatQueue {
         *left -= 1;
         if *left == 0 {
             self.hosts.remove(&queued.host);
-            self.urgent.remove(&queued.host);
         }
     }
 
     /// The number of queued readings.
     pub(super) fn len(&self) -> usize {
         self.load.count
-    }
-
-    /// Whether the writer is falling behind, so that a backlog of repeated frames has built up.
-    pub(super) fn is_backed_up(&self) -> bool {
-        self.load.count > BACKED_UP_READINGS
-    }
-
-    /// Whether less than a tenth of the capacity is left.
-    pub(super) fn is_nearly_full(&self) -> bool {
-        let Load { count, bytes } = CAPACITY;
-        self.load.count > count - count / 10 || self.load.bytes > bytes - bytes / 10
     }
 }
 
@@ -249,7 +185,7 @@ fn size_of_frame(frame: &RepeatedFrame) -> Load {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
     use crate::model::{Proof, UtcTime};
     use crate::support::clock;
@@ -257,11 +193,7 @@ pub(super) mod tests {
 
     const TIMEOUT: Duration = Duration::from_millis(50);
 
-    pub(in crate::transport::receiver) fn frame(
-        host: u64,
-        readings: usize,
-        at: Instant,
-    ) -> QueuedFrame {
+    fn frame(host: u64, readings: usize, at: Instant) -> QueuedFrame {
         let time = UtcTime::from_unix_micros(0);
         let measurement = Measurement {
             seq: 1,
@@ -291,18 +223,20 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn frames_wait_unless_their_host_is_urgent() {
+    fn frames_wait_unless_one_of_their_hosts_is_urgent() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
-        for host in [1, 2, 1, 3] {
+        for host in [1, 2, 1] {
             assert_eq!(queue.push(frame(host, 9, now)), None);
         }
+        queue.mark_urgent(3, now);
         assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
+        assert_eq!(take(&mut queue, now + TIMEOUT), "");
         queue.mark_urgent(1, now);
         assert_eq!(queue.due_at(TIMEOUT), Some(now + TIMEOUT));
-        assert_eq!(take(&mut queue, now + TIMEOUT), "11");
+        assert_eq!(take(&mut queue, now + TIMEOUT), "121");
+        queue.push(frame(3, 9, now));
         assert_eq!(take(&mut queue, now + TIMEOUT), "");
-        assert_eq!(queue.due_at(TIMEOUT), Some(now + WAIT_MAX));
-        assert_eq!(take(&mut queue, now + WAIT_MAX), "23");
+        assert_eq!(take(&mut queue, now + WAIT_MAX), "3");
         assert_eq!((queue.len(), queue.due_at(TIMEOUT)), (0, None));
     }
 
@@ -319,44 +253,21 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn large_fleet_is_written_in_batches_ordered_by_host_name() {
+    fn a_backlog_is_split_into_batches_that_do_not_wait() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
-        let push = |queue: &mut RepeatQueue, hosts: &[u64]| {
-            for host in hosts {
-                assert_eq!(queue.push(frame(*host, BATCH_READINGS / 2, now)), None);
-            }
-        };
-        push(&mut queue, &[5, 2, 4, 1, 3, 6, 2]);
-        queue.push_heartbeat(7);
-        assert_eq!(take(&mut queue, now), "");
-        let due = now + SWEEP_PERIOD;
-        assert_eq!(take(&mut queue, due), "212");
-        push(&mut queue, &[1, 2]);
-        queue.mark_urgent(6, now);
-        assert_eq!(take(&mut queue, due), "436");
-        assert_eq!(queue.pop_heartbeat(), None);
-        assert_eq!(take(&mut queue, due), "51");
-        assert_eq!(
-            (queue.pop_heartbeat(), queue.len()),
-            (Some(7), BATCH_READINGS / 2)
-        );
-    }
-
-    #[test]
-    fn large_backlog_of_one_host_is_split_into_several_transactions() {
-        let (mut queue, now) = (RepeatQueue::default(), clock::now());
-        for _ in 0..7 {
-            assert_eq!(queue.push(frame(1, BATCH_READINGS / 2, now)), None);
+        for host in 0..5 {
+            assert_eq!(queue.push(frame(host, BATCH_READINGS / 2, now)), None);
         }
-        assert_eq!(take(&mut queue, now + WAIT_MAX), "1111");
-        assert_eq!(take(&mut queue, now + WAIT_MAX), "111");
+        let batches = [(); 3].map(|()| take(&mut queue, now));
+        assert_eq!(batches, ["01", "23", ""]);
+        assert_eq!(take(&mut queue, now + WAIT_MAX), "4");
     }
 
     #[test]
     fn a_flooding_sender_leaves_room_for_others() {
         let (mut queue, now) = (RepeatQueue::default(), clock::now());
         while queue.push(frame(1, 100, now)).is_none() {}
-        assert!(queue.len() <= CAPACITY.count && !queue.is_nearly_full());
+        assert!(queue.len() <= CAPACITY.count);
         assert_eq!(queue.push(frame(2, 9, now)), None);
     }
 }

@@ -22,6 +22,7 @@ use super::fair_queue::{FairQueue, Load, Sender};
 use super::latest_state::{Arrived, OverflowStates};
 use super::receipt::Receipt;
 use crate::model::{Received, ReceivedMeter, Value};
+use crate::transport::wire::RepeatedFrame;
 
 /// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. At the limit, new
 /// messages are lost as history, because UDP has no backpressure.
@@ -93,6 +94,19 @@ pub struct Batch {
     pub since: Instant,
     /// The number of the collector heartbeat, if any, to mark as completed once these messages are stored.
     pub sign: Option<u64>,
+}
+
+impl Batch {
+    /// Decodes frames, of which the first arrived at `since`.
+    pub(crate) fn of_frames(frames: &[RepeatedFrame], since: Instant) -> Self {
+        let readings = frames.iter().flat_map(RepeatedFrame::readings);
+        Batch {
+            messages: readings.map(Arc::new).collect(),
+            receipts: Vec::new(),
+            since,
+            sign: None,
+        }
+    }
 }
 
 /// Readings whose states are to be stored immediately.

@@ -77,6 +77,8 @@ const LIMITS: &[(&str, &[&str])] = &[
     ("messages in the write queue", &["WAITING_MAX", "WAITING_BYTES_MAX"]),
     ("current states kept while that queue is full", &["STATES_MAX", "STATES_BYTES_MAX"]),
     ("waiting readings of repeated frames", &["REPEATED_READINGS_MAX", "REPEATED_BYTES_MAX"]),
+    ("unchanged frames kept during a database outage", &["PENDING_MAX"]),
+    ("frames that arrive during a write of the watermarks", &["HELD_MAX"]),
     ("kinds of frame whose repeats are recognised", &["KINDS_MAX"]),
     ("RabbitMQ backlog in memory", &["BACKLOG_MAX", "BACKLOG_BYTES_MAX"]),
     ("`TOPIC.live`", &["LIVE_LENGTH_MAX", "LIVE_BYTES_MAX"]),

@@ -71,9 +71,15 @@ impl Host {
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
-        downsampling: Downsampling,
+        (downsampling, room): (Downsampling, usize),
         others: &mut Vec<RepeatedFrame>,
     ) {
+        if self.series.iter().any(|it| it.shows_path(&frame.path))
+            && let Some(series) = self.series.iter_mut().find(|it| it.has_copy_of(&frame))
+        {
+            series.dropped.copies += frame.measurements.len();
+            return;
+        }
         let known = self
             .series
             .iter()
@@ -86,8 +92,13 @@ impl Host {
         }
         let index = known.unwrap_or(self.series.len() - 1);
         if let Some(series) = self.series.get_mut(index) {
-            self.ended.extend(series.keep(frame, downsampling, others));
+            self.ended
+                .extend(series.keep(frame, (downsampling, room), others));
         }
+    }
+
+    pub(super) fn series(&self) -> usize {
+        self.series.len()
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -159,6 +170,7 @@ impl Host {
     ) {
         for series in &mut self.series {
             account(series, clock, &mut self.due, out);
+            out.dropped.take_from(&mut series.dropped);
             // Frames are left over if a checkpoint is due.
             let is_due = series.pending_readings() > 0;
             self.ended.extend(

@@ -14,6 +14,8 @@
 //!           for a checkpoint
 //! ```
 //!
+//! The receiver hands frames in as they arrive, so a slow or unavailable database interrupts no series.
+//!
 //! A registration names readings, not states. It says nothing about a state once a newer reading of it is stored, so a
 //! collector that missed a change cannot vouch for it. Every collector vouches for what it receives itself, and readers
 //! take the maximum, so losing a collector needs no takeover.
@@ -45,8 +47,14 @@ pub(crate) const BLOCK_READINGS: i64 = 64;
 /// The block of the row that covers everything that a host sends on one path.
 pub(crate) const PATH_BLOCK: i64 = -1;
 
-/// The maximum number of hosts whose bases are looked up in one transaction. The others are stored as usual meanwhile.
-const LOOKUPS_MAX: usize = 512;
+/// How many frames all series together keep while the database is slow or unavailable, at about 1 kB each.
+const PENDING_MAX: usize = 32_768;
+/// How many frames each series may keep in any case.
+const PENDING_PER_SERIES: usize = 4;
+
+/// The maximum number of frames that wait for the end of a publication, or to be stored after one. A fleet of 2,000
+/// hosts sends that many in about six seconds.
+const HELD_MAX: usize = 65_536;
 
 /// How far the database's clock may go back without voiding the watermarks. The servers of a cluster differ by less.
 const CLOCK_SLACK_MICROS: i64 = 500_000;
@@ -65,6 +73,25 @@ impl Clock {
     }
 }
 
+/// The numbers of readings that were neither stored nor accounted for.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Dropped {
+    /// Those that had already arrived on another path.
+    pub(crate) copies: usize,
+    /// Those that a later frame stands for, since the database did not keep up.
+    pub(crate) repeats: usize,
+    /// Those that history may lack.
+    pub(crate) samples: usize,
+}
+
+impl Dropped {
+    fn take_from(&mut self, other: &mut Dropped) {
+        self.copies += std::mem::take(&mut other.copies);
+        self.repeats += std::mem::take(&mut other.repeats);
+        self.samples += std::mem::take(&mut other.samples);
+    }
+}
+
 /// What one transaction must write and record.
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
@@ -74,6 +101,7 @@ pub(crate) struct Publication {
     pub(crate) advanced: Vec<(i64, Bounds)>,
     /// The frames that the rows account for.
     pub(crate) arrivals: Vec<Arrival>,
+    pub(crate) dropped: Dropped,
 }
 
 /// The frames that one collector does not store.
@@ -82,9 +110,14 @@ pub(crate) struct SteadyFrames {
     /// None while every frame must be stored.
     downsampling: Option<Downsampling>,
     hosts: HashMap<String, Host>,
+    /// The number of their series.
+    series: usize,
     watermarks: Watermarks,
     /// The frames that must be stored after all.
     returned: Vec<RepeatedFrame>,
+    /// During a publication, the frames that have arrived since it began.
+    held: Option<Vec<RepeatedFrame>>,
+    dropped: Dropped,
     /// The time of the latest publication.
     published_at: i64,
 }
@@ -101,22 +134,46 @@ impl SteadyFrames {
         }
     }
 
-    /// Keeps the frames that may need no storing, and returns the others.
-    pub(crate) fn keep(&mut self, frames: Vec<RepeatedFrame>) -> Vec<RepeatedFrame> {
-        let Some(downsampling) = self.downsampling else {
-            return frames;
-        };
+    /// Keeps a frame if it may need no storing. Returns the frames to store, which may include earlier ones of its host.
+    pub(crate) fn keep(&mut self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         let mut others = Vec::new();
-        for frame in frames {
-            match self.hosts.get_mut(&frame.observer) {
-                Some(host) => host.keep(frame, downsampling, &mut others),
-                None => {
-                    let host = self.hosts.entry(frame.observer.clone()).or_default();
-                    host.keep(frame, downsampling, &mut others);
-                }
+        match (self.downsampling, &mut self.held) {
+            (Some(_), Some(held)) if held.len() < HELD_MAX => held.push(frame),
+            (Some(downsampling), None) => {
+                let room = PENDING_PER_SERIES.max(PENDING_MAX / self.series.max(1));
+                let host = match self.hosts.get_mut(&frame.observer) {
+                    Some(host) => host,
+                    None => self.hosts.entry(frame.observer.clone()).or_default(),
+                };
+                let known = host.series();
+                host.keep(frame, (downsampling, room), &mut others);
+                self.series += host.series() - known;
             }
+            _ => others.push(frame),
         }
         others
+    }
+
+    /// Begins a publication. The series do not change until [`Self::resume`], so that its steps see the same frames.
+    pub(crate) fn pause(&mut self) {
+        self.held.get_or_insert_default();
+    }
+
+    /// Takes in the frames that have arrived during a publication.
+    pub(crate) fn resume(&mut self) {
+        for frame in self.held.take().unwrap_or_default() {
+            let others = self.keep(frame);
+            self.returned.extend(others);
+        }
+        // Nobody takes them while publications fail.
+        let excess = self.returned.len().saturating_sub(HELD_MAX);
+        let excess = self.returned.drain(..excess);
+        self.dropped.samples += excess.map(|it| it.measurements.len()).sum::<usize>();
+    }
+
+    /// The number of hosts that send unchanged frames.
+    pub(crate) fn hosts(&self) -> usize {
+        self.hosts.len()
     }
 
     /// Whether a publication could write or return anything.
@@ -147,6 +204,7 @@ impl SteadyFrames {
     /// Records that the latest publication is committed.
     pub(crate) fn confirm(&mut self) {
         self.hosts.retain(|_, host| host.confirm());
+        self.series = self.hosts.values().map(Host::series).sum();
     }
 
     /// The ID, newest arrival and number of open rows of each watermark that the database should hold. None if its clock
@@ -173,10 +231,11 @@ impl SteadyFrames {
     /// that need a base.
     pub(crate) fn advance(&mut self, clock: Clock, out: &mut Publication) -> Vec<String> {
         self.published_at = clock.now;
+        out.dropped.take_from(&mut self.dropped);
         let mut wanted = Vec::new();
         for (name, host) in &mut self.hosts {
             host.advance(name, clock, &mut self.watermarks, out);
-            if wanted.len() < LOOKUPS_MAX && host.wants_base(clock) {
+            if host.wants_base(clock) {
                 wanted.push(name.clone());
             }
         }

@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::ops::RangeInclusive;
 
-use super::Clock;
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
+use super::{Clock, Dropped};
 use crate::db::plan::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
 use crate::db::plan::rounds;
 use crate::db::plan::rows::{self, ReadingOrder};
-use crate::model::meters;
+use crate::model::{Received, meters};
 use crate::transport::wire::RepeatedFrame;
 
 /// A series is stored as usual until it has been unchanged for this long and this many polls. The polls that confirm a
@@ -46,9 +46,12 @@ struct Shape {
 
 impl Shape {
     /// None if frames of this kind must always be stored.
-    fn of(frame: &RepeatedFrame, downsampling: Downsampling) -> Option<Self> {
-        let readings = frame.readings();
-        let rows = rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
+    fn of(
+        frame: &RepeatedFrame,
+        readings: &[Received],
+        downsampling: Downsampling,
+    ) -> Option<Self> {
+        let rows = rows::rows_of(&Vec::from_iter(readings), &mut Vec::new());
         let first = rows.first()?.live()?;
         let is_plain = rows.iter().all(|row| {
             let meter = &row.received.meter.name;
@@ -146,6 +149,9 @@ pub(super) struct Series {
     pub(super) path: String,
     pub(super) epoch: i64,
     shape: Option<Shape>,
+    is_of_instances: bool,
+    /// The first sequence number of the latest frame.
+    latest_seq: Option<i64>,
     values: u64,
     /// The latest frames, all with these values and without an expiry between them.
     recent: VecDeque<Poll>,
@@ -160,6 +166,8 @@ pub(super) struct Series {
     pub(super) completed_at: i64,
     /// The kept frames that no row accounts for yet, each with whether it begins a period.
     pending: Vec<(Poll, RepeatedFrame, bool)>,
+    /// The readings of the frames that were dropped from `pending`.
+    pub(super) dropped: Dropped,
     /// The latest frame of a publication that is not known to be committed.
     unconfirmed: Option<(Poll, RepeatedFrame, bool)>,
     /// A period's number, and how often the series has looked for a base in it.
@@ -169,11 +177,14 @@ pub(super) struct Series {
 impl Series {
     pub(super) fn new(frame: &RepeatedFrame, downsampling: Downsampling) -> Self {
         let epoch = i64::try_from(frame.epoch).ok();
+        let readings = frame.readings();
         Series {
             layout: frame.layout,
             path: frame.path.clone(),
             epoch: epoch.unwrap_or_default(),
-            shape: epoch.and_then(|_| Shape::of(frame, downsampling)),
+            shape: epoch.and_then(|_| Shape::of(frame, &readings, downsampling)),
+            is_of_instances: !readings.iter().any(|it| rounds::may_share(&it.meter.name)),
+            latest_seq: None,
             values: 0,
             recent: VecDeque::new(),
             began_at: 0,
@@ -183,6 +194,7 @@ impl Series {
             registration: None,
             completed_at: 0,
             pending: Vec::new(),
+            dropped: Dropped::default(),
             unconfirmed: None,
             attempts: (0, 0),
         }
@@ -195,15 +207,31 @@ impl Series {
             .map_or((None, 0), |it| (it.interval, it.believed_for))
     }
 
-    /// Keeps a frame, or adds it to `others`. Returns the registration that the frame has ended, if any.
+    /// Whether the frame is about instances, and this series has passed on the same readings from another path.
+    pub(super) fn has_copy_of(&self, frame: &RepeatedFrame) -> bool {
+        self.is_of_instances
+            && self.layout == frame.layout
+            && self.path != frame.path
+            && u64::try_from(self.epoch) == Ok(frame.epoch)
+            && Poll::of(frame).is_some_and(|it| Some(it.first_seq) == self.latest_seq)
+    }
+
+    /// Whether the frames of this series show that the path delivers.
+    pub(super) fn shows_path(&self, path: &str) -> bool {
+        self.shape.is_some() && self.path == path
+    }
+
+    /// Keeps a frame, or adds it to `others`. At most `room` frames are kept. Returns the registration that the frame
+    /// has ended, if any.
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
-        downsampling: Downsampling,
+        (downsampling, room): (Downsampling, usize),
         others: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
         let (poll, latest) = (Poll::of(&frame), self.recent.back().copied());
         self.seen_at = poll.map_or(self.seen_at, |it| it.arrived_at);
+        self.latest_seq = poll.map(|it| it.first_seq);
         let newer = poll.filter(|poll| latest.is_none_or(|it| poll.first_seq > it.last_seq));
         let Some((shape, mut poll)) = self.shape.as_ref().zip(newer) else {
             others.push(frame);
@@ -234,6 +262,7 @@ impl Series {
                     previous.observed_at,
                     poll.observed_at,
                 );
+            self.make_room(room);
             self.pending.push((poll, frame, begins_period));
         } else {
             self.return_pending(others);
@@ -241,6 +270,18 @@ impl Series {
             self.passed_on = Some(poll);
         }
         None
+    }
+
+    /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
+    fn make_room(&mut self, room: usize) {
+        while self.pending.len() >= room.max(1) {
+            let repeat = self.pending.iter().position(|(.., is_sample)| !is_sample);
+            let (_, frame, is_sample) = self.pending.remove(repeat.unwrap_or(0));
+            *match is_sample {
+                true => &mut self.dropped.samples,
+                false => &mut self.dropped.repeats,
+            } += frame.measurements.len();
+        }
     }
 
     fn may_look_for_base(&self) -> bool {

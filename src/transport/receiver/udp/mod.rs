@@ -102,7 +102,6 @@ impl UdpReceiver {
             }
             let now = clock::now();
             let is_congested = deadline.is_none() && out.is_congested(now);
-            let accepts_repeats = out.accepts_repeats();
             let (mut read, mut repeats) = (0, 0);
             for n in 0..READ_AHEAD {
                 let has_time = pending.is_empty() || is_congested;
@@ -118,7 +117,7 @@ impl UdpReceiver {
                 // repeated frames therefore bypass the buffered datagrams. More and more hosts then stay on this cheap
                 // path.
                 let may_pass = is_congested || !pending.holds_sender_of(&arrived);
-                match accepts_repeats && may_pass && verifier.take_repeat(datagram, &arrived) {
+                match may_pass && verifier.take_repeat(datagram, &arrived) {
                     true => repeats += 1,
                     false => pending.push(datagram, arrived),
                 }

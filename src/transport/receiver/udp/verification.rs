@@ -76,7 +76,7 @@ impl<'a> DatagramVerifier<'a> {
         self.count(datagram);
         self.verdicts.accepted(frame.measurements.len());
         let from = arrived.from.map(|from| from.ip());
-        if let Some(without_room) = self.out.push_repeat(frame, from, is_urgent, clock::now()) {
+        for without_room in self.out.push_repeat(frame, from, is_urgent, clock::now()) {
             self.push(without_room.readings(), arrived);
         }
         true

@@ -140,15 +140,6 @@ impl<'a> Frame<'a> {
 
     /// Decodes the readings without checking the MAC.
     pub(crate) fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
-        self.first_readings(proof, READINGS_MAX)
-    }
-
-    /// Like [`Self::readings`], but decodes only the first `count` readings.
-    pub(super) fn first_readings(
-        &self,
-        proof: Proof,
-        count: usize,
-    ) -> Result<Vec<Received>, Refusal> {
         if !is_host_name(self.observer) {
             return Err(Refusal::NotAHost);
         }
@@ -181,10 +172,8 @@ impl<'a> Frame<'a> {
                 metadata: series.metadata,
             })
         };
-        let mut measurements = self.measurements()?.into_iter();
-        let readings = measurements.by_ref().take(count).map(reading);
+        let readings = self.measurements()?.into_iter().map(reading);
         let readings = readings.collect::<Result<_, Refusal>>()?;
-        let is_consistent = layout.is_finished() == (measurements.len() == 0);
-        is_consistent.then_some(readings).ok_or(MALFORMED)
+        layout.is_finished().then_some(readings).ok_or(MALFORMED)
     }
 }

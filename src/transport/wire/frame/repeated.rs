@@ -22,13 +22,8 @@ pub(crate) struct RepeatedFrame {
 impl RepeatedFrame {
     /// Decodes all readings. This cannot fail, because the layout and the measurements have been decoded before.
     pub(crate) fn readings(&self) -> Vec<Received> {
-        self.first_readings(self.measurements.len())
-    }
-
-    /// Decodes the first `count` readings.
-    pub(crate) fn first_readings(&self, count: usize) -> Vec<Received> {
         let frame = Frame::open(&self.datagram);
-        let readings = frame.and_then(|frame| frame.first_readings(self.proof, count));
+        let readings = frame.and_then(|frame| frame.readings(self.proof));
         let mut readings = readings.unwrap_or_default();
         for (reading, (_, arrived_at)) in readings.iter_mut().zip(&self.measurements) {
             reading.arrived_at = Some(*arrived_at);
