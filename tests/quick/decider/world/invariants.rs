@@ -482,7 +482,8 @@ impl Auditor {
                 .get(id)
                 .is_some_and(|it| it.host() == host);
             let has_copy = cloud.hosts_running(id).iter().any(|it| *it != host);
-            let is_unsafe = cloud.nova.is_moving(id)
+            // A later move from another host has a record of its own, which this host leaves alone.
+            let is_unsafe = cloud.nova.is_moving(id) && (is_here || row.status != "done")
                 || is_here && (is_open(row) || row.status == "failed" && has_copy);
             self.require(!is_unsafe, Rule::PowerOn, || {
                 format!("{host} is powered on with {row:?}")
