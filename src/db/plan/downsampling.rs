@@ -23,10 +23,11 @@ const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 pub(crate) const CHECKPOINT_MICROS: i64 = INSTANCE_STATE_MICROS;
 
 /// The meters that sparse history samples as rarely as instance states. `ha_change` has all their changes and gaps.
-static SPARSE_METERS: [Meter; 8] = [
+static SPARSE_METERS: [Meter; 9] = [
     meters::HEARTBEAT,
     meters::HOST,
     meters::GATEWAY_STATUS,
+    meters::GATEWAY_MTU,
     meters::HYPERVISOR_CONNECTIVITY,
     meters::HOST_CONNECTIVITY,
     meters::HOST_NETWORK_CONNECTIVITY,
