@@ -70,9 +70,10 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     compare_with_simulation(&lab);
 }
 
-/// Checks that the benchmarks' hosts and observers send every meter that real ones send, with similar metadata.
+/// Checks that the benchmarks' hosts send every meter that real ones send, with similar metadata. The collectors would
+/// refuse the probes of a simulated observer, which has no host key.
 fn compare_with_simulation(lab: &Lab) {
-    let line = "on ctl-1 compute-ha simulate-fleet --hosts 1 --instances 1 --observers 1 --complete --for 3";
+    let line = "on ctl-1 compute-ha simulate-fleet --hosts 1 --instances 1 --complete --for 3";
     lab.run(&Vec::from_iter(line.split(' ')));
     let sizes = |condition: &str| {
         let rows = sql(
@@ -80,6 +81,7 @@ fn compare_with_simulation(lab: &Lab) {
             &format!(
                 "SELECT meter, round(avg(length(metadata))) FROM ha_state \
                  WHERE observer {condition} 'simulated-%' AND meter NOT IN ('compute.shutdown', 'pollster.failed') \
+                 AND meter NOT LIKE 'host%' \
                  GROUP BY meter"
             ),
         );

@@ -250,6 +250,7 @@ fn send_all(
     let middle = started + fleet.faults_after.unwrap_or(fleet.length / 2);
     let spacing = fleet.interval / fleet.hosts;
     let instances_every = rounds_between(INSTANCES_EVERY, fleet.interval);
+    let mtu_every = rounds_between(shipped::MTU_EVERY, fleet.interval);
     let (mut late, mut last_progress) = (Duration::ZERO, started);
     'all: for round in 0_u32.. {
         let round_at = started + fleet.interval * round;
@@ -288,6 +289,10 @@ fn send_all(
             }
             sending.pretend(&host.signing, host.address);
             host.send_health(fleet, has_failed, &mut sending, stop);
+            if fleet.complete && (round + number) % mtu_every == 0 {
+                let samples = shipped::mtu_checks(&host.storage(fleet, true, host.now()));
+                sending.send(&host.emit(shipped::MTU_EVERY, samples), stop);
+            }
             if has_instances {
                 let turn = (round + number) / instances_every + host.number;
                 let has_meters =

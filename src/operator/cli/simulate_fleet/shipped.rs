@@ -3,6 +3,7 @@
 //! Pure: no I/O and no clock.
 
 use std::net::Ipv4Addr;
+use std::time::Duration;
 
 use super::stable_hash;
 use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid};
@@ -108,6 +109,23 @@ pub(super) fn ceilometer_meters(host: &str, state: &Sample) -> [Sample; 2] {
         metadata: about.clone(),
         ..state.clone()
     })
+}
+
+/// How often an agent checks its gateways with full-size pings.
+pub(super) const MTU_EVERY: Duration = Duration::from_secs(10);
+
+/// The results of those checks for the gateways of a storage poll.
+pub(super) fn mtu_checks(storage: &[Sample]) -> Vec<Sample> {
+    let gateways = storage
+        .iter()
+        .filter(|it| it.meter == meters::GATEWAY_STATUS);
+    let check = |status: &Sample| {
+        let mut check = status.clone();
+        check.meter = meters::GATEWAY_MTU;
+        check.metadata.insert("mtu".to_owned(), 9000_u64.into());
+        check
+    };
+    gateways.map(check).collect()
 }
 
 /// A host's name, its number, and whether it answers; None while that is undecided.
