@@ -44,9 +44,10 @@ const REFRESH_HOSTS: f64 = 32.0;
 const REFRESH_PAUSE_SECONDS: f64 = 5.0;
 
 /// After a pass that took longer than this, the reads that no decision is waiting for pause for [`REST_FACTOR`] times as
-/// long, up to [`REST_SECONDS_MAX`]. They would otherwise keep an overloaded database from recovering.
+/// long. They would otherwise keep an overloaded database from recovering.
 const SLOW_SECONDS: f64 = 0.1;
 const REST_FACTOR: f64 = 10.0;
+/// The longest such pause.
 const REST_SECONDS_MAX: f64 = 10.0;
 
 /// Keeps a map of hosts up to date incrementally. A pass reads only the hosts that are unhealthy, requested by the
