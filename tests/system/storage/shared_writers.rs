@@ -40,7 +40,8 @@ async fn collectors_see_each_others_writes_despite_their_caches_on_mariadb() {
             *volume,
             reading_of(host, 1, *seq),
         );
-        let batch = [by_path(&format!("udp://{writer}"), reading)];
+        // A copy has the same path, since a collector adds none to a reading that another has stored.
+        let batch = [by_path(&format!("udp://{}", *seq % 3), reading)];
         let report = writers[writer].store(&batch).await.unwrap();
         uncached.close().await;
         let expected = uncached.store(&batch).await.unwrap();
