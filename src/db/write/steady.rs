@@ -188,7 +188,7 @@ impl Transaction {
         self.read_states(names).await?;
 
         let frames = || due.iter().flat_map(|(_, it)| &it.frames);
-        let readings = Vec::from_iter(frames().flat_map(RepeatedFrame::readings));
+        let readings = Vec::from_iter(frames().flat_map(|it| it.readings()));
         let rows = rows::rows_of(&Vec::from_iter(&readings), &mut Vec::new());
         let keys = Vec::from_iter(due.iter().map(|(host, it)| (*host, it.epoch)));
         let mut windows = self.windows_of(keys).await?;

@@ -2,7 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::series::{Accounted, Series};
+use std::sync::Arc;
+
+use super::series::{Kept, Series};
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
@@ -19,7 +21,7 @@ const SERIES_MAX: usize = 4096;
 /// A frame that was received and is not stored.
 #[derive(Debug)]
 pub(crate) struct Arrival {
-    pub(crate) frame: RepeatedFrame,
+    pub(crate) frame: Arc<RepeatedFrame>,
     /// Whether this collector has also received it on another path.
     pub(crate) is_copy: bool,
     order: ReadingOrder,
@@ -48,7 +50,7 @@ impl Arrival {
 pub(crate) struct DueSamples {
     pub(crate) epoch: i64,
     /// The frames that began a history period.
-    pub(crate) frames: Vec<RepeatedFrame>,
+    pub(crate) frames: Vec<Arc<RepeatedFrame>>,
     /// When the first of them arrived.
     pub(crate) since: i64,
     /// The sequence numbers of all kept frames since the last such record.
@@ -58,7 +60,8 @@ pub(crate) struct DueSamples {
 #[derive(Debug, Default)]
 pub(super) struct Host {
     series: Vec<Series>,
-    /// One registration for each watermark that the host's series use.
+    /// One registration for each path and epoch, on the watermark with the shortest timeout. A slower watermark would
+    /// keep stating that a dead host may have been seen.
     paths: Vec<Registration>,
     /// The registrations whose rows are still to be closed.
     ended: Vec<Registration>,
@@ -182,9 +185,7 @@ impl Host {
         for registration in self.ended.drain(..) {
             // The path has delivered at least as late as its ended series.
             let paths = self.paths.iter_mut();
-            for path in paths.filter(|it| {
-                (it.watermark, it.epoch) == (registration.watermark, registration.epoch)
-            }) {
+            for path in paths.filter(|it| watermarks.share_path(it, &registration)) {
                 path.received_at = path.received_at.max(registration.received_at);
             }
             watermarks.close(name, registration, out);
@@ -220,26 +221,29 @@ impl Host {
         fresh
     }
 
-    /// Gives each watermark of the host's series a registration with their latest arrival.
+    /// Adds the new arrivals of the host's series to the registrations of their paths.
     pub(super) fn update_paths(
         &mut self,
         name: &str,
         watermarks: &mut Watermarks,
         out: &mut Publication,
     ) {
-        for series in &self.series {
-            let Some(Registration {
-                watermark, epoch, ..
-            }) = series.registration
+        for series in &mut self.series {
+            let Some((own, at)) = series.registration.as_ref().zip(series.completed_at.take())
             else {
                 continue;
             };
-            let is_same = |it: &Registration| (it.watermark, it.epoch) == (watermark, epoch);
-            if !self.paths.iter().any(is_same) {
-                self.paths.push(Registration::new(watermark, epoch, None));
-            }
-            for path in self.paths.iter_mut().filter(|it| is_same(it)) {
-                path.received_at = path.received_at.max(series.completed_at);
+            let mut fresh = Registration::new(own.watermark, own.epoch, None);
+            let mut paths = self.paths.iter_mut();
+            let Some(path) = paths.find(|it| watermarks.share_path(it, own)) else {
+                fresh.received_at = at;
+                self.paths.push(fresh);
+                continue;
+            };
+            path.received_at = path.received_at.max(at);
+            if watermarks.timeout(own) < watermarks.timeout(path) {
+                fresh.received_at = path.received_at;
+                watermarks.close(name, std::mem::replace(path, fresh), out);
             }
         }
         for path in Vec::from_iter(self.paths.extract_if(.., |it| watermarks.is_overdue(it))) {
@@ -284,15 +288,16 @@ impl Host {
 
 /// Moves the frames that a series' registration accounts for into the publication.
 fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Publication) {
-    for Accounted {
+    let (epoch, timing) = (series.epoch, series.timing());
+    for Kept {
         frame,
         poll,
         begins_period,
     } in series.account(clock)
     {
-        if due.epoch != series.epoch {
+        if due.epoch != epoch {
             *due = DueSamples {
-                epoch: series.epoch,
+                epoch,
                 ..DueSamples::default()
             };
         }
@@ -306,18 +311,18 @@ fn account(series: &mut Series, clock: Clock, due: &mut DueSamples, out: &mut Pu
             if due.frames.is_empty() {
                 due.since = received_at;
             }
-            due.frames.push(frame.clone());
+            due.frames.push(Arc::clone(&frame));
         }
         out.arrivals.push(Arrival {
             frame,
             is_copy,
             order: ReadingOrder {
-                epoch: series.epoch,
+                epoch,
                 seq: poll.last_seq,
             },
             observed_at: poll.observed_at,
             received_at,
-            timing: series.timing(),
+            timing,
         });
     }
 }

@@ -5,6 +5,8 @@
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, Hasher as _};
 use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::vec::Drain;
 
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
@@ -135,9 +137,10 @@ impl Poll {
     }
 }
 
-/// A kept frame that a registration now accounts for.
-pub(super) struct Accounted {
-    pub(super) frame: RepeatedFrame,
+/// A frame that is kept in memory.
+#[derive(Debug, Clone)]
+pub(super) struct Kept {
+    pub(super) frame: Arc<RepeatedFrame>,
     pub(super) poll: Poll,
     /// Whether a history sample may be due, or the sequence numbers should be recorded.
     pub(super) begins_period: bool,
@@ -162,14 +165,14 @@ pub(super) struct Series {
     /// The latest frame that was passed on to be stored. It stays a possible base however far the writer lags.
     passed_on: Option<Poll>,
     pub(super) registration: Option<Registration>,
-    /// The latest arrival of any registered reading.
-    pub(super) completed_at: i64,
-    /// The kept frames that no row accounts for yet, each with whether it begins a period.
-    pending: Vec<(Poll, RepeatedFrame, bool)>,
+    /// The latest arrival of any registered reading, until the registration of the path includes it.
+    pub(super) completed_at: Option<i64>,
+    /// The kept frames that no row accounts for yet.
+    pending: Vec<Kept>,
     /// The readings of the frames that were dropped from `pending`.
     pub(super) dropped: Dropped,
     /// The latest frame of a publication that is not known to be committed.
-    unconfirmed: Option<(Poll, RepeatedFrame, bool)>,
+    unconfirmed: Option<Kept>,
     /// A period's number, and how often the series has looked for a base in it.
     attempts: (i64, u8),
 }
@@ -192,7 +195,7 @@ impl Series {
             base: None,
             passed_on: None,
             registration: None,
-            completed_at: 0,
+            completed_at: None,
             pending: Vec::new(),
             dropped: Dropped::default(),
             unconfirmed: None,
@@ -263,7 +266,11 @@ impl Series {
                     poll.observed_at,
                 );
             self.make_room(room);
-            self.pending.push((poll, frame, begins_period));
+            self.pending.push(Kept {
+                frame: Arc::new(frame),
+                poll,
+                begins_period,
+            });
         } else {
             self.return_pending(others);
             others.push(frame);
@@ -275,12 +282,12 @@ impl Series {
     /// Drops the oldest frame that only repeats its predecessor, or else the oldest history sample.
     fn make_room(&mut self, room: usize) {
         while self.pending.len() >= room.max(1) {
-            let repeat = self.pending.iter().position(|(.., is_sample)| !is_sample);
-            let (_, frame, is_sample) = self.pending.remove(repeat.unwrap_or(0));
-            *match is_sample {
+            let repeat = self.pending.iter().position(|it| !it.begins_period);
+            let dropped = self.pending.remove(repeat.unwrap_or(0));
+            *match dropped.begins_period {
                 true => &mut self.dropped.samples,
                 false => &mut self.dropped.repeats,
-            } += frame.measurements.len();
+            } += dropped.frame.measurements.len();
         }
     }
 
@@ -329,7 +336,7 @@ impl Series {
                 && poll.checkpoint == latest.checkpoint
                 && poll.seqs().all(is_stored)
         };
-        let pending = self.pending.iter().map(|(poll, ..)| poll);
+        let pending = self.pending.iter().map(|it| &it.poll);
         let known = self.recent.iter().chain(&self.base).chain(&self.passed_on);
         let base = *known.chain(pending).find(is_base)?;
         let id = watermark(&self.path, self.timing().1)?;
@@ -345,42 +352,31 @@ impl Series {
         if let Some((registration, base)) = self.registration.as_mut().zip(self.base) {
             registration.received_at = clock.convert(poll.arrived_at);
             registration.polls = poll.number - base.number;
-            self.completed_at = clock.convert(poll.completed_at);
+            self.completed_at = Some(clock.convert(poll.completed_at));
         }
     }
 
     /// Takes the kept frames that the registration accounts for: those before its base is due for a checkpoint.
-    pub(super) fn account(&mut self, clock: Clock) -> Vec<Accounted> {
-        let Some(base) = self.base.filter(|_| self.registration.is_some()) else {
-            return Vec::new();
-        };
-        let count = self
-            .pending
-            .iter()
-            .rposition(|(poll, ..)| poll.checkpoint == base.checkpoint);
-        let frames = Vec::from_iter(self.pending.drain(..count.map_or(0, |last| last + 1)));
-        if let Some(last) = frames.last() {
-            self.advance_to(last.0, clock);
-            self.unconfirmed = Some(last.clone());
+    pub(super) fn account(&mut self, clock: Clock) -> Drain<'_, Kept> {
+        let base = self.base.filter(|_| self.registration.is_some());
+        let is_covered = |it: &Kept| base.is_some_and(|base| it.poll.checkpoint == base.checkpoint);
+        let last = self.pending.iter().rposition(is_covered);
+        if let Some(kept) = last.and_then(|it| self.pending.get(it)).cloned() {
+            self.advance_to(kept.poll, clock);
+            self.unconfirmed = Some(kept);
         }
-        let accounted = |(poll, frame, begins_period)| Accounted {
-            frame,
-            poll,
-            begins_period,
-        };
-        frames.into_iter().map(accounted).collect()
+        self.pending.drain(..last.map_or(0, |it| it + 1))
     }
 
     pub(super) fn pending_readings(&self) -> usize {
-        self.pending
-            .iter()
-            .map(|(_, frame, _)| frame.measurements.len())
-            .sum()
+        let frames = self.pending.iter().map(|it| &it.frame);
+        frames.map(|it| it.measurements.len()).sum()
     }
 
     pub(super) fn return_pending(&mut self, to: &mut Vec<RepeatedFrame>) {
-        self.passed_on = self.pending.last().map(|it| it.0).or(self.passed_on);
-        to.extend(self.pending.drain(..).map(|(_, frame, _)| frame));
+        self.passed_on = self.pending.last().map(|it| it.poll).or(self.passed_on);
+        let frames = self.pending.drain(..).map(|it| it.frame);
+        to.extend(frames.map(Arc::unwrap_or_clone));
     }
 
     /// Drops the registration without a write. A frame whose publication may have failed is pending again.

@@ -197,6 +197,17 @@ impl Watermarks {
         Some(id)
     }
 
+    /// Whether two registrations are about the same path and epoch.
+    pub(super) fn share_path(&self, first: &Registration, second: &Registration) -> bool {
+        let path = |it: &Registration| self.get(it.watermark).map(|it| &it.path);
+        first.epoch == second.epoch
+            && (first.watermark == second.watermark || path(first) == path(second))
+    }
+
+    pub(super) fn timeout(&self, registration: &Registration) -> Option<i64> {
+        self.get(registration.watermark).map(|it| it.believed_for)
+    }
+
     pub(super) fn expected(&self) -> Vec<(i64, i64, i64)> {
         let expected =
             |it: &Watermark| Some((it.id, it.bounds?.newest, it.open_rows.try_into().ok()?));
@@ -270,7 +281,7 @@ impl Watermark {
             newest: now,
             polls: 0,
         });
-        let bounds = Bounds {
+        let current = Bounds {
             oldest: punctual()
                 .map(|it| it.received_at)
                 .min()
@@ -281,6 +292,12 @@ impl Watermark {
                 .unwrap_or(before.newest),
             polls: counts.min().unwrap_or(before.polls),
         };
+        // Only the registrations of paths decide when a host was last seen. The others may lag by half an interval.
+        let may_lag = |written: &Bounds| {
+            (0..self.believed_for / 6).contains(&(current.oldest - written.oldest))
+                && punctual().all(|it| it.seqs.is_some())
+        };
+        let bounds = self.bounds.filter(may_lag).unwrap_or(current);
         for (observer, registration) in &mut own {
             let wanted = match (is_punctual(registration), registration.written) {
                 (true, Written::Following(_)) => continue,
