@@ -1,11 +1,11 @@
 //! Sends and records the collector's heartbeat, which distinguishes a silent host from a failed collector.
 //!
 //! Every 0.75 s a signed reading passes through the collector's own socket and queue. When it reaches the writer, all
-//! earlier messages have been stored. The collector then opens a new database connection and checks which hosts were
-//! seen. It records in `ha_collector` that it was able to receive up to the time of this heartbeat.
+//! earlier messages have been stored. The collector then checks which hosts were seen, through a recently opened
+//! connection. It records in `ha_collector` that it was able to receive up to the time of this heartbeat.
 //!
 //! ```text
-//! send ──► own socket ──► queue ──► writer ──► new connection ──► ha_collector
+//! send ──► own socket ──► queue ──► writer ──► recent connection ──► ha_collector
 //! ```
 
 use std::error::Error;

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Instant;
 
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -13,6 +14,7 @@ use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 use crate::config::HistorySettings;
 use crate::model::{Secret, Shared};
+use crate::support::clock;
 
 /// Runs a query on the reader connection. This is a macro because an async closure that borrows the
 /// session cannot be bounded by `Send`.
@@ -47,6 +49,8 @@ pub struct Database {
     pub(super) target: DbTarget,
     writer: Option<Mutex<Writer>>,
     pub(crate) reader: Mutex<ManagedConnection>,
+    /// The connection that checks a collector's heartbeats, and when it must be opened anew.
+    pub(super) recent_reader: Mutex<(ManagedConnection, Instant)>,
     history: Shared<HistorySettings>,
     is_history_sparse: Shared<bool>,
     pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
@@ -99,11 +103,12 @@ impl Database {
             )
         };
         let writer = is_written.then(|| Mutex::new(writer()));
-        let reader = Mutex::new(ManagedConnection::new(target.clone(), Access::Read));
+        let reader = || ManagedConnection::new(target.clone(), Access::Read);
         Ok(Database {
+            reader: Mutex::new(reader()),
+            recent_reader: Mutex::new((reader(), clock::now())),
             target,
             writer,
-            reader,
             history,
             is_history_sparse,
             receptions,
@@ -153,6 +158,7 @@ impl Database {
     /// Closes the connections. Errors are ignored, because all writes are already committed.
     pub async fn close(&self) {
         self.reader.lock().await.close().await;
+        self.recent_reader.lock().await.0.close().await;
         if let Some(writer) = &self.writer {
             writer.lock().await.close().await;
         }

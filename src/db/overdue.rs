@@ -3,6 +3,8 @@
 //! In the quiet layout, that view looks at all paths of an agent. One lookup shows that most agents follow a watermark
 //! that is current, so that only the others need the view.
 
+use std::ops::Range;
+
 use sqlx::AssertSqlSafe;
 
 use crate::db::error::StoreError;
@@ -19,42 +21,70 @@ const DOUBTFUL_MAX: usize = 256;
 
 const OPERATION: &str = "failed to list hosts with overdue readings";
 
-/// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict at the time `now`.
-/// It must end in a `WHERE` clause that is a conjunction, and have `ha_observer` under the alias `agent`.
-pub(crate) async fn fetch_overdue<T: FromRow>(
-    session: &mut DbSession,
-    (layout, now): (Layout, i64),
-    text: String,
-    values: Vec<SqlValue>,
-) -> Result<Vec<T>, StoreError> {
-    let doubtful = match layout {
-        Layout::Quiet => doubtful_agents(session, now).await?,
-        Layout::Plain | Layout::Renamed => None,
-    };
-    let Some(doubtful) = doubtful.filter(|it| it.len() <= DOUBTFUL_MAX) else {
-        return (session.fetch_all(OPERATION, AssertSqlSafe(text), values)).await;
-    };
-    let names = Vec::from_iter(doubtful.iter().map(String::as_str));
-    let text = format!("{text} AND agent.observer IN (*)");
-    session.fetch_for(OPERATION, &text, values, &names).await
+/// Remembers which agents need the view, until the watermark no longer shows that the others are current.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct OverdueSearch(Option<Doubtful>);
+
+#[derive(Debug, Clone)]
+struct Doubtful {
+    agents: Vec<String>,
+    /// The time in which no other agent can become overdue.
+    valid: Range<i64>,
+}
+
+impl OverdueSearch {
+    /// Must precede each [`Self::fetch`]. Returns the database's layout.
+    pub(crate) async fn prepare(
+        &mut self,
+        session: &mut DbSession,
+        now: i64,
+    ) -> Result<Layout, StoreError> {
+        self.0.take_if(|it| !it.valid.contains(&now));
+        if self.0.is_some() {
+            return Ok(Layout::Quiet);
+        }
+        let layout = Layout::read(session).await?;
+        if layout == Layout::Quiet {
+            let doubtful = doubtful_agents(session, now).await?;
+            self.0 = doubtful.filter(|it| it.agents.len() <= DOUBTFUL_MAX);
+        }
+        Ok(layout)
+    }
+
+    /// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict. The last two
+    /// may be found up to [`TIMEOUT_MICROS_MIN`] late. The query must end in a `WHERE` clause that is a conjunction, and
+    /// have `ha_observer` under the alias `agent`.
+    pub(crate) async fn fetch<T: FromRow>(
+        &self,
+        session: &mut DbSession,
+        text: String,
+        values: Vec<SqlValue>,
+    ) -> Result<Vec<T>, StoreError> {
+        let Some(doubtful) = &self.0 else {
+            return (session.fetch_all(OPERATION, AssertSqlSafe(text), values)).await;
+        };
+        let names = Vec::from_iter(doubtful.agents.iter().map(String::as_str));
+        let text = format!("{text} AND agent.observer IN (*)");
+        session.fetch_for(OPERATION, &text, values, &names).await
+    }
 }
 
 /// Lists the agents that the most used watermark does not show to be current. None if any agent may be affected.
 async fn doubtful_agents(
     session: &mut DbSession,
     now: i64,
-) -> Result<Option<Vec<String>>, StoreError> {
-    let text = "SELECT mark.id, mark.newest, coalesce(listener.hosts, 0) FROM ha_watermark AS mark \
+) -> Result<Option<Doubtful>, StoreError> {
+    let text = "SELECT mark.id, mark.oldest, mark.newest, coalesce(listener.hosts, 0) FROM ha_watermark AS mark \
          LEFT JOIN ha_listener AS listener ON listener.collector = mark.collector AND listener.path = mark.path \
          WHERE mark.oldest >= ?";
     let current = session.fetch_all(OPERATION, text, values![now - TIMEOUT_MICROS_MIN]);
-    let current: Vec<(i64, i64, i64)> = current.await?;
+    let current: Vec<(i64, i64, i64, i64)> = current.await?;
     let future = now + FUTURE_MICROS_MAX;
     let most_used = current
         .iter()
-        .max_by_key(|(_, newest, hosts)| (hosts, newest));
-    let has_future = current.iter().any(|(_, newest, _)| *newest > future);
-    let Some((watermark, ..)) = most_used.filter(|_| !has_future) else {
+        .max_by_key(|(_, oldest, _, hosts)| (hosts, oldest));
+    let has_future = current.iter().any(|(_, _, newest, _)| *newest > future);
+    let Some((watermark, oldest, ..)) = most_used.filter(|_| !has_future) else {
         return Ok(None);
     };
     let text = AssertSqlSafe(format!(
@@ -64,5 +94,8 @@ async fn doubtful_agents(
          WHERE steady.observer IS NULL OR steady.received_at IS NOT NULL OR agent.received_at > ? OR agent.rival_at >= ?"
     ));
     let values = values![*watermark, future, now - CONFLICT_MICROS];
-    session.fetch_all(OPERATION, text, values).await.map(Some)
+    Ok(Some(Doubtful {
+        agents: session.fetch_all(OPERATION, text, values).await?,
+        valid: now..now.min(*oldest) + TIMEOUT_MICROS_MIN,
+    }))
 }

@@ -2,18 +2,22 @@
 
 use std::borrow::Borrow;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::connection::ManagedConnection;
 use super::database::{Database, with_writer};
 use super::error::StoreError;
-use super::session::Access;
 #[cfg(feature = "collector")]
 use super::write::cross_check;
 use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
 use super::write::report::StoreReport;
 use super::write::steady::Vouched;
 use crate::model::{NovaNotification, Received};
+use crate::support::clock;
 use crate::transport::wire::RepeatedFrame;
+
+/// How often the connection that checks the collector's heartbeats is opened anew. An older one could lead to a server
+/// that readers no longer reach, and opening one for each heartbeat would double their cost.
+const RECONNECT_EVERY: Duration = Duration::from_secs(5);
 
 impl Database {
     /// Stores a batch atomically, except for individual messages that are rejected.
@@ -58,19 +62,24 @@ impl Database {
     /// Records a collector heartbeat, which shows that the collector was receiving until it was
     /// sent.
     ///
-    /// A new connection must see the previous heartbeat. If it does not, the database was replaced
-    /// and the open connections are closed.
+    /// A connection that was opened within the last five seconds must see the previous heartbeat. If it does not, the
+    /// database was replaced and the open connections are closed.
     pub async fn prove_listening(
         &self,
         listener: &mut ListeningCollector,
         heartbeat: CollectorHeartbeat,
     ) -> Result<Listened, StoreError> {
         self.receptions.lock().start(&listener.host);
-        let mut fresh = ManagedConnection::new(self.target.clone(), Access::Read);
-        let (mut session, _) = fresh.take().await?;
-        let reception = heartbeat::read_reception(&mut session, listener).await;
-        session.close().await;
-        let reception = reception?;
+        let reception = {
+            let (connection, renew_at) = &mut *self.recent_reader.lock().await;
+            if clock::now() >= *renew_at {
+                connection.close().await;
+                *renew_at = clock::now() + RECONNECT_EVERY;
+            }
+            let (mut session, _) = connection.take().await?;
+            let reception = heartbeat::read_reception(&mut session, listener).await;
+            connection.put_back(session, reception).await?
+        };
         if !reception.is_of(listener) {
             self.close().await;
             listener.forget();

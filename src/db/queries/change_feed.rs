@@ -9,7 +9,7 @@ use sqlx::AssertSqlSafe;
 use super::fleet::{self, PATH_TIMEOUT};
 use crate::db::database::{Database, with_reader};
 use crate::db::error::StoreError;
-use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::db::plan::rounds::HEARTBEAT_ROUND;
 use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
 use crate::db::schema::layout::Layout;
@@ -37,6 +37,7 @@ pub(crate) struct ChangeFeed {
     reported: BTreeMap<String, (i64, i64)>,
     /// The previous result of [`conditions`].
     conditions: BTreeMap<String, i64>,
+    overdue: OverdueSearch,
     /// When the list of agents and collectors was last read.
     listed_at: Option<UtcTime>,
 }
@@ -96,9 +97,9 @@ impl ChangeFeed {
             }
         });
 
-        let layout = Layout::read(session).await?;
-        let rows: Vec<(String, i64)> =
-            fetch_overdue(session, (layout, now), conditions(), values![now]).await?;
+        self.overdue.prepare(session, now).await?;
+        let rows = self.overdue.fetch(session, conditions(), values![now]);
+        let rows: Vec<(String, i64)> = rows.await?;
         let rows = rows.into_iter().filter(|(_, condition)| *condition != 0);
         let before = std::mem::replace(&mut self.conditions, rows.collect());
         let all = before.keys().chain(self.conditions.keys());

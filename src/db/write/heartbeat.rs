@@ -8,6 +8,7 @@ use sqlx::AssertSqlSafe;
 use super::silence::{self, Overdue};
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
+use crate::db::overdue::OverdueSearch;
 use crate::db::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
 use crate::db::schema;
 use crate::db::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
@@ -56,6 +57,7 @@ pub struct ListeningCollector {
     /// How many consecutive heartbeats under this name came from another process. It is never reset after reaching
     /// [`FOREIGN_HEARTBEATS_MAX`].
     foreign_heartbeats: u32,
+    overdue: OverdueSearch,
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
     pub(crate) refused_hosts: Vec<(String, &'static str, Duration)>,
 }
@@ -94,6 +96,7 @@ impl ListeningCollector {
             written: None,
             own_period: None,
             foreign_heartbeats: 0,
+            overdue: OverdueSearch::default(),
             refused_hosts: Vec::new(),
         }
     }
@@ -116,7 +119,7 @@ impl ListeningCollector {
     }
 }
 
-/// The data that a new connection reads before a heartbeat is stored.
+/// The data that a recent connection reads before a heartbeat is stored.
 pub(crate) struct Reception {
     now: i64,
     /// When the collector's previous heartbeat was sent.
@@ -148,7 +151,7 @@ impl Reception {
 /// Reads the data needed to store a heartbeat, without holding the write lock.
 pub(crate) async fn read_reception(
     session: &mut DbSession,
-    listener: &ListeningCollector,
+    listener: &mut ListeningCollector,
 ) -> Result<Reception, StoreError> {
     let now = session.now().await?;
     let operation = "failed to read the previous collector heartbeat";
@@ -162,7 +165,7 @@ pub(crate) async fn read_reception(
         (others.into_iter()).partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
     // A collector that is late itself would take an overload for stopped collectors and idle paths, and prolong it.
     let stopped = (previous >= Some(now - HEARTBEAT_GAP_MICROS)).then_some(stopped);
-    let read = read_liveness(session, &listener.collector, stopped, now).await;
+    let read = read_liveness(session, listener, stopped, now).await;
     Ok(Reception {
         now,
         previous,
@@ -174,7 +177,7 @@ pub(crate) async fn read_reception(
 /// `stopped` lists the other collectors without a recent heartbeat. It is None if this one has none either.
 async fn read_liveness(
     session: &mut DbSession,
-    collector: &str,
+    listener: &mut ListeningCollector,
     stopped: Option<Vec<(String, i64)>>,
     now: i64,
 ) -> Result<LivenessTables, StoreError> {
@@ -182,11 +185,11 @@ async fn read_liveness(
     let text = "SELECT path, listened_since, listened_until, received_at, timeout, hosts, is_remote \
          FROM ha_listener WHERE collector = ?";
     let rows: Vec<ListenerRow> = session
-        .fetch_all(operation, text, values![collector])
+        .fetch_all(operation, text, values![&listener.collector])
         .await?;
     let mut tables = LivenessTables {
         listeners: rows.into_iter().map(|row| (row.0, row.1)).collect(),
-        overdue: silence::overdue_hosts(session, now).await?,
+        overdue: silence::overdue_hosts(session, &mut listener.overdue, now).await?,
         ..LivenessTables::default()
     };
     let Some(stopped) = stopped else {

@@ -2,7 +2,7 @@
 
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
-use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::db::plan::listening::Period;
 use crate::db::plan::silence::{OverdueHost, Silence};
 use crate::db::schema::conditions::{JOINS, TIMEOUT};
@@ -55,11 +55,11 @@ impl FromRow for Overdue {
 /// The hosts that are overdue `now`, in order, once for each of their paths.
 pub(super) async fn overdue_hosts(
     session: &mut DbSession,
+    search: &mut OverdueSearch,
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
     // A watermark's oldest arrival decides whether a host is overdue, but its newest one since when it can be silent.
-    let layout = Layout::read(session).await?;
-    let latest = match layout {
+    let latest = match search.prepare(session, now).await? {
         Layout::Quiet => steady_views::of_host(session.engine(), LATEST, "agent"),
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
@@ -72,8 +72,7 @@ pub(super) async fn overdue_hosts(
          WHERE agent.received_at < ? - {TIMEOUT_MICROS_MIN} AND agent.received_at + {TIMEOUT} < ? \
          AND path.received_at >= agent.received_at - {TIMEOUT}"
     );
-    let mut hosts: Vec<Overdue> =
-        fetch_overdue(session, (layout, now), text, values![now, now]).await?;
+    let mut hosts: Vec<Overdue> = search.fetch(session, text, values![now, now]).await?;
     hosts.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(hosts)
 }

@@ -13,10 +13,9 @@ use super::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::config::HistorySettings;
 use crate::config::pipeline::Emitter;
 use crate::db::database::with_reader;
-use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::db::plan::downsampling::{CHECKPOINT_MICROS, period_number};
 use crate::db::plan::steady::{Clock, Dropped, Publication, SteadyFrames};
-use crate::db::schema::layout::Layout;
 use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
 use crate::model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
 use crate::transport::wire::RepeatedFrame;
@@ -25,8 +24,12 @@ use crate::transport::wire::RepeatedFrame;
 const STEP_MICROS: i64 = 250_000;
 const SECOND: i64 = 4;
 const FLUSH: i64 = 3;
-const STEPS: i64 = 45 * SECOND;
+const STEPS: i64 = 50 * SECOND;
+/// They also check their MTU, one step after every fourth report.
+const MTU_SECONDS: i64 = 4;
 const OUTAGE: i64 = 12 * SECOND;
+/// The timeout, and two heartbeats.
+const SILENT_WITHIN_MICROS: i64 = 4_500_000;
 const START_SECONDS: i64 = 1_800_000_000;
 const JUMP_MICROS: i64 = 3_600_000_000;
 const HISTORY_SECONDS: u64 = 10;
@@ -64,6 +67,7 @@ struct Cloud {
     frames: (usize, usize),
     /// The latest arrival that the database has ever shown of each state, host and path.
     arrivals: BTreeMap<String, i64>,
+    overdue: OverdueSearch,
 }
 
 impl Cloud {
@@ -80,6 +84,7 @@ impl Cloud {
             collectors: Vec::new(),
             frames: (0, 0),
             arrivals: BTreeMap::new(),
+            overdue: OverdueSearch::default(),
         };
         cloud
             .run(
@@ -147,9 +152,15 @@ impl Cloud {
             if before.is_none_or(|it| it.1 < seen.1) {
                 known.insert(frame.layout, seen);
             }
-            self.is_quiet
-                && before
-                    .is_some_and(|it| it.0 == seen.0 && it.1 < seen.1 && seen.2 - it.2 <= 3_000_000)
+            let interval = if frame.measurements.len() == 1 {
+                MTU_SECONDS
+            } else {
+                1
+            };
+            let is_repeat = |it: (u64, u64, i64)| {
+                it.0 == seen.0 && it.1 < seen.1 && seen.2 - it.2 <= interval * 3_000_000
+            };
+            self.is_quiet && before.is_some_and(is_repeat)
         });
         let mut frames = Vec::from_iter(
             repeats
@@ -199,6 +210,16 @@ fn poll(emitter: &Emitter, host: &str, storage: i64, at: UtcTime) -> Vec<Reading
     readings
 }
 
+fn mtu_check(emitter: &Emitter, host: &str, at: UtcTime) -> Vec<Reading> {
+    let (samples, mut readings) = (
+        vec![Sample::of_host(meters::GATEWAY_MTU, 1, host, at)],
+        Vec::new(),
+    );
+    let interval = Duration::from_secs(MTU_SECONDS.unsigned_abs());
+    emitter.emit(interval, samples, |it| readings.extend(it));
+    readings
+}
+
 /// Times that must not be later than when every reading is stored.
 const ARRIVALS: &str = "SELECT observer || ' ' || meter, now - CAST(round(age * 1e6) AS INTEGER) FROM ha_present, ha_clock \
      UNION ALL SELECT observer, received_at FROM ha_observer \
@@ -206,7 +227,7 @@ const ARRIVALS: &str = "SELECT observer || ' ' || meter, now - CAST(round(age * 
 const SILENT: &str = "SELECT host, since FROM ha_host WHERE state = 'silent'";
 const CALM: &str = "SELECT meter, rounds FROM ha_present WHERE observer = 'calm' AND reason IS NULL ORDER BY meter";
 /// What the query `present` of release 0.1 and the query `paths` find outdated.
-const CALM_BUT_OLD: &str = "SELECT meter, 0 FROM ha_state, ha_clock WHERE observer = 'calm' AND received_at < now - 3000000 \
+const CALM_BUT_OLD: &str = "SELECT meter, 0 FROM ha_state, ha_clock WHERE observer = 'calm' AND received_at < now - believed_for \
      UNION ALL SELECT path, 0 FROM ha_path, ha_clock \
      WHERE observer = 'calm' AND path <> 'udp://ctl-0' AND received_at < now - 3000000";
 
@@ -219,12 +240,10 @@ async fn compare_overdue(quiet: &mut Cloud, context: &str) {
     let expected = BTreeMap::from_iter(quiet.rows(&text).await);
     let database = &quiet.collectors.last().unwrap().database;
     let found = async {
-        with_reader!(database, |session| fetch_overdue(
-            session,
-            (Layout::Quiet, now),
-            text,
-            Vec::new()
-        ))
+        with_reader!(database, |session| async {
+            quiet.overdue.prepare(session, now).await?;
+            quiet.overdue.fetch(session, text, Vec::new()).await
+        })
     };
     let found: Vec<(String, i64)> = found.await.unwrap();
     assert_eq!(BTreeMap::from_iter(found), expected, "{context}");
@@ -252,7 +271,19 @@ async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &
     }
     compare_overdue(quiet, context).await;
     let silent = BTreeMap::from_iter(exact.rows(SILENT).await);
-    for (host, since) in quiet.rows(SILENT).await {
+    let found = BTreeMap::from_iter(quiet.rows(SILENT).await);
+    let now = quiet.rows("SELECT '', now FROM ha_clock").await[0].1;
+    if is_calm
+        && silent
+            .get("dying")
+            .is_some_and(|since| now - since > SILENT_WITHIN_MICROS)
+    {
+        assert!(
+            found.contains_key("dying"),
+            "a dead host is not silent at {context}"
+        );
+    }
+    for (host, since) in found {
         assert!(
             silent.get(&host).is_some_and(|it| since >= *it),
             "{host} is silent earlier at {context}"
@@ -260,7 +291,7 @@ async fn compare(quiet: &mut Cloud, exact: &mut Cloud, is_calm: bool, context: &
     }
     if is_calm {
         let (found, expected) = (quiet.rows(CALM).await, exact.rows(CALM).await);
-        assert_eq!(found.len(), 3, "a healthy host is unknown at {context}");
+        assert_eq!(found.len(), 4, "a healthy host is unknown at {context}");
         for ((meter, rounds), (_, all)) in found.iter().zip(expected) {
             assert!(
                 (all - 6..=all).contains(rounds),
@@ -287,7 +318,7 @@ async fn simulate(seed: u8, fault: Fault) {
         .find(|at| checkpoint(*at) != checkpoint(at + 12_000_000))
         .unwrap();
     let phases: [i64; 3] = std::array::from_fn(|_| random.random_range(0..FLUSH));
-    let dies_at = random.random_range(16 * SECOND..22 * SECOND);
+    let dies_at = random.random_range(21 * SECOND..27 * SECOND);
     let fails_at = match fault {
         Fault::Replay => dies_at + random.random_range(0..2 * SECOND),
         _ => random.random_range(15 * SECOND..25 * SECOND),
@@ -325,6 +356,13 @@ async fn simulate(seed: u8, fault: Fault) {
                 };
                 transit.push((step + delay, collector, readings.clone(), at));
             }
+        }
+        let previous = (index + HOSTS.len() - 1) % HOSTS.len();
+        if (1..=SECOND).contains(&(step % (MTU_SECONDS * SECOND)))
+            && (previous != 0 || step < dies_at)
+        {
+            let readings = mtu_check(&agents[previous], HOSTS[previous], at);
+            transit.extend((0..3).map(|collector| (step, collector, readings.clone(), at)));
         }
         if fault == Fault::Replay && step >= fails_at + 3 * SECOND && index == 0 {
             let oldest = recorded.len().saturating_sub(12);

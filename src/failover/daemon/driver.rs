@@ -218,6 +218,7 @@ impl Driver {
         let could_read = std::mem::take(&mut self.can_read);
         let (wanted, began, before) = (self.wanted(), clock::now(), clock::uptime());
         let hosts = &mut self.facts.hosts;
+        self.evidence.is_standby = self.leadership.term.is_none();
         let pass = self.evidence.read(&self.database, hosts, wanted).await?;
         let (since, interruption) = self.continuity.record(Read {
             database: (pass.began_at, pass.ended_at),

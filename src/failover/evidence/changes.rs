@@ -3,11 +3,10 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use crate::db::error::StoreError;
-use crate::db::overdue::{TIMEOUT_MICROS_MIN, fetch_overdue};
+use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::db::schema::conditions::{
     CONFLICT_MICROS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared,
 };
-use crate::db::schema::layout::Layout;
 use crate::db::session::{DbSession, values};
 use crate::model::UtcTime;
 
@@ -96,6 +95,7 @@ pub(super) async fn read(
 /// is not urgent until a collector has proven its silence. Finding only the urgent ones is cheap even if all are overdue.
 pub(super) async fn overdue_or_excused(
     session: &mut DbSession,
+    search: &mut OverdueSearch,
     now: UtcTime,
     is_urgent_only: bool,
 ) -> Result<Vec<Hint>, StoreError> {
@@ -107,14 +107,15 @@ pub(super) async fn overdue_or_excused(
          AND (agent.received_at NOT BETWEEN clock.now - {TIMEOUT} AND clock.now + {FUTURE_MICROS_MAX} OR {shared})",
         shared = is_shared()
     );
-    let (layout, now) = (Layout::read(session).await?, now.unix_micros());
+    let now = now.unix_micros();
     let mut rows: Vec<(String, i64)> = if is_urgent_only {
         let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
              UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
         let values = values![now, now - CONFLICT_MICROS];
         (session.fetch_all("failed to list silent hosts", text, values)).await?
     } else {
-        fetch_overdue(session, (layout, now), text, values![now]).await?
+        search.prepare(session, now).await?;
+        search.fetch(session, text, values![now]).await?
     };
     let text = "SELECT observer, 1 FROM ha_maintenance WHERE expires_at > ?";
     let operation = "failed to list hosts in maintenance";

@@ -29,6 +29,7 @@ use self::changes::Cursor;
 pub use self::host::Topology;
 use crate::db::database::{Database, with_reader};
 use crate::db::error::StoreError;
+use crate::db::overdue::OverdueSearch;
 use crate::db::queries::name_lists::NAMES_MAX;
 use crate::db::session::DbSession;
 use crate::failover::core::{Heartbeat, Host, Storage};
@@ -37,6 +38,8 @@ use crate::model::{HostNames, UtcTime};
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
 /// tags or an expired reading.
 const REFRESH_SECONDS: f64 = 50.0;
+/// How many times longer a standby takes for that. As the leader, it rereads each host that a decision relies on.
+const STANDBY_FACTOR: f64 = 10.0;
 
 /// The rolling refresh waits until this many hosts are due, or for [`REFRESH_PAUSE_SECONDS`]. Planning its queries costs
 /// the database as much as reading several hosts.
@@ -57,7 +60,10 @@ pub struct Evidence {
     topology: Topology,
     /// None if the next pass must read every host.
     cursor: Option<Cursor>,
+    overdue: OverdueSearch,
     backlog: Backlog,
+    /// Whether no decision depends on the hosts yet, so that the rolling refresh may be slow.
+    pub(crate) is_standby: bool,
     /// When the latest slow pass ended, and for how many seconds only urgent hosts are read after it.
     rest: Option<(UtcTime, f64)>,
     /// The hosts that the rolling refresh has yet to read.
@@ -86,7 +92,9 @@ impl Evidence {
         Evidence {
             topology,
             cursor: None,
+            overdue: OverdueSearch::default(),
             backlog: Backlog::default(),
+            is_standby: false,
             rest: None,
             unrefreshed: Vec::new(),
             refreshed_at: UtcTime::from_unix_micros(0),
@@ -131,7 +139,8 @@ impl Evidence {
             .take_if(|(since, seconds)| !(0.0..*seconds).contains(&began_at.seconds_since(*since)));
         let is_resting = self.rest.is_some();
         if let Some(mut hints) = changed {
-            hints.extend(changes::overdue_or_excused(session, began_at, is_resting).await?);
+            let search = &mut self.overdue;
+            hints.extend(changes::overdue_or_excused(session, search, began_at, is_resting).await?);
             let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
             hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
             for (name, is_urgent) in hints {
@@ -179,7 +188,8 @@ impl Evidence {
         hosts: &BTreeMap<String, Host>,
         now: UtcTime,
     ) -> Result<Vec<String>, StoreError> {
-        let elapsed = now.seconds_since(self.refreshed_at).abs();
+        let slowdown = if self.is_standby { STANDBY_FACTOR } else { 1.0 };
+        let elapsed = now.seconds_since(self.refreshed_at).abs() / slowdown;
         let share = hosts.len().max(1) as f64 * elapsed / REFRESH_SECONDS;
         if share < 1.0 || (share < REFRESH_HOSTS && elapsed < REFRESH_PAUSE_SECONDS) {
             return Ok(Vec::new());
