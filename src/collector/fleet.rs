@@ -68,6 +68,15 @@ fn clear() {
     UNNAMED.set(&[], 0_u32);
 }
 
+/// Records that the last snapshot still holds. Returns false if it has expired, so that its series may be gone.
+pub(super) fn confirm(now: Instant) -> bool {
+    let is_shown = AGE.of(&[], now) <= AGE_MAX.as_secs_f64();
+    if is_shown {
+        AGE.restart(&[], now);
+    }
+    is_shown
+}
+
 /// Updates the metrics from a new fleet snapshot.
 pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     let cluster = |cluster: &Option<String>| cluster.clone().unwrap_or_default();

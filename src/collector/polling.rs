@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::fleet::show;
+use super::fleet::{confirm, show};
 use crate::db::{ChangeFeed, Database};
 use crate::status::FleetStatus;
 use crate::support::clock;
@@ -60,32 +60,38 @@ pub(super) async fn headroom(database: Arc<Database>) {
     });
 }
 
-/// Keeps the fleet metrics up to date.
+/// Keeps the fleet metrics up to date. Without changes, a tally confirms the last snapshot at a tenth of its cost.
 pub(super) async fn fleet(database: Arc<Database>) {
-    let (mut feed, mut due_at) = (ChangeFeed::default(), clock::now());
+    let (mut feed, mut due_at, mut shown) = (ChangeFeed::default(), clock::now(), None);
     loop {
         let changed = feed.poll(&database).await;
+        let is_calm =
+            changed.is_ok_and(|it| !it.is_reset && it.urgent.is_empty() && it.others.is_empty());
         let begun = clock::now();
-        if begun < due_at
-            && changed.is_ok_and(|it| !it.is_reset && it.urgent.is_empty() && it.others.is_empty())
-        {
-            tokio::time::sleep(FLEET_EVERY).await;
-            continue;
-        }
-        if let Ok(rows) = database.fleet_in_brief().await
-            && let Ok(liveness) = database.liveness().await
-        {
-            let hosts = u32::try_from(rows.observers.len()).unwrap_or(u32::MAX);
-            due_at = begun + CALM_PAUSE_MAX.min(CALM_PAUSE_PER_HOST * hosts);
-            // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
-            let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
-            if let Ok(status) = status.await {
-                show(&status, clock::now());
+        if !is_calm || begun >= due_at {
+            let tally = database.storage_tally().await.ok();
+            if let Some(tally) = &tally {
+                due_at = begun + CALM_PAUSE_MAX.min(CALM_PAUSE_PER_HOST * tally.hosts());
+            }
+            if !(is_calm && tally.is_some() && tally == shown && confirm(clock::now())) {
+                // An excuse can expire without any change.
+                let is_lasting = |it: FleetStatus| !it.host_details.values().any(|it| it.excused);
+                let status = snapshot(&database).await;
+                let status = status.inspect(|it| show(it, clock::now()));
+                shown = tally.filter(|_| status.is_some_and(is_lasting));
             }
         }
         let took = clock::now().saturating_duration_since(begun);
         tokio::time::sleep(FLEET_EVERY.max(took * FLEET_SHARE)).await;
     }
+}
+
+async fn snapshot(database: &Database) -> Option<FleetStatus> {
+    let rows = database.fleet_in_brief().await.ok()?;
+    let liveness = database.liveness().await.ok()?;
+    // This is CPU-heavy with 10,000 hosts, and must not delay the writer.
+    let status = tokio::task::spawn_blocking(move || FleetStatus::new(&rows, liveness));
+    status.await.ok()
 }
 
 /// Keeps comparing external probe results with what the agents report.

@@ -10,6 +10,8 @@ mod notifications;
 #[cfg(any(feature = "collector", feature = "decider"))]
 mod probe_targets;
 pub(super) mod search;
+#[cfg(feature = "collector")]
+mod tally;
 mod timeline;
 
 use std::collections::BTreeMap;
