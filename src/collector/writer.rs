@@ -97,50 +97,61 @@ impl BatchWriter {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
         let mut vouch_at = clock::now() + VOUCH_AFTER;
         loop {
-            if clock::now() >= vouch_at {
-                vouch_at = self.vouch(from).await?;
-            }
             let next = from.next(|| self.limits(thins));
             let work = match tokio::time::timeout_at(vouch_at.into(), next).await {
-                Ok(Some(work)) => work,
-                Ok(None) => return self.vouch(from).await.map(drop),
-                Err(_) => continue,
+                Ok(None) => break,
+                work => work.ok().flatten(),
             };
-            if follows_kept_frames(&work) {
-                let Some(next) = self.vouch(from).await else {
-                    record_shutdown_loss(match work {
-                        Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
-                        Work::States(states) => states.alone.len(),
-                    });
+            let mut returned = None;
+            if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= vouch_at {
+                let Some(last) = self.vouch(from).await else {
+                    record_shutdown_loss(work.as_ref().map_or(0, only_here));
                     return None;
                 };
-                vouch_at = next;
+                (returned, vouch_at) = (last, clock::now() + VOUCH_AFTER);
             }
-            match work {
-                Work::States(states) => self.store_states(states, from, &mut pause).await,
-                Work::Batch(batch) => {
-                    thins = self.store(batch).await?.thins;
-                    from.committed(clock::now());
-                }
+            let (batch, states) = match work {
+                Some(Work::Batch(batch)) => (Some(batch.with(returned)), None),
+                Some(Work::States(states)) => (returned, Some(states)),
+                None => (returned, None),
+            };
+            if let Some(batch) = batch {
+                let Some(report) = self.store(batch).await else {
+                    record_shutdown_loss(states.map_or(0, |it| it.alone.len()));
+                    return None;
+                };
+                thins = report.thins;
+                from.committed(clock::now());
+            }
+            if let Some(states) = states {
+                self.store_states(states, from, &mut pause).await;
             }
         }
+        if let Some(returned) = self.vouch(from).await? {
+            self.store(returned).await?;
+        }
+        Some(())
     }
 
-    /// Accounts for the kept frames, and stores those that need it after all. Returns when that is due again.
-    async fn vouch(&self, from: &Outlet) -> Option<Instant> {
-        if self.database.keeps_frames() {
-            let size = (self.database.kept_readings(), 0);
-            let vouched = self.persist(size, clock::now(), || self.database.vouch());
-            let (vouched, now) = (vouched.await?, clock::now());
-            from.committed(now);
-            self.record_frames(vouched.arrivals.iter().map(|it| &it.frame), now);
-            record_report(&vouched.report, &[] as &[Received], &self.health, now);
-            DROPPED.add(&["queue_full"], vouched.lost);
-            for frames in vouched.returned.chunks(FRAMES_PER_BATCH) {
-                self.store(Batch::of_frames(frames, now)).await?;
-            }
+    /// Accounts for the kept frames, and stores those that need it after all. Their last batch is returned instead, so
+    /// that it can share the next transaction.
+    async fn vouch(&self, from: &Outlet) -> Option<Option<Batch>> {
+        if !self.database.keeps_frames() {
+            return Some(None);
         }
-        Some(clock::now() + VOUCH_AFTER)
+        let size = (self.database.kept_readings(), 0);
+        let vouched = self.persist(size, clock::now(), || self.database.vouch());
+        let (vouched, now) = (vouched.await?, clock::now());
+        from.committed(now);
+        self.record_frames(vouched.arrivals.iter().map(|it| &*it.frame), now);
+        record_report(&vouched.report, &[] as &[Received], &self.health, now);
+        DROPPED.add(&["queue_full"], vouched.lost);
+        let mut chunks = vouched.returned.chunks(FRAMES_PER_BATCH);
+        let last = chunks.next_back();
+        for frames in chunks {
+            self.store(Batch::of_frames(frames, now)).await?;
+        }
+        Some(last.map(|frames| Batch::of_frames(frames, now)))
     }
 
     /// Records the observers and clock offsets of frames.
@@ -355,6 +366,14 @@ fn warn_of_legacy_agent(messages: &[Arc<Received>], now: Instant) {
             host = identity.observer,
             "stored weakly authenticated readings of an outdated agent as unfit for fencing ([collector] accept_legacy_agents); upgrade the agent"
         );
+    }
+}
+
+/// The number of messages that have no copy in RabbitMQ or in the queue.
+fn only_here(work: &Work) -> usize {
+    match work {
+        Work::Batch(batch) => batch.messages.len() - batch.receipts.len(),
+        Work::States(states) => states.alone.len(),
     }
 }
 

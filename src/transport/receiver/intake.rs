@@ -350,9 +350,13 @@ impl Outlet {
                 let is_closed = state.inlets == 0;
                 let due = state.waiting.due(limits, is_closed, now);
                 if let Some(repeats) = state.take_repeats(due, limits, now) {
+                    // A transaction costs as much as hundreds of readings, so whatever else waits shares it.
+                    let is_last = state.repeats.len() == 0;
+                    let others = is_last.then(|| state.waiting.take_all(limits.size, now));
                     drop(state);
-                    let RepeatBatch { frames, since } = repeats;
-                    return Some(Work::Batch(Batch::of_frames(&frames, since)));
+                    self.0.room.notify_waiters();
+                    let batch = Batch::of_frames(&repeats.frames, repeats.since);
+                    return Some(Work::Batch(batch.with(others.flatten())));
                 }
                 let batch_at = match due {
                     Due::Batch => {

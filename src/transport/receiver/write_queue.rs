@@ -107,6 +107,16 @@ impl Batch {
             sign: None,
         }
     }
+
+    /// Appends another batch, so that one transaction stores both.
+    pub(crate) fn with(mut self, other: Option<Batch>) -> Self {
+        if let Some(other) = other {
+            self.messages.extend(other.messages);
+            self.receipts.extend(other.receipts);
+            (self.since, self.sign) = (self.since.min(other.since), self.sign.max(other.sign));
+        }
+        self
+    }
 }
 
 /// Readings whose states are to be stored immediately.
@@ -328,6 +338,20 @@ impl Waiting {
             receipts,
             since,
             sign: self.take_heartbeat(!self.has_states()),
+        })
+    }
+
+    /// Removes everything ahead of its time, unless it is too much for one batch. The result may hold only a heartbeat.
+    pub(super) fn take_all(&mut self, size: usize, now: Instant) -> Option<Batch> {
+        if self.fills(size) || self.has_states() {
+            return None;
+        }
+        self.take(size).or_else(|| {
+            let sign = self.take_heartbeat(true);
+            Some(Batch {
+                sign,
+                ..Batch::of_frames(&[], now)
+            })
         })
     }
 

@@ -52,9 +52,11 @@ const READ_AHEAD: usize = 256;
 /// How many datagrams are verified before more are read.
 const VERIFIED_AT_ONCE: usize = 16;
 
-/// The pause after a read pass that returned only repeated frames. Waking up for each such frame would cost more than
-/// verifying it.
-const PAUSE_AFTER_REPEATS: Duration = Duration::from_millis(5);
+/// The pause after a read pass that returned only repeated frames, for each of them. Waking up for each such frame would
+/// cost more than verifying it.
+const PAUSE_PER_REPEAT: Duration = Duration::from_millis(1);
+/// The longest such pause, which a collector reaches at 1,000 frames a second.
+const PAUSE_MAX: Duration = Duration::from_millis(25);
 
 /// The UDP receiver of a collector.
 pub struct UdpReceiver {
@@ -126,7 +128,7 @@ impl UdpReceiver {
             if repeats > 0 && read < READ_AHEAD && pending.is_empty() && deadline.is_none() {
                 #[allow(clippy::disallowed_methods)]
                 // The pause is harmless, because the kernel timestamps the datagrams that arrive during it.
-                std::thread::sleep(PAUSE_AFTER_REPEATS);
+                std::thread::sleep(PAUSE_MAX.min(PAUSE_PER_REPEAT * repeats));
             }
             if read < READ_AHEAD && pending.is_empty() && deadline.is_some() {
                 return;
