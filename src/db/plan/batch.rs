@@ -266,15 +266,8 @@ impl HistoryPart {
             let interval = row.reading.as_ref()?.interval;
             Some(downsampling.per_mille(&row.received.meter.name, interval))
         };
-        let thousandths = readings.iter().filter_map(share).sum();
-        HistoryPart::new(readings.len(), thousandths, firsts)
-    }
-
-    /// Computes the budgets from the number of readings and the samples that they need on average. `thousandths` is
-    /// that average, in thousandths of a sample.
-    pub(crate) fn new(readings: usize, thousandths: usize, firsts: usize) -> Self {
-        let needed = thousandths / 1000;
-        let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.max(HISTORY_BUDGET);
+        let needed = readings.iter().filter_map(share).sum::<usize>() / 1000;
+        let budget = HISTORY_BUDGET * HISTORY_BUDGET / readings.len().max(HISTORY_BUDGET);
         HistoryPart {
             rows: BTreeSet::new(),
             reserved: [0, 0],
@@ -289,7 +282,7 @@ impl HistoryPart {
     }
 
     /// Returns the budget for first samples if `is_first` is set, and otherwise the budget for later samples.
-    pub(crate) fn budget_mut(&mut self, is_first: bool) -> &mut usize {
+    fn budget_mut(&mut self, is_first: bool) -> &mut usize {
         match is_first {
             true => &mut self.first_sample_budget,
             false => &mut self.budget,

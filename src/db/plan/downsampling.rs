@@ -139,12 +139,7 @@ impl Downsampling {
 
     /// How many of a thousand readings with this polling interval are the first of their downsampling period.
     pub(crate) fn per_mille(self, meter: &str, interval: Option<i64>) -> usize {
-        self.for_meter(meter).default_per_mille(interval)
-    }
-
-    /// Like [`Self::per_mille`], for any meter but `instance.state`.
-    pub(crate) fn default_per_mille(self, interval: Option<i64>) -> usize {
-        let thinned = interval.zip(self.period(interval));
+        let thinned = interval.zip(self.for_meter(meter).period(interval));
         let share = thinned.map_or(0, |(interval, period)| {
             interval.saturating_mul(1000) / period
         });

@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-/// Up to this many hosts, first samples are not limited.
-pub(crate) const SMALL_FLEET: usize = 500;
+/// Up to this many agents, first samples are not limited: 500 hosts, and the observers on their controllers.
+pub(crate) const SMALL_FLEET: usize = 509;
 
 /// The idle time that is charged for one first sample, which is roughly the time to write it on SQLite.
 const COST: Duration = Duration::from_micros(200);

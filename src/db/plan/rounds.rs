@@ -77,9 +77,8 @@ impl SharedRound {
             && run.order.seq == self.first.seq + at.place
             && state.reading.believed_for == self.believed_for
             && state.after.paths == self.paths
-            && !needs_refresh(state.meter, before.run, run)
-            && state.after.tags == before.tags
-            && state.after.in_history == before.in_history;
+            && !(state.is_row_read && needs_refresh(state.meter, before.run, run))
+            && state.after.tags == before.tags;
         if is_absorbed && !is_unchanged {
             self.volumes.insert(at.place, run.volume);
         }
@@ -116,12 +115,15 @@ pub(crate) struct Moved<'s> {
     pub(crate) reading: AgentReading<'s>,
     /// The meter's name.
     pub(crate) meter: &'s str,
+    /// Whether released queries read the state's own row, and not a view that applies the round.
+    pub(crate) is_row_read: bool,
 }
 
 /// How a state of a polled group is stored.
 #[derive(Debug)]
 pub(crate) enum InRound {
-    /// The round's row fully represents the state, so the state's own row is not written. Contains the updated state.
+    /// The round's row represents the state, so its own row needs only a new history sample recorded. Contains the
+    /// updated state.
     Carried(KnownState),
     /// The state's own row must be written, with this position in the round.
     Placed(RoundPlace),
@@ -216,13 +218,14 @@ pub(crate) fn write_round(
     let (first, place) = positioned
         .next()
         .map_or((earliest, FIRST_PLACE), |(state, at)| (state, at.place));
-    // A batch may hold several polls, for example when the database is slow.
+    let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
+    // A batch may hold several polls, or follow polls that only a watermark has counted.
     let rounds_more = |state: &Moved<'_>| {
         let (before, after) = (state.before?.run, state.after.run);
-        (before.began == after.began).then(|| after.rounds - before.rounds)
+        let counted = place_of(state).map_or(before.rounds, |at| stored_count - at.before);
+        (before.began == after.began).then(|| after.rounds - counted.min(before.rounds))
     };
     let more = group.iter().find_map(rounds_more).unwrap_or(1);
-    let stored_count = rounds.get(&round).map_or(0, |stored| stored.count);
     let received = group.iter().map(|state| state.after.run.received_at);
     let mut row = SharedRound {
         first: ReadingOrder {
@@ -249,7 +252,10 @@ pub(crate) fn write_round(
     }
     let states = group.iter().zip(carried).map(|(state, before)| {
         match before.and_then(|before| row.shows(before)) {
-            Some(shown) => InRound::Carried(shown),
+            Some(shown) => InRound::Carried(KnownState {
+                in_history: state.after.in_history,
+                ..shown
+            }),
             None => InRound::Placed(row.place(round, state.after)),
         }
     });

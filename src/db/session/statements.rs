@@ -146,10 +146,12 @@ pub(super) fn insert(engine: Engine, table: &SqlTable, row: &[SqlColumn], count:
         (Engine::Sqlite, OnConflict::Replace(_)) => "INSERT OR REPLACE",
         _ => "INSERT",
     };
-    format!(
+    let text = format!(
         "{insert} INTO {} ({columns}) VALUES {rows}{existing}",
         table.name
-    )
+    );
+    // MariaDB copies the text into the binary log, where it takes as much room as the rows.
+    text.replace(", ", ",").replace(" = ", "=")
 }
 
 fn on_conflict(engine: Engine, table: &str, existing: OnConflict, columns: &[&str]) -> String {
@@ -247,12 +249,20 @@ fn wanted(engine: Engine, key: &[SqlColumn], count: usize) -> String {
             format!("wanted({}) AS (VALUES {keys})", names.join(", "))
         }
         Engine::Mysql => {
-            let mark = |(column, value): &SqlColumn| match value {
-                SqlValue::Int(_) => format!("CAST(? AS SIGNED) AS {column}"),
-                _ => format!("CAST(? AS CHAR(255)) AS {column}"),
+            // Each statement's text goes into the binary log, so only the first row names the columns.
+            let row = |index: usize| {
+                let mark = |(column, value): &SqlColumn| {
+                    let kind = if matches!(value, SqlValue::Int(_)) {
+                        "SIGNED"
+                    } else {
+                        "CHAR(255)"
+                    };
+                    let name = if index == 0 { *column } else { "" };
+                    format!("CAST(? AS {kind}) {name}")
+                };
+                format!("SELECT {}", Vec::from_iter(key.iter().map(mark)).join(","))
             };
-            let marks: Vec<String> = key.iter().map(mark).collect();
-            let keys = vec![format!("SELECT {}", marks.join(", ")); count].join(" UNION ALL ");
+            let keys = Vec::from_iter((0..count).map(row)).join(" UNION ALL ");
             format!("({keys}) AS wanted")
         }
     }

@@ -21,10 +21,10 @@ impl Transaction {
     /// Makes this collector the owner of the rows' hosts. A host is left to its owner if that can do without all its
     /// rows. Those rows are removed, and their number is returned.
     pub(super) async fn claim(&mut self, rows: &mut Vec<Row<'_>>) -> Result<usize, StoreError> {
-        let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
-        let mut foreign = self.foreign_hosts(hosts).await?;
         let datagrams = rows.iter().filter(|row| is_datagram(row));
         self.observe_backlog(datagrams.filter_map(|row| Some(row.live()?.received_at)));
+        let hosts = rows.iter().filter_map(|row| Some(row.reading?.observer));
+        let mut foreign = self.foreign_hosts(hosts).await?;
         let needed = rows
             .iter()
             .filter(|row| !is_dispensable(row, &foreign, self.is_contended));
@@ -97,10 +97,17 @@ impl Transaction {
         // A writer that is no collector owns nothing, and its writes clear all caches.
         let is_doubtful = |host: &&str| !self.collector.is_empty() && !self.cache.owns(host);
         let hosts = distinct(hosts.filter(is_doubtful));
-        let text = "SELECT agent.observer, agent.epoch, agent.seq, agent.received_at, seen.runs, seen.retired_seq \
-             FROM ha_observer AS agent \
+        // The arrival matters only under overload, and the view's is costly.
+        let agents = match self.is_contended {
+            true => "ha_observer",
+            false => self.layout.name("ha_observer"),
+        };
+        let text = &format!(
+            "SELECT agent.observer, agent.epoch, agent.seq, agent.received_at, seen.runs, seen.retired_seq \
+             FROM {agents} AS agent \
              LEFT JOIN ha_seen AS seen ON seen.observer = agent.observer AND seen.epoch = agent.epoch \
-             WHERE agent.collector <> ? AND agent.observer IN (*)";
+             WHERE agent.collector <> ? AND agent.observer IN (*)"
+        );
         let operation = "failed to look up the hosts of other collectors";
         let own = values![&self.collector];
         let rows: Vec<ForeignRow> = self.session.fetch_for(operation, text, own, &hosts).await?;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use foldhash::HashSet;
 use sqlx::AssertSqlSafe;
 
 use super::lost_storage;
 use super::report::StoreReport;
 use super::state_rows::{
     change_row, key_number, key_use_row, observer_row, of_observer, path_row, round_row,
-    shared_round_row, state_row,
+    sample_row, shared_round_row, state_row,
 };
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
@@ -23,6 +24,7 @@ use crate::db::plan::instance_rounds::{self, InstanceRound};
 use crate::db::plan::probed_host;
 use crate::db::plan::rounds::{self, InRound, Moved};
 use crate::db::plan::rows::AgentReading;
+use crate::db::schema::layout::Layout;
 use crate::db::session::{OnConflict, SqlTable, table, values};
 use crate::model::{UtcTime, meters};
 
@@ -48,8 +50,8 @@ pub(crate) const CONFIRM: (&str, &str) = (
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
 );
 
-/// The table and error message for the update that records a state's latest history sample. It is needed when the state
-/// was updated before its history was stored.
+/// The table and error message for the update that records a state's latest history sample. It is needed when the state's
+/// own row is not written, or was updated before its history was stored.
 const SAMPLED: SqlTable = table(
     "ha_state",
     "failed to record the latest sample of each state",
@@ -124,6 +126,8 @@ pub(crate) struct StateChanges<'r, 'a> {
     pub(crate) history: HistoryPart,
     /// The sorted hosts whose instance poll was stored as a repeat.
     repeated: Vec<&'a str>,
+    /// The states whose rows lack the history samples that were stored for their unwritten repeats.
+    advanced: HashSet<StateKey<'a>>,
 }
 
 impl Transaction {
@@ -155,7 +159,7 @@ impl Transaction {
     /// Records the arrivals, including those of readings that another collector has stored.
     fn record_receptions(&self, sorted: &Deduplicated<'_>) {
         let mut receptions = self.receptions.lock();
-        let mut previous = None;
+        let (mut previous, mut stopped) = (None, Vec::new());
         for row in sorted.new.iter().chain(&sorted.duplicates) {
             if let (Some(reading), Some(path)) = (row.live(), &row.received.path) {
                 // The readings of one poll mostly arrive together.
@@ -169,10 +173,14 @@ impl Transaction {
                     receptions.record(path, &reading, self.now);
                 }
                 if row.received.meter.name == *meters::SHUTDOWN.name {
-                    receptions.record_shutdown(reading.observer);
+                    stopped.push(reading.observer);
                 }
             }
         }
+        // A host's earlier readings may come later in the batch.
+        stopped
+            .into_iter()
+            .for_each(|it| receptions.record_shutdown(it));
     }
 
     /// Computes a batch's effect on current state. Instance polls can be stored as repeats only if `deduplicated` is
@@ -180,6 +188,7 @@ impl Transaction {
     pub(crate) async fn state_changes<'r, 'a>(
         &mut self,
         sorted: &'r Deduplicated<'a>,
+        advanced: HashSet<StateKey<'a>>,
         deduplicated: bool,
         report: &mut StoreReport,
     ) -> Result<StateChanges<'r, 'a>, StoreError> {
@@ -201,6 +210,7 @@ impl Transaction {
             by_state: Vec::with_capacity(by_state.len()),
             history,
             repeated: polls.repeated,
+            advanced,
         };
         // Rotate the order, so that different states get the history budget when it is too small for all.
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
@@ -239,6 +249,10 @@ impl Transaction {
             let mut state = change.state;
             match in_round {
                 Some(InRound::Carried(shown)) => {
+                    let known = self.cache.state(key).and_then(|it| it.in_history);
+                    if known != shown.in_history || changes.advanced.contains(&key) {
+                        sampled.push(sample_row(key, &shown));
+                    }
                     self.cache.set_state(key, shown);
                     continue;
                 }
@@ -254,15 +268,7 @@ impl Transaction {
                             .await?;
                     }
                 }
-                None if change.is_same_run => {
-                    sampled.push(vec![
-                        ("key_observer", key.observer.into()),
-                        ("key_meter", key.meter.into()),
-                        ("key_resource", key.resource_id.into()),
-                        ("at", state.in_history.map(|it| it.at).into()),
-                        ("sample_volume", state.in_history.map(|it| it.volume).into()),
-                    ]);
-                }
+                None if change.is_same_run => sampled.push(sample_row(key, &state)),
                 // A late reading showed that the value has held for less time than recorded.
                 None => {
                     self.detach_from_round(key, &state).await?;
@@ -299,6 +305,7 @@ impl Transaction {
                         after: &change.state,
                         reading: *change.shown?.1,
                         meter: key.meter,
+                        is_row_read: self.layout == Layout::Plain,
                     })
                 };
                 let group: Vec<Moved<'_>> = indexes.iter().filter_map(moved).collect();

@@ -64,6 +64,16 @@ pub(super) fn state_row(
     ]
 }
 
+pub(super) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
+    vec![
+        ("key_observer", key.observer.into()),
+        ("key_meter", key.meter.into()),
+        ("key_resource", key.resource_id.into()),
+        ("at", state.in_history.map(|it| it.at).into()),
+        ("sample_volume", state.in_history.map(|it| it.volume).into()),
+    ]
+}
+
 pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
     let newest = &change.newest;
     vec![

@@ -1,6 +1,6 @@
 //! Prepares a batch for states that collectors have vouched for instead of storing them.
 
-use foldhash::HashMap;
+use foldhash::{HashMap, HashSet};
 
 use super::transaction::Transaction;
 use crate::db::error::StoreError;
@@ -39,12 +39,13 @@ impl Transaction {
     }
 
     /// Brings the cached states that the batch will update to their last repeat, and closes the registrations that name
-    /// their readings. The collectors that made them then look for a new base.
-    pub(super) async fn supersede(
+    /// their readings. The collectors that made them then look for a new base. Returns the states that are now ahead of
+    /// their rows.
+    pub(super) async fn supersede<'a>(
         &mut self,
-        sorted: &Deduplicated<'_>,
+        sorted: &Deduplicated<'a>,
         registered: &Registered,
-    ) -> Result<(), StoreError> {
+    ) -> Result<HashSet<StateKey<'a>>, StoreError> {
         let new = sorted
             .new
             .iter()
@@ -56,8 +57,8 @@ impl Transaction {
         self.read_states(distinct(new.iter().map(|(_, reading, _)| reading.observer)))
             .await?;
 
-        let (mut closed, mut done): (Vec<&StoredRow>, _) =
-            (Vec::new(), foldhash::HashSet::default());
+        let mut closed: Vec<&StoredRow> = Vec::new();
+        let (mut done, mut advanced) = (HashSet::default(), HashSet::default());
         for (row, reading, host) in &new {
             let key = StateKey {
                 observer: reading.observer,
@@ -87,6 +88,7 @@ impl Transaction {
                 .reduce(Repeated::max)
             {
                 self.cache.set_state(key, repeated.apply(state, reading));
+                advanced.insert(key);
             }
         }
         for of_host in new.chunk_by(|a, b| a.1.observer == b.1.observer) {
@@ -103,7 +105,7 @@ impl Transaction {
             )
         });
         closed.dedup_by_key(|it| &it.key);
-        self.close_registrations(&closed).await
+        self.close_registrations(&closed).await.map(|()| advanced)
     }
 
     /// Returns the open registrations of the epochs before a reading's. Records when the latest of those epochs was last

@@ -131,8 +131,8 @@ impl Transaction {
         }
 
         report.thins = self.downsampling != Downsampling::default();
-        self.supersede(&sorted, &registered).await?;
-        let changes = self.state_changes(&sorted, true, report).await?;
+        let advanced = self.supersede(&sorted, &registered).await?;
+        let changes = self.state_changes(&sorted, advanced, true, report).await?;
         let history = sorted
             .new
             .iter()
@@ -182,9 +182,11 @@ impl Transaction {
         let mut report = StoreReport::default();
         // No history is written here, so these readings must not count as their period's sample.
         self.downsampling = Downsampling::default();
-        self.supersede(&sorted, &registered).await?;
+        let advanced = self.supersede(&sorted, &registered).await?;
         // The rest of an instance poll may already be stored, or may arrive later from a backlog.
-        let changes = self.state_changes(&sorted, false, &mut report).await?;
+        let changes = self
+            .state_changes(&sorted, advanced, false, &mut report)
+            .await?;
         self.put_current_state(&sorted, changes, &windows, &mut report)
             .await?;
         self.correct_postdated(&sorted).await?;
