@@ -118,9 +118,10 @@ impl Oracle {
             needs.any(|need| need.message.contains(name) || homes().any(|it| it == host))
         });
         let is_given_up = |(_, line): &(_, String)| {
-            let subject = line.split_once(" crashed and").map(|(before, _)| before);
-            subject.is_some_and(|it| it.trim_end_matches(')').ends_with(id))
-                && !line.ends_with("and runs again")
+            let (subject, outcome) = line.split_once(" crashed and ").unwrap_or_default();
+            let is_final =
+                ["is not restarted", "does not run again"].map(|it| outcome.starts_with(it));
+            subject.trim_end_matches(')').ends_with(id) && is_final.contains(&true)
         };
         let is_taken_over = |host: &String| {
             self.taken_over.contains(host)

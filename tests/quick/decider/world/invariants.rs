@@ -288,7 +288,15 @@ impl Auditor {
             Action::Unblocklist { .. } => self.unblocklist(cloud, &request.host),
             Action::SetMaintenance { is_on: true } => {
                 let machine = &cloud.machines[&request.host];
-                let guest = machine.guests.keys().find(|id| machine.may_run(id));
+                // An owner can also start a guest just after the maintenance, which the decider then ends.
+                let is_new = |id: &String| {
+                    (cloud.nova.instances.get(id))
+                        .is_some_and(|it| it.owner.has_just_started(cloud.now))
+                };
+                let guest = machine
+                    .guests
+                    .keys()
+                    .find(|id| machine.may_run(id) && !is_new(id));
                 self.require(guest.is_none(), Rule::Harm, || {
                     format!("{guest:?} is left on a host in maintenance")
                 });

@@ -38,6 +38,10 @@ pub(crate) struct Owner {
 }
 
 impl Owner {
+    /// Whether the owner has started the guest too recently for a decision to know of it.
+    pub(super) fn has_just_started(&self, now: Seconds) -> bool {
+        self.started_at.is_some_and(|at| now - at < RACE)
+    }
     /// An evacuation replaces the instance's task.
     pub(super) fn lose_request(&mut self, now: Seconds) {
         if self.pending_since.take().is_some_and(|at| now - at < RACE) {
