@@ -9,8 +9,10 @@ use jiff::fmt::temporal::Pieces;
 use jiff::tz::Offset;
 use serde::{Deserialize, Serialize, Serializer};
 
-/// A point in time in UTC with microsecond resolution, the finest that Ceilometer keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+/// A point in time in UTC with microsecond resolution, the finest that Ceilometer keeps. The default is the Unix epoch.
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 #[serde(transparent)]
 pub struct UtcTime {
     micros: i64,
@@ -26,7 +28,7 @@ pub struct ParseTimeError(String);
 
 impl UtcTime {
     /// Creates a time from microseconds since 1970-01-01T00:00:00 UTC.
-    pub fn from_unix_micros(micros: i64) -> Self {
+    pub const fn from_unix_micros(micros: i64) -> Self {
         UtcTime { micros }
     }
 

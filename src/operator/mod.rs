@@ -6,6 +6,8 @@ mod catalogue_tests;
 #[cfg(feature = "decider")]
 pub mod cli;
 #[cfg(feature = "decider")]
+mod coverage_text;
+#[cfg(feature = "decider")]
 pub mod dashboard;
 pub mod doctor;
 #[cfg(feature = "decider")]

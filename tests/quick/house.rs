@@ -11,6 +11,9 @@ const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
 /// The line of a module header that declares the module pure.
 const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
 
+/// The module whose files are all pure, with or without the marker.
+const PURE_MODULE: &str = "failover::core";
+
 /// Identifiers that a pure file must not use. Socket types are listed individually, because `std::net` also contains
 /// the address types, which are allowed.
 const IMPURE: &[&str] = &[
@@ -229,14 +232,14 @@ fn sibling_modules_have_no_import_cycle() {
 #[test]
 fn files_marked_pure_use_no_io_or_clock() {
     let mut pure = 0;
-    for (_, file) in modules() {
+    for (module, file) in modules() {
         let text = fs::read_to_string(&file).unwrap();
         assert!(
             !text.contains("//! Pure."),
             "{}: the purity marker is {PURE_MARKER:?}",
             file.display()
         );
-        if !text.contains(PURE_MARKER) {
+        if !text.contains(PURE_MARKER) && !module.join("::").starts_with(PURE_MODULE) {
             continue;
         }
         pure += 1;

@@ -1,15 +1,12 @@
 //! Runs one step for one host: applies commands and advances its incident.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::data::actions::Request;
 use super::data::commands::{Command, Order, Response};
 use super::data::explanation::{HostReport, Preview};
-use super::data::records::{Incident, Need, Phase, Verdict, Write};
+use super::data::records::{HostRecord, Incident, Need, Phase, Verdict, Write};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
 use super::guests::crashes;
@@ -21,7 +18,7 @@ use super::judge::verdict;
 use super::memory::clock_jump;
 use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
-use super::survey::tenancy::{Fences, Surroundings};
+use super::survey::tenancy::{Fences, Tenancy};
 use super::turn::{Pace, Turn};
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
@@ -29,7 +26,6 @@ const EXPLAIN_WAIT: Duration = seconds(6);
 
 /// The combined output of all hosts in one step.
 pub(super) struct Output {
-    pub(super) actions: Vec<Request>,
     pub(super) report: Report,
     pub(super) responses: Vec<(u64, Response)>,
     pub(super) listing_interval: Duration,
@@ -55,6 +51,13 @@ pub(super) fn run(
     (case.decider.powered_off).extend(output.report.powered_off.iter().cloned());
     let is_inherited = (incident.as_ref()).is_some_and(|it| context.is_inherited(state, it));
     let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
+    let survey = watch.survey().cloned();
+    let fences = Fences {
+        records: &state.stored.hosts,
+        incidents: &state.stored.incidents,
+    };
+    let reads = (survey.as_deref(), preflight.as_deref());
+    let around = (context.policy, &state.services, fences);
     let mut turn = Turn {
         finding: verdict::find(&case),
         case,
@@ -62,22 +65,13 @@ pub(super) fn run(
         watch,
         facts: context.facts,
         services: &state.services,
-        surroundings: Surroundings {
-            preflight: preflight.as_deref(),
-            targets: &state.services.targets,
-            hosting: Some(&hosting),
-            fences: Some(Fences {
-                records: &state.stored.hosts,
-                incidents: &state.stored.incidents,
-            }),
-        },
+        surveyed: Tenancy::new((name, &hosting), reads, around),
         fleet: &mut state.stored.fleet,
         is_inherited,
         has_powered_off: false,
         waits: BTreeSet::new(),
         other_incidents: &state.stored.incidents,
         requests: &mut state.requests,
-        actions: &mut output.actions,
         events: Vec::new(),
         needs: Vec::new(),
         listing_interval: output.listing_interval,
@@ -110,37 +104,20 @@ pub(super) fn run(
             crashes::advance(&mut turn, incident.as_ref());
         }
     }
-    explain(
-        &mut turn,
-        incident.as_ref(),
-        commands,
-        &mut output.responses,
-    );
+    explain(&mut turn, incident.as_ref(), commands, output);
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
 
-    let Turn {
-        case,
-        watch,
-        events,
-        listing_interval,
-        has_powered_off,
-        ..
-    } = turn;
-    (output.report.powered_off).extend(has_powered_off.then(|| name.to_owned()));
-    output.listing_interval = listing_interval;
+    (output.report.powered_off).extend(turn.has_powered_off.then(|| name.to_owned()));
+    output.listing_interval = turn.listing_interval;
+    let (case, watch, events, report) = (turn.case, turn.watch, turn.events, &mut output.report);
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
         state.watches.insert(name.to_owned(), watch);
     } else if is_known && case.record.has_work() {
         state.unfinished.push(name.to_owned());
     }
-    store(
-        state,
-        &mut output.report,
-        &case,
-        (before, incident.as_ref()),
-    );
-    journal(&mut output.report, case, incident.map(|one| one.id), events);
+    store(state, report, &case, (before, incident.as_ref()));
+    journal(report, case, incident.map(|one| one.id), events);
 }
 
 /// Adds the host to the report. Returns whether the host's `Watch` must be kept for the next step.
@@ -154,35 +131,26 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     for checks in [&mut turn.watch.drill_since, &mut turn.watch.planning_since] {
         checks.take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
     }
-    let is_waiting = turn.case.record.has_work()
-        || turn.case.record.is_abandoned
-        || turn
-            .watch
-            .explaining_since
-            .or(turn.watch.drill_since)
-            .or(turn.watch.planning_since)
-            .or(turn.watch.booted_at)
-            .is_some();
+    let (watch, record) = (&turn.watch, &turn.case.record);
+    let checks = watch.explaining_since.or(watch.drill_since);
+    let is_checking = checks.or(watch.planning_since).is_some();
+    let is_waiting =
+        record.has_work() || record.is_abandoned || watch.booted_at.is_some() || is_checking;
     if is_troubled || is_waiting {
         let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
         report.relied_on.extend(witnesses.chain([name]).cloned());
     }
     if report.previews.len() < PREVIEWS_MAX {
-        report
-            .previews
-            .extend(incident.and_then(|one| preview(turn, one)));
+        (report.previews).extend(incident.and_then(|one| preview(turn, one)));
     }
     // The watch is dropped when its incident closes.
-    (is_troubled
-        || is_waiting
-        || !turn.watch.faulty_paths.is_empty()
-        || turn.watch.service_down_at.is_some())
-        && (is_open || incident.is_none())
+    let is_suspect = !watch.faulty_paths.is_empty() || watch.service_down_at.is_some();
+    (is_troubled || is_waiting || is_suspect) && (is_open || incident.is_none())
 }
 
 fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     let Some(incident) = incident else {
-        wanted::set_maintenance(turn, None, false);
+        wanted::set_maintenance(turn, false);
         observing::gather(turn, None);
         return;
     };
@@ -192,12 +160,8 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         }
         phases::advance(turn, incident);
     }
-    let needs = std::mem::take(&mut turn.needs);
-    let needs = if incident.closed.is_some() {
-        Vec::new()
-    } else {
-        needs
-    };
+    let mut needs = std::mem::take(&mut turn.needs);
+    needs.retain(|_| incident.closed.is_none());
     let waits = std::mem::take(&mut turn.waits);
     for reason in turn.watch.waits.update(waits, turn.timer.now) {
         turn.log(EventKind::Wait, format!("waiting: {reason}"));
@@ -208,25 +172,19 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
         known.any(|it| it.code == need.code && it.message == need.message)
     };
     for need in needs.iter().filter(|need| !is_known(need)) {
-        turn.log(
-            EventKind::NeedsOperator,
-            format!("{}: {}", need.code, need.message),
-        );
+        let message = format!("{}: {}", need.code, need.message);
+        turn.log(EventKind::NeedsOperator, message);
     }
     incident.needs = needs;
 }
 
 fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
-    let tenancy = turn
-        .watch
-        .survey()
-        .and_then(|survey| turn.tenancy(&incident.host, survey));
     (incident.phase == Phase::Failed && incident.closed.is_none()).then(|| Preview {
         incident: incident.id,
         host: incident.host.clone(),
         at: turn.timer.now,
         assessment: turn.case.assess(),
-        instances: tenancy.map_or(Vec::new(), |tenancy| tenancy.prospects(&turn.case.policy)),
+        instances: (turn.tenancy()).map_or(Vec::new(), Tenancy::prospects),
     })
 }
 
@@ -249,12 +207,7 @@ fn apply_command(
     let position = turn.events.len();
     match orders::apply(turn, incident.as_mut(), command) {
         Ok(done) => {
-            let reason = if command.reason.is_empty() {
-                String::new()
-            } else {
-                format!(" ({})", command.reason)
-            };
-            let message = format!("{}{reason}: {done}", command.by);
+            let message = format!("{}: {done}", command.author());
             turn.events.insert(position, (EventKind::Command, message));
             Response::Done(done)
         }
@@ -268,7 +221,7 @@ fn explain(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     commands: &[&Command],
-    responses: &mut Vec<(u64, Response)>,
+    output: &mut Output,
 ) {
     let since = turn.watch.explaining_since.take().unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
@@ -280,7 +233,7 @@ fn explain(
             turn.watch.explaining_since = Some(since);
             match is_unchecked {
                 true => turn.poll_rights(),
-                false => turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new()),
+                false => turn.poll_survey(Pace::URGENT),
             }
             continue;
         }
@@ -290,7 +243,7 @@ fn explain(
             assessment: turn.case.assess(),
             incident: incident.cloned(),
         };
-        responses.push((command.id, Response::Explanation(Box::new(report))));
+        (output.responses).push((command.id, Response::Explanation(Box::new(report))));
     }
 }
 
@@ -302,19 +255,12 @@ fn store(
     (before, incident): (Option<Incident>, Option<&Incident>),
 ) {
     let record = state.stored.hosts.get(&case.name);
-    if record.map_or(case.record != Default::default(), |record| {
-        *record != case.record
-    }) {
+    if *record.unwrap_or(&HostRecord::default()) != case.record {
         if case.record.is_fenced_or_abandoned() {
             state.fenced_or_abandoned.insert(case.name.clone());
         }
-        state
-            .stored
-            .hosts
-            .insert(case.name.clone(), case.record.clone());
-        report
-            .writes
-            .push(Write::Host(case.name.clone(), case.record.clone().into()));
+        (state.stored.hosts).insert(case.name.clone(), case.record.clone());
+        report.write_host(&case.name, &case.record);
     }
     let Some(incident) = incident else { return };
     for (id, instance) in &incident.instances {
@@ -341,14 +287,13 @@ fn journal(
     }
     let (at, host, assessment) = (case.at, case.name.clone(), case.assess());
     let basis = Arc::new(Basis { case, assessment });
-    report
-        .events
-        .extend(events.into_iter().map(|(kind, message)| Event {
-            at,
-            host: host.clone(),
-            incident,
-            kind,
-            message,
-            basis: Some(Arc::clone(&basis)),
-        }));
+    let event = |(kind, message)| Event {
+        at,
+        host: host.clone(),
+        incident,
+        kind,
+        message,
+        basis: Some(Arc::clone(&basis)),
+    };
+    report.events.extend(events.into_iter().map(event));
 }

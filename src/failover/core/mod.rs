@@ -1,6 +1,6 @@
 //! Decides when to fence a host and evacuate its instances.
 //!
-//! Pure: no I/O and no clock.
+//! Pure: no I/O and no clock. That includes all submodules.
 //!
 //! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and passes their
 //! replies to a later step. Each module uses only those below it:
@@ -14,7 +14,7 @@
 //! | `guests` | the ledger of what should run, the loop that makes it so, and evacuations |
 //! | `fence` | powering a host off or blocklisting it |
 //! | `host` | a host's wanted state, its evidence and its reboots |
-//! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::act_for` |
+//! | `turn`, `report` | how a phase reads and acts; every effect passes through `Turn::act` |
 //! | `judge` | verdicts, grace periods and gates |
 //! | `survey` | what Nova and the agents report about a host's instances |
 //! | `memory` | what the leader remembers between steps |
@@ -31,6 +31,9 @@ mod incident;
 mod judge;
 mod memory;
 mod report;
+#[cfg(test)]
+#[path = "../../../tests/safety-checks/mod.rs"]
+mod safety_checks;
 mod step;
 mod survey;
 mod turn;
@@ -47,6 +50,8 @@ pub use self::data::facts::*;
 pub use self::data::policy::{Mode, Policy};
 pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
 pub use self::data::records::*;
+use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
+use self::data::{names::name_list, sorted::seek};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
 pub(crate) use self::judge::identity::is_same_uuid;

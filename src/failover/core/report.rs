@@ -1,6 +1,4 @@
 //! Defines the report of a step: journal entries, changed records and answers to commands.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::data::codes::codes;
 use super::data::commands::Answer;
 use super::data::explanation::{Assessment, Preview};
-use super::data::records::{Verdict, Write};
+use super::data::records::{HostRecord, Verdict, Write};
 use super::judge::case::Case;
 use crate::model::UtcTime;
 
@@ -33,6 +31,12 @@ pub struct Report {
     pub previews: Vec<Preview>,
     /// The downtime of each guest that this step found running on its new host.
     pub downtimes: Vec<Duration>,
+}
+
+impl Report {
+    pub(super) fn write_host(&mut self, name: &str, record: &HostRecord) {
+        (self.writes).push(Write::Host(name.to_owned(), record.clone().into()));
+    }
 }
 
 /// Maximum number of previews in a report. Additional incidents get no preview, which keeps the report cheap to publish

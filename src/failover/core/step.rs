@@ -1,6 +1,4 @@
 //! One step of the decider for the whole fleet.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -63,39 +61,29 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         continuous_since: facts.decider.continuous_since,
     };
     let mut output = Output {
-        actions: Vec::new(),
         report: Report::default(),
         responses: Vec::new(),
         listing_interval: IDLE_LISTING_INTERVAL,
     };
     state.started_at.get_or_insert(now);
-    let fleet = state.stored.fleet.clone();
+    let (fleet, mark) = (state.stored.fleet.clone(), state.requests.mark());
     let notable = Notable::find(facts, state.read_at);
     track_modes(policy, &mut state, &notable.hosts, now);
     state.services.follow_agents(&facts.hosts, &notable.hosts);
-    for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
-        receive(
-            policy,
-            &mut state,
-            facts,
-            (request, finished),
-            &mut output.report,
-        );
+    let report = &mut output.report;
+    for finished in state.requests.finish(&facts.replies, policy, timer) {
+        receive(policy, &mut state, facts, finished, report);
     }
     state.returns.expire(policy.domain_grace, timer);
-    let boots = boots::track_boots(
-        policy,
-        &mut state.stored,
-        (facts, &notable.hosts),
-        &mut output.report,
-    );
-    if !boots.has_backlog {
+    let hosts = (facts, &notable.hosts[..]);
+    let (rebooted, has_backlog) = boots::track_boots(policy, &mut state.stored, hosts, report);
+    if !has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
-    let mut agenda = agenda(policy, &state, (facts, &notable.hosts), now, &mut output);
+    let mut agenda = agenda(policy, &state, hosts, now, &mut output);
     state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
-    for name in boots.rebooted {
+    for name in rebooted {
         agenda.entry(name).or_default();
     }
     if !agenda.is_empty() {
@@ -110,23 +98,18 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
             host_step::run(&context, &mut state, (name, commands), &mut output);
         }
     }
-    list_services(&mut state, facts, timer, &mut output);
-    list_crashes(policy, &mut state, facts, timer, &mut output.actions);
-    check_devices(&mut state, facts, timer, &mut output.actions);
+    list_services(&mut state, facts, timer, output.listing_interval);
+    list_crashes(policy, &mut state, facts, timer);
+    check_devices(&mut state, facts, timer);
 
-    let Output {
-        actions,
-        mut report,
-        responses,
-        ..
-    } = output;
+    let mut report = output.report;
     if state.stored.fleet != fleet {
         report.writes.push(Write::Fleet(state.stored.fleet.clone()));
     }
-    report.answers = merge(responses);
+    report.answers = merge(output.responses);
     Decision {
+        actions: state.requests.since(mark),
         state,
-        actions,
         report,
     }
 }
@@ -136,9 +119,7 @@ fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], n
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
     // The clock may have been set back.
-    auto_since
-        .values_mut()
-        .for_each(|since| *since = now.min(*since));
+    (auto_since.values_mut()).for_each(|since| *since = now.min(*since));
     let mut seen = BTreeSet::new();
     for (_, host) in hosts {
         if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
@@ -154,48 +135,25 @@ fn receive(
     (request, finished): (Request, Finished<&Outcome>),
     report: &mut Report,
 ) {
-    let mark = state.requests.mark();
-    if let Err(failure) = &finished.result
-        && request.action.is_effect()
-        && !has_taken_effect(state, &request)
-    {
-        let message = format!(
-            "{} failed ({}): {failure}",
-            request.action.name(),
-            failure.kind
-        );
-        report.events.push(event(
-            &request,
-            finished.at,
-            EventKind::ActionFailed,
-            message,
-        ));
-    }
-    if let Ok(Outcome::Skipped(why)) = &finished.result {
-        report.events.push(event(
-            &request,
-            finished.at,
-            EventKind::Instance,
-            why.clone(),
-        ));
+    let (mark, at) = (state.requests.mark(), finished.at);
+    let mut log = |kind, message| report.events.push(event(&request, at, kind, message));
+    match &finished.result {
+        Err(failure) if request.action.is_effect() && !has_taken_effect(state, &request) => {
+            let (name, kind) = (request.action.name(), failure.kind);
+            let message = format!("{name} failed ({kind}): {failure}");
+            log(EventKind::ActionFailed, message);
+        }
+        Ok(Outcome::Skipped(why)) => log(EventKind::Instance, why.clone()),
+        _ => {}
     }
     match request.action {
         Action::ListServices => {
-            return state.services.record(
-                finished.narrow(|outcome| match outcome {
-                    Outcome::Services(services) => Some(services),
-                    _ => None,
-                }),
-                &facts.hosts,
-                policy.nova_report_interval,
-            );
+            let listing = finished.narrow(Outcome::try_as_services_ref);
+            return (state.services).record(listing, &facts.hosts, policy.nova_report_interval);
         }
         Action::ListCrashes => {
-            let crashes = match finished.result {
-                Ok(Outcome::Crashes(crashes)) => crashes.clone(),
-                _ => Vec::new(),
-            };
-            state.crashes = Some((finished.at, crashes));
+            let crashes = finished.narrow(Outcome::try_as_crashes_ref).result;
+            state.crashes = Some((at, crashes.cloned().unwrap_or_default()));
             return;
         }
         Action::CheckDevices => return record_check(state, facts, (&request, finished), report),
@@ -213,14 +171,10 @@ fn receive(
 /// Whether a failed `Disable` request has taken effect anyway. Nova disables a dead host's service immediately, but the
 /// request then times out while Nova waits for that host.
 fn has_taken_effect(state: &State, request: &Request) -> bool {
-    let known = state
-        .services
-        .by_host
-        .get(&request.host)
-        .zip(request.incident);
-    known.is_some_and(|(history, incident)| {
-        matches!(&request.action, Action::Disable { service, .. } if *service == history.service.id)
-            && history.service.is_disabled_for(incident)
+    let known = state.services.of(&request.host).zip(request.incident);
+    known.is_some_and(|(listed, incident)| {
+        matches!(&request.action, Action::Disable { service, .. } if *service == listed.id)
+            && listed.is_disabled_for(incident)
     })
 }
 
@@ -247,19 +201,11 @@ fn agenda<'a>(
         let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
         host.is_compute && (!host.is_healthy() || host.excuse.is_some() || is_degraded)
             || state.fenced_or_abandoned.contains(*name)
-                && state
-                    .stored
-                    .hosts
-                    .get(*name)
-                    .is_some_and(|it| it.is_abandoned)
+                && (state.stored.hosts.get(*name)).is_some_and(|it| it.is_abandoned)
     };
     let names = notable.iter().filter(needs_turn).map(|(name, _)| *name);
-    let names = names
-        .chain(state.watches.keys())
-        .chain(state.stored.incidents.keys());
-    let names = names
-        .chain(&state.services.evacuable)
-        .chain(&state.unfinished);
+    let names = (names.chain(state.watches.keys())).chain(state.stored.incidents.keys());
+    let names = (names.chain(&state.services.evacuable)).chain(&state.unfinished);
     let names = names.chain(state.new_crashes().map(|crash| &crash.host));
     let mut agenda = BTreeMap::from_iter(names.map(|name| (name.clone(), Vec::new())));
     for command in &facts.commands {
@@ -307,61 +253,35 @@ fn defer_surplus(
     *agenda = BTreeMap::from_iter(kept);
 }
 
-fn list_services(state: &mut State, facts: &Facts, timer: Timer, output: &mut Output) {
+fn list_services(state: &mut State, facts: &Facts, timer: Timer, interval: Duration) {
     let is_due = match &state.services.attempt {
         None => true,
-        Some((at, Some(_))) => timer.age(*at) >= output.listing_interval.min(LISTING_RETRY),
-        Some((at, None)) => {
-            timer.age(*at) >= output.listing_interval || !state.services.shows_own_changes()
-        }
+        Some((at, Some(_))) => timer.age(*at) >= interval.min(LISTING_RETRY),
+        Some((at, None)) => timer.age(*at) >= interval || !state.services.shows_own_changes(),
     };
-    let action = Action::ListServices;
-    if facts.decider.has_nova && is_due && state.requests.like(&action).next().is_none() {
-        output
-            .actions
-            .push(state.requests.send(("", None), action, timer.now));
+    if facts.decider.has_nova && is_due {
+        state.requests.send_once(Action::ListServices, timer.now);
     }
 }
 
-fn list_crashes(
-    policy: &Policy,
-    state: &mut State,
-    facts: &Facts,
-    timer: Timer,
-    actions: &mut Vec<Request>,
-) {
+fn list_crashes(policy: &Policy, state: &mut State, facts: &Facts, timer: Timer) {
+    let listed_at = state.crashes.as_ref().map(|(at, _)| *at);
     if policy.crash_restarts_per_hour == 0 || !facts.decider.has_nova {
         state.crashes = None;
-        return;
-    }
-    let is_due = state
-        .crashes
-        .as_ref()
-        .is_none_or(|(at, _)| timer.age(*at) >= CRASH_LISTING_INTERVAL);
-    if is_due && state.requests.like(&Action::ListCrashes).next().is_none() {
-        actions.push(
-            state
-                .requests
-                .send(("", None), Action::ListCrashes, timer.now),
-        );
+    } else if timer.is_due(listed_at, CRASH_LISTING_INTERVAL) {
+        state.requests.send_once(Action::ListCrashes, timer.now);
     }
 }
 
-fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut Vec<Request>) {
+fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
     let pending = state.requests.like(&Action::CheckDevices);
     let pending = Vec::from_iter(pending.map(|request| request.host.clone()));
     let free = DEVICE_CHECKS_MAX.saturating_sub(pending.len());
-    if free == 0
-        || state
-            .devices_idle_at
-            .is_some_and(|at| timer.age(at) < DEVICE_SEARCH_INTERVAL)
-    {
+    if free == 0 || !timer.is_due(state.devices_idle_at, DEVICE_SEARCH_INTERVAL) {
         return;
     }
-    let rest = (
-        Bound::Included(state.devices_searched_from.as_str()),
-        Bound::Unbounded,
-    );
+    let from = state.devices_searched_from.as_str();
+    let rest = (Bound::Included(from), Bound::Unbounded);
     let mut hosts = facts.hosts.range::<str, _>(rest).peekable();
     let mut records = state.stored.hosts.range::<str, _>(rest).peekable();
     let mut entries = facts.devices.range::<str, _>(rest);
@@ -369,9 +289,8 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
     let due = searched.filter(|(name, devices)| {
         let host = seek(&mut hosts, name).filter(|host| host.is_alive());
         let record = seek(&mut records, name);
-        host.is_some_and(|host| {
-            record.is_none_or(|record| record.is_check_due(host, devices, timer))
-        }) && devices.all_levels().next().is_some()
+        host.is_some_and(|host| record.is_none_or(|it| it.is_check_due(host, devices, timer)))
+            && devices.all_levels().next().is_some()
             && !pending.contains(name)
             && !state.stored.incidents.contains_key(*name)
     });
@@ -383,11 +302,7 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer, actions: &mut V
         state.devices_searched_from = next.unwrap_or_default();
     }
     for (name, _) in due {
-        actions.push(
-            state
-                .requests
-                .send((name, None), Action::CheckDevices, timer.now),
-        );
+        (state.requests).send(name, None, Action::CheckDevices, timer.now);
     }
 }
 
@@ -402,10 +317,7 @@ fn record_check(
     let Some((host, devices)) = host.zip(facts.devices.get(name)) else {
         return;
     };
-    let finished = finished.narrow(|outcome| match outcome {
-        Outcome::Devices(checks) => Some(checks.clone()),
-        _ => None,
-    });
+    let finished = finished.narrow(|it| it.try_as_devices_ref().cloned());
     let checks = finished.result.unwrap_or_else(|failure| {
         let failed = |level: &String| LevelCheck {
             level: level.clone(),
@@ -419,13 +331,9 @@ fn record_check(
     });
     let record = state.stored.hosts.entry(name.clone()).or_default();
     let changes = record.record_check((facts, name, host, devices), &checks, finished.at);
-    let events = changes
-        .into_iter()
-        .map(|change| event(request, finished.at, EventKind::Device, change));
-    report.events.extend(events);
-    report
-        .writes
-        .push(Write::Host(name.clone(), record.clone().into()));
+    let event = |change| event(request, finished.at, EventKind::Device, change);
+    report.events.extend(changes.into_iter().map(event));
+    report.write_host(name, record);
 }
 
 /// Joins the responses of a command that concerned several hosts.
@@ -441,8 +349,6 @@ fn merge(responses: Vec<(u64, Response)>) -> Vec<Answer> {
         };
         merged.insert(id, response);
     }
-    merged
-        .into_iter()
-        .map(|(id, response)| Answer { id, response })
-        .collect()
+    let answer = |(id, response)| Answer { id, response };
+    merged.into_iter().map(answer).collect()
 }

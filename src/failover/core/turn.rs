@@ -1,13 +1,11 @@
 //! Defines `Turn`, through which the phases of an incident access one host's data, send requests and write to the
 //! journal.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::data::actions::{Action, GuestList, Power, Request, Survey};
+use super::data::actions::{Action, GuestList, Power, Request};
 use super::data::causes::Cause;
 use super::data::cloud::Service;
 use super::data::facts::Facts;
@@ -22,7 +20,7 @@ use super::memory::services::Services;
 use super::memory::waits::Waits;
 use super::memory::watch::{Attempt, FenceRound, Watch};
 use super::report::EventKind;
-use super::survey::tenancy::{Surroundings, Tenancy};
+use super::survey::tenancy::Tenancy;
 use crate::model::UtcTime;
 
 /// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
@@ -72,7 +70,8 @@ pub(super) struct Turn<'a> {
     /// The facts about the whole fleet. A storage fence searches them for addresses that another host also uses.
     pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
-    pub(super) surroundings: Surroundings<'a>,
+    /// The survey with which the turn began. Use [`Self::tenancy`], since a phase may discard it.
+    pub(super) surveyed: Option<Tenancy<'a>>,
     /// The open incidents of all other hosts.
     pub(super) other_incidents: &'a BTreeMap<String, Incident>,
     pub(super) fleet: &'a mut FleetRecord,
@@ -81,7 +80,6 @@ pub(super) struct Turn<'a> {
     /// Whether this step has fenced the host while it may have been running.
     pub(super) has_powered_off: bool,
     pub(super) requests: &'a mut Requests,
-    pub(super) actions: &'a mut Vec<Request>,
     pub(super) events: Vec<(EventKind, String)>,
     pub(super) needs: Vec<Need>,
     pub(super) waits: BTreeSet<String>,
@@ -160,14 +158,9 @@ impl<'a> Turn<'a> {
             && self.case.inability().is_none()
     }
 
-    /// Journals and sends an effect, unless it is pending or effects are not allowed.
-    pub(super) fn act(&mut self, incident: &Incident, action: Action, what: String) -> bool {
-        self.act_for(Some(incident.id), action, what)
-    }
-
-    /// Journals and sends an effect. Every effect passes through this function.
-    pub(super) fn act_for(&mut self, incident: Option<u64>, action: Action, what: String) -> bool {
-        if !self.may_act() || self.watch.attempts.get(&action) == Some(&Attempt::Pending) {
+    /// Journals and sends an effect, unless it is pending or effects are not allowed. Every effect passes through here.
+    pub(super) fn act(&mut self, action: Action, what: impl Into<String>) -> bool {
+        if !self.may_act() || self.is_pending(&action) {
             return false;
         }
         if matches!(action, Action::PowerOff { .. } | Action::Blocklist { .. }) {
@@ -179,36 +172,32 @@ impl<'a> Turn<'a> {
         }
         self.log(EventKind::Action, what);
         self.watch.attempts.insert(action.clone(), Attempt::Pending);
-        self.send(incident, action);
+        self.send(action);
         true
     }
 
     pub(super) fn report_power_off_limit(&mut self) {
         let cause = Cause::PowerOffLimit;
-        let message = format!(
-            "{}; if the failures are real, raise [decider] power_offs_per_hour and reload",
-            cause.summary()
-        );
+        let remedy = "if the failures are real, raise [decider] power_offs_per_hour and reload";
+        let message = format!("{}; {remedy}", cause.summary());
         self.need_for(NeedCode::Suspended, Some(cause), message);
     }
 
-    /// Like [`Turn::act_for`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
+    /// Like [`Turn::act`], but for an idempotent effect. The effect is sent again once `retry` has elapsed since the
     /// last attempt ended.
-    pub(super) fn ensure_for(
-        &mut self,
-        incident: Option<u64>,
-        action: Action,
-        retry: Duration,
-        what: String,
-    ) -> bool {
-        let is_due = (self.ended(&action)).is_none_or(|ended| self.timer.age(ended.at) >= retry);
-        is_due && self.act_for(incident, action, what)
+    pub(super) fn ensure(&mut self, action: Action, retry: Duration, what: &str) -> bool {
+        let ended_at = self.ended(&action).map(|it| it.at);
+        self.timer.is_due(ended_at, retry) && self.act(action, what)
     }
 
-    /// Calls [`Turn::ensure_for`] for a change in Nova. The retry interval grows with the time spent in the current phase.
-    pub(super) fn change(&mut self, incident: &Incident, action: Action, what: String) -> bool {
+    /// Calls [`Turn::ensure`] for a change in Nova. The retry interval grows with the time spent in the current phase.
+    pub(super) fn change(&mut self, incident: &Incident, action: Action, what: &str) -> bool {
         let retry = service_retry(self.timer.held(incident.phase_since));
-        self.ensure_for(Some(incident.id), action, retry, what)
+        self.ensure(action, retry, what)
+    }
+
+    pub(super) fn is_pending(&self, action: &Action) -> bool {
+        self.watch.attempts.get(action) == Some(&Attempt::Pending)
     }
 
     pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
@@ -231,17 +220,14 @@ impl<'a> Turn<'a> {
         };
         let pending = || self.requests.like(&action);
         if pending().count() < limit && !pending().any(is_pending) {
-            self.send(None, action);
+            self.send(action);
         }
     }
 
     /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
-    fn send(&mut self, incident: Option<u64>, action: Action) {
-        let incident = incident.or(self.case.incident.as_ref().map(|it| it.id));
-        let request = self
-            .requests
-            .send((&self.case.name, incident), action, self.timer.now);
-        self.actions.push(request);
+    fn send(&mut self, action: Action) {
+        let incident = self.case.incident.as_ref().map(|it| it.id);
+        (self.requests).send(&self.case.name, incident, action, self.timer.now);
     }
 
     fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
@@ -267,8 +253,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
-        self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
-            .copied()
+        (self.fresh(self.watch.power.get(level), POWER_AGE_MAX)).copied()
     }
 
     pub(super) fn poll_bmc_log(&mut self, pace: Pace) {
@@ -291,12 +276,19 @@ impl<'a> Turn<'a> {
         self.fresh(self.watch.blocked.as_ref(), POWER_AGE_MAX)
     }
 
+    pub(super) fn poll_survey(&mut self, pace: Pace) {
+        self.poll_survey_of(pace, Vec::new(), Vec::new());
+    }
+
     /// Requests a survey that also includes `instances`, and the instance actions of `traced`.
-    pub(super) fn poll_survey(&mut self, pace: Pace, instances: Vec<String>, traced: Vec<String>) {
-        if let Some(service) = self.service()
-            && self.is_due(self.watch.survey.as_ref(), pace)
-        {
-            let nova_host = Some(service.host.clone());
+    pub(super) fn poll_survey_of(
+        &mut self,
+        pace: Pace,
+        instances: Vec<String>,
+        traced: Vec<String>,
+    ) {
+        let nova_host = self.service().map(|it| it.host.clone());
+        if nova_host.is_some() && self.is_due(self.watch.survey.as_ref(), pace) {
             self.read(
                 Action::Survey {
                     nova_host,
@@ -316,34 +308,25 @@ impl<'a> Turn<'a> {
 
     /// The host's guests, if they were read recently and no earlier than `since`.
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
-        let read = self
-            .watch
-            .guests
-            .as_ref()
-            .filter(|it| self.timer.age(it.sent_at) <= self.timer.age(since).min(NOVA_AGE_MAX));
+        let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
+        let read = (self.watch.guests.as_ref()).filter(|it| self.timer.age(it.sent_at) <= age_max);
         read?.result.as_ref().ok()
     }
 
-    /// A copy of the latest survey, if it is recent enough to act on.
-    pub(super) fn fresh_survey(&self) -> Option<Survey> {
-        self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)
-            .cloned()
+    /// The latest survey.
+    pub(super) fn tenancy(&self) -> Option<Tenancy<'a>> {
+        self.watch.survey().and(self.surveyed)
     }
 
-    pub(super) fn tenancy<'s>(&self, name: &'s str, survey: &'s Survey) -> Option<Tenancy<'s>>
-    where
-        'a: 's,
-    {
-        Tenancy::new(name, &self.service()?.host, survey, self.surroundings)
+    /// The latest survey, if it is recent enough to act on.
+    pub(super) fn fresh_tenancy(&self) -> Option<Tenancy<'a>> {
+        (self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)).and(self.surveyed)
     }
 
     /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
-        let mut rights = self
-            .surroundings
-            .preflight
-            .iter()
-            .flat_map(|it| it.rights.values());
+        let preflight = self.watch.preflight();
+        let mut rights = preflight.iter().flat_map(|it| it.rights.values());
         let interval = match self.case.stakes.is_some_and(|stakes| stakes.is_unchecked) {
             true => URGENT_INTERVAL,
             false if rights.all(|access| *access == Access::Granted) => GRANTED_INTERVAL,
@@ -357,9 +340,7 @@ impl<'a> Turn<'a> {
     /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
     /// permissions, and does so even on an empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
-        let survey = self.watch.survey();
-        let tenancy = survey.and_then(|survey| self.tenancy(&self.case.name, survey));
-        let samples = tenancy.map(|tenancy| tenancy.samples(&self.case.policy, is_drill));
+        let samples = (self.tenancy()).map(|it| it.samples(is_drill));
         let samples = samples.unwrap_or_default();
         if is_drill || !samples.is_empty() {
             self.read(Action::CheckRights { samples }, Pace::URGENT);
@@ -376,8 +357,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn service(&self) -> Option<&'a Service> {
-        let history = self.services.by_host.get(&self.case.name);
-        history.map(|history| &history.service)
+        self.services.of(&self.case.name)
     }
 
     pub(super) fn is_unknown_to_nova(&self) -> bool {
@@ -387,7 +367,6 @@ impl<'a> Turn<'a> {
     /// Returns the host's service, if the listing is recent and shows all of the decider's changes.
     pub(super) fn fresh_service(&self) -> Option<&'a Service> {
         let is_recent = self.services.listing?.is_recent(self.timer, NOVA_AGE_MAX);
-        self.service()
-            .filter(|_| is_recent && self.services.shows_own_changes())
+        (self.service()).filter(|_| is_recent && self.services.shows_own_changes())
     }
 }

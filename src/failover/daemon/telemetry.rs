@@ -5,8 +5,8 @@ use std::time::Instant;
 use super::blockers;
 use crate::failover::core::coverage::Blocker;
 use crate::failover::core::{
-    ActionKind, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase,
-    Policy, Report, Request, Stored, Verdict,
+    Action, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase, Policy,
+    Report, Request, Stored, Verdict,
 };
 use crate::support::clock;
 use crate::support::log::now_and_then;
@@ -64,8 +64,8 @@ metrics! {
 
 /// Initializes the two-label metric series, and sets the metrics to a standby's values.
 pub(super) fn begin() {
-    for action in ActionKind::ALL {
-        RESULTS.begin(&[("action", action.as_str())]);
+    for action in <Action as strum::VariantNames>::VARIANTS {
+        RESULTS.begin(&[("action", action)]);
     }
     show_standby();
 }

@@ -5,8 +5,9 @@
 
 use std::path::Path;
 
-use ceilometer_ha::failover::core::{Phase, Request, Stored};
+use ceilometer_ha::failover::core::{Hold, Phase, Request, State, Stored};
 use serde::Deserialize;
+use serde_json::{Value, json};
 
 use super::scenario::final_facts;
 use super::world::trace::{Trace, starts_with_words};
@@ -111,5 +112,70 @@ fn resume(name: &str, mut world: World) {
         is_over(&world) && violations.is_empty(),
         "{name} at {began}: {violations:?} {facts:?}\n{}",
         trace.text()
+    );
+}
+
+#[test]
+fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
+    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+    let mut incident: Value = serde_json::from_str(text).unwrap();
+    let instances = incident["instances"].as_object().unwrap();
+    let mut pending = instances.values().next().unwrap().clone();
+    let mut failing = pending.clone();
+    (pending["state"], pending["needs_start"]) = (json!("requested"), json!(true));
+    (failing["state"], failing["destination"]) = (json!("moved"), json!("n2"));
+    failing["io_error_at"] = json!(7);
+    incident["instances"] = json!({"a": pending, "b": failing});
+    let stored = json!({"fleet": {}, "hosts": {}, "incidents": {"n1": incident}});
+    let stored: Stored = serde_json::from_value(stored).unwrap();
+
+    let state = State::restore(stored);
+    let stored = state.stored();
+
+    let ledger = json!(stored.incidents["n1"].ledger);
+    assert_eq!(ledger["a"]["goal"], "start");
+    assert_eq!(ledger["b"]["goal"], "start");
+    assert_eq!(ledger["b"]["io_error_at"], 7);
+}
+
+#[test]
+fn upgrade_converts_legacy_messages_to_typed_fields() {
+    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+    let mut incident: Value = serde_json::from_str(text).unwrap();
+    let instances = incident["instances"].as_object().unwrap();
+    let template = instances.values().next().unwrap().clone();
+    let instance = |state: &str, detail: &str| {
+        let mut one = template.clone();
+        (one["state"], one["detail"]) = (json!(state), json!(detail));
+        one
+    };
+    incident["instances"] = json!({
+        "a": instance("ineligible", "the agent reported this guest, but Nova does not list it"),
+        "b": instance("planned", "not released by the storage fence: its disk is nfs:a"),
+        "c": instance("planned", ""),
+    });
+    incident["blocklist"] =
+        json!({"cluster": "main", "addresses": [], "monitors": [], "boot_id": null});
+    incident["needs"] =
+        json!([{"code": "recovery_stalled", "message": "failed to remove 10.0.0.1"}]);
+    let problem = |message: &str| json!({"message": message, "is_wrong_device": false});
+    let problems = json!({
+        "bmc": problem("reported power off while the host was running; checking again"),
+        "pdu": problem("timed out"),
+    });
+    let stored = json!({"fleet": {}, "hosts": {"n1": {"device_problems": problems}}, "incidents": {"n1": incident}});
+    let stored: Stored = serde_json::from_value(stored).unwrap();
+
+    let state = State::restore(stored);
+    let stored = state.stored();
+
+    let incident = &stored.incidents["n1"];
+    let holds = Vec::from_iter(incident.instances.values().map(|one| one.hold));
+    assert_eq!(holds, [Some(Hold::Unlisted), Some(Hold::Withheld), None]);
+    assert!(incident.blocklist.as_ref().unwrap().has_removal_failed);
+    let problems = stored.hosts["n1"].device_problems.values();
+    assert_eq!(
+        Vec::from_iter(problems.map(|it| it.reports_off)),
+        [true, false]
     );
 }

@@ -1,7 +1,5 @@
 //! Selects the findings that block a failover. Findings about single instances or an operator's deliberate choices are
 //! not blockers.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reasons::{Finding, Reason};
 use super::rows::HostRow;
-use crate::failover::core::Mode;
+use crate::failover::core::{Mode, name_list};
 
 /// The reasons that concern the decider's access to the cloud.
 const OF_CLOUD: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
@@ -27,9 +25,6 @@ const OF_HOSTS: [Reason; 10] = [
     Reason::NoTargetHost,
     Reason::PowerOffLimit,
 ];
-
-/// Maximum number of hosts named in a message.
-const NAMED_MAX: usize = 3;
 
 /// Something that would stop a failover now.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -53,10 +48,8 @@ impl Blocker {
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
 pub(crate) fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
     let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
-    for row in rows
-        .iter()
-        .filter(|it| it.mode != Mode::Observe && !it.instances.is_empty())
-    {
+    let is_acted_on = |it: &&HostRow| it.mode != Mode::Observe && !it.instances.is_empty();
+    for row in rows.iter().filter(is_acted_on) {
         let findings = row.instances.iter().flat_map(|it| &it.findings);
         for finding in row.findings.iter().chain(findings) {
             if Blocker::reasons().any(|it| it == finding.reason) {
@@ -66,17 +59,11 @@ pub(crate) fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
         }
     }
     let blocker = |(reason, (first, hosts)): (Reason, (&Finding, Vec<&str>))| {
-        let mut names = hosts.get(..NAMED_MAX).unwrap_or(&hosts).join(", ");
-        if hosts.len() > NAMED_MAX {
-            names += &format!(" and {} more", hosts.len() - NAMED_MAX);
-        }
+        let (names, why) = (name_list(&hosts), &first.message);
         Blocker {
             code: reason.to_string(),
             is_of_cloud: OF_CLOUD.contains(&reason),
-            message: format!(
-                "instances on {names} would not be recovered: {}",
-                first.message
-            ),
+            message: format!("instances on {names} would not be recovered: {why}"),
             remedy: first.remedy.clone(),
         }
     };

@@ -1,6 +1,4 @@
 //! Estimates whether the other hosts have room for a failed host's instances, by CPUs and memory alone.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,10 +7,9 @@ use super::headroom::Member;
 use super::input::Cloud;
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
-use crate::failover::core::data::names::name_list;
 use crate::failover::core::memory::targets::matching_reserves;
 use crate::failover::core::survey::tenancy::ranks;
-use crate::failover::core::{Host, Policy, Resources, Service};
+use crate::failover::core::{Host, Policy, Resources, Service, name_list};
 use crate::model::{HostNames, Resolved};
 
 /// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
@@ -44,9 +41,8 @@ impl<'a> Spare<'a> {
         };
         let providers = HostNames::from_iter(free.keys().map(String::as_str));
         let (mut targets, mut unmatched) = (Vec::new(), Vec::new());
-        for (name, service) in services
-            .iter()
-            .filter(|(_, one)| one.is_target() || one.is_reserved())
+        for (name, service) in
+            (services.iter()).filter(|(_, it)| it.is_target() || it.is_reserved())
         {
             match providers.resolve(&service.host) {
                 Resolved::Host(provider) => {
@@ -57,10 +53,8 @@ impl<'a> Spare<'a> {
                 Resolved::Ambiguous(_) | Resolved::Unknown => unmatched.push(name.as_str()),
             }
         }
-        let cause = format!(
-            "no resource provider is named after {}",
-            name_list(&unmatched)
-        );
+        let names = name_list(&unmatched);
+        let cause = format!("no resource provider is named after {names}");
         if targets.is_empty() && !unmatched.is_empty() {
             return (None, caveat(format!("capacity is not estimated: {cause}")));
         }
@@ -69,18 +63,17 @@ impl<'a> Spare<'a> {
         let typical = average_size(cloud);
         targets.sort_by_key(|(_, free)| Reverse(free.room_for(typical)));
         targets.truncate(TARGETS_MAX);
-        let caveat = caveat(format!(
-            "the capacity estimate counts hosts as full: {cause}"
-        ));
+        let spare = Spare {
+            emptiest: targets,
+            free,
+            reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
+            services,
+            agents,
+        };
+        let message = format!("the capacity estimate counts hosts as full: {cause}");
         (
-            Some(Spare {
-                emptiest: targets,
-                free,
-                reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
-                services,
-                agents,
-            }),
-            caveat.filter(|_| !unmatched.is_empty()),
+            Some(spare),
+            caveat(message).filter(|_| !unmatched.is_empty()),
         )
     }
 
@@ -89,13 +82,9 @@ impl<'a> Spare<'a> {
         let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
         let evacuable =
             (residents.iter()).filter(|it| worst(&it.findings) != Protection::Unprotected);
+        let free = self.free.get(host).filter(|_| is_healthy);
         Member {
-            free: self
-                .free
-                .get(host)
-                .copied()
-                .filter(|_| is_healthy)
-                .unwrap_or_default(),
+            free: free.copied().unwrap_or_default(),
             load: evacuable.map(|it| it.workload.server.size).collect(),
         }
     }
@@ -107,11 +96,7 @@ impl<'a> Spare<'a> {
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));
         if let Some(failed) = self.agents.get(host).zip(self.services.get(host)) {
             let reserved = matching_reserves(self.reserved.iter().copied(), self.agents, failed);
-            free.extend(
-                reserved
-                    .iter()
-                    .filter_map(|(name, _)| self.free.get(name.as_str())),
-            );
+            free.extend(reserved.iter().filter_map(|it| self.free.get(&**it.0)));
         }
         let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);
         residents.sort_by_cached_key(|one| {
@@ -129,9 +114,7 @@ impl<'a> Spare<'a> {
                 "by an estimate from Placement, no other host would have {} vCPUs and {} MiB left for it",
                 size.cpus, size.memory_mb
             );
-            resident
-                .findings
-                .push(Reason::NoCapacityEstimated.because(message));
+            (resident.findings).push(Reason::NoCapacityEstimated.because(message));
         }
     }
 }

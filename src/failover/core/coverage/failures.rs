@@ -2,8 +2,6 @@
 //!
 //! A report's protection levels assume that the host dies and keeps its power. Some warnings show that the other kinds of
 //! failure end worse.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -54,42 +52,15 @@ impl HostFailure {
             HostFailure::PowerLoss => matches!(reason, BmcOnly | DiskOutsideCeph),
         }
     }
-
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            HostFailure::Crash => "crash",
-            HostFailure::StorageLoss => "storage loss",
-            HostFailure::PowerLoss => "total power loss",
-        }
-    }
-}
-
-impl FailureOutcome {
-    /// Such as `1 of 3 recovered; 2 wait for a person (bmc_only)`.
-    pub(crate) fn describe(&self) -> String {
-        let (recovered, waiting) = (self.recovered, self.waiting);
-        let text = format!("{recovered} of {} recovered", recovered + waiting);
-        let reasons = Vec::from_iter(self.reasons.keys().map(|it| it.as_str())).join(", ");
-        match waiting {
-            0 => text,
-            1 => format!("{text}; 1 waits for a person ({reasons})"),
-            _ => format!("{text}; {waiting} wait for a person ({reasons})"),
-        }
-    }
 }
 
 /// Returns the outcome of each kind of failure for the instances of these hosts.
 pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
     HostFailure::ALL.map(|failure| {
         let (mut recovered, mut reasons) = (0, BTreeMap::new());
-        for (host, instance) in
-            (hosts.iter()).flat_map(|it| it.instances.iter().map(move |one| (it, one)))
-        {
-            if instance
-                .findings
-                .iter()
-                .any(|it| it.reason == Reason::OptedOut)
-            {
+        let all = (hosts.iter()).flat_map(|it| it.instances.iter().map(move |one| (it, one)));
+        for (host, instance) in all {
+            if (instance.findings.iter()).any(|it| it.reason == Reason::OptedOut) {
                 continue;
             }
             let obstacles = (host.findings.iter().chain(&instance.findings)).filter(|it| {

@@ -1,6 +1,4 @@
 //! Estimates how many host failures each cluster can absorb, by CPUs and memory alone.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -26,11 +24,7 @@ pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<St
 /// Fails the largest hosts first, and counts them while the others have room for all their instances.
 fn failures(mut members: Vec<Member>) -> usize {
     members.sort_by_cached_key(|it| {
-        let load = it
-            .load
-            .iter()
-            .map(|size| size.memory_mb)
-            .fold(0, u64::saturating_add);
+        let load = (it.load.iter().map(|size| size.memory_mb)).fold(0, u64::saturating_add);
         Reverse((load.saturating_add(it.free.memory_mb), load))
     });
     let loaded = Vec::from_iter(members.iter().filter(|it| !it.load.is_empty()));
@@ -40,21 +34,15 @@ fn failures(mut members: Vec<Member>) -> usize {
         [&all, &loaded].iter().all(|order| {
             let failed = order.get(..*count).unwrap_or(order);
             let has_failed = |one: &&Member| failed.iter().any(|it| std::ptr::eq(*it, *one));
-            let mut free = Vec::from_iter(
-                members
-                    .iter()
-                    .filter(|it| !has_failed(it))
-                    .map(|it| it.free),
-            );
+            let others = members.iter().filter(|it| !has_failed(it));
+            let mut free = Vec::from_iter(others.map(|it| it.free));
             let mut load = Vec::from_iter(failed.iter().flat_map(|it| &it.load));
             load.sort_by_key(|size| Reverse(size.memory_mb));
-            load.into_iter()
-                .all(|size| free.iter_mut().any(|it| it.take(*size)))
+            (load.into_iter()).all(|size| free.iter_mut().any(|it| it.take(*size)))
         })
     };
-    (1..members.len().min(FAILURES_MAX + 1))
-        .take_while(absorbs)
-        .count()
+    let counts = 1..members.len().min(FAILURES_MAX + 1);
+    counts.take_while(absorbs).count()
 }
 
 #[cfg(test)]
@@ -80,11 +68,8 @@ mod tests {
                 free: size(free),
                 load: vec![size(1); load],
             };
-            assert_eq!(
-                failures(hosts.iter().map(member).collect()),
-                expected,
-                "{hosts:?}"
-            );
+            let members = hosts.iter().map(member).collect();
+            assert_eq!(failures(members), expected, "{hosts:?}");
         }
     }
 }

@@ -1,8 +1,6 @@
 //! Finds the conditions that would prevent a dead host from being fenced.
 //!
 //! The gates decide whether fencing would be blocked. This module only maps their result to a coverage reason.
-//!
-//! Pure: no I/O and no clock.
 
 use super::failures::WithoutBmc;
 use super::reasons::{Finding, Reason};
@@ -27,13 +25,8 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
         findings.push(Reason::NoAgent.because("no compute agent reports under the host's name"));
         return findings;
     };
-    if let Some(incident) = input
-        .state
-        .stored
-        .incidents
-        .get(name)
-        .filter(|it| !it.is_draining())
-    {
+    let incident = input.state.stored.incidents.get(name);
+    if let Some(incident) = incident.filter(|it| !it.is_draining()) {
         findings.push(open_incident(incident));
         return findings;
     }
@@ -83,11 +76,8 @@ fn no_incident(case: &Case) -> Option<Finding> {
 
 fn of_gate(case: &Case, gate: &GateReport) -> Option<Finding> {
     let sole = case.devices.sole_storage().map(|it| &it.id);
-    let (mut levels, problems) = (
-        case.devices.levels.iter().chain(sole),
-        &case.record.device_problems,
-    );
-    let has_only_problems = levels.all(|it| problems.contains_key(it));
+    let mut levels = case.devices.levels.iter().chain(sole);
+    let has_only_problems = levels.all(|it| case.record.device_problems.contains_key(it));
     let detail = gate.detail.as_str();
     Some(match gate.cause? {
         Cause::OwnHost => {
@@ -128,11 +118,7 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
     if case.levels().chain(sole).next().is_none() {
         return Vec::new();
     }
-    let reason = match case
-        .levels()
-        .chain(sole)
-        .all(|level| problems.contains_key(level))
-    {
+    let reason = match (case.levels().chain(sole)).all(|it| problems.contains_key(it)) {
         true => Reason::FenceDeviceFailing,
         false => Reason::FenceLevelUnusable,
     };
@@ -154,13 +140,9 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
         ));
     }
     let means = WithoutBmc::of(&case.host, &case.devices, &case.record);
-    let has_bmc = case
-        .levels()
-        .any(|it| !case.record.device_problems.contains_key(it));
-    (means == WithoutBmc::Nothing && has_bmc).then(|| {
-        Reason::BmcOnly
-            .because("if the host's BMC loses power with it, nothing can confirm a fence")
-    })
+    let has_bmc = (case.levels()).any(|it| !case.record.device_problems.contains_key(it));
+    let message = "if the host's BMC loses power with it, nothing can confirm a fence";
+    (means == WithoutBmc::Nothing && has_bmc).then(|| Reason::BmcOnly.because(message))
 }
 
 /// Returns a finding if the host is less well protected against storage loss than against dying. `host` holds the
@@ -168,9 +150,7 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
 fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
     let for_storage = closed_gates(case, Verdict::FailedStorage);
-    let role_gate = for_storage
-        .iter()
-        .find(|it| it.cause == Some(Cause::RoleDown));
+    let role_gate = (for_storage.iter()).find(|it| it.cause == Some(Cause::RoleDown));
     if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
         let message = "the agent is silent, so a loss of storage would go unnoticed";
         Some(Reason::AgentSilent.because(message))
@@ -178,10 +158,8 @@ fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Fi
         let message = "the agent has no storage reading, so a loss of storage would go unnoticed";
         Some(Reason::NoStorageReading.because(message))
     } else if let Some(gate) = role_gate {
-        Some(Reason::ConvergedRole.because(format!(
-            "a loss of storage would need approval: {}",
-            gate.detail
-        )))
+        let message = format!("a loss of storage would need approval: {}", gate.detail);
+        Some(Reason::ConvergedRole.because(message))
     } else if has_benefit(closed) && !has_benefit(&for_storage) {
         let message = "a loss of storage would need approval, because fencing stops guests that may not need it";
         Some(Reason::UnaffectedGuests.because(message))

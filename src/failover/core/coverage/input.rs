@@ -1,6 +1,4 @@
 //! Defines the input of a coverage report.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,8 +2,6 @@
 //!
 //! A [`Tenancy`] searches its lists linearly for every instance. To keep this fast, each instance gets a separate
 //! `Tenancy` that holds only that instance's records.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
@@ -18,7 +16,7 @@ use crate::failover::core::memory::targets::{Fit, Targets};
 use crate::failover::core::survey::disks;
 use crate::failover::core::survey::obstacle::Obstacle;
 use crate::failover::core::survey::tenancy::{Exclusion, Fences, Tenancy};
-use crate::failover::core::{Access, Guest, Migration, Policy, Server, Stakes};
+use crate::failover::core::{Access, Guest, Migration, Server, Stakes};
 
 /// An instance and the findings about it.
 pub(super) struct Resident<'a> {
@@ -29,7 +27,6 @@ pub(super) struct Resident<'a> {
 /// The agents' reports and Nova's migrations, indexed.
 pub(super) struct Reports<'a> {
     input: &'a Input,
-    policy: &'a Policy,
     targets: &'a Targets,
     /// The report assumes that a storage failure affects all shared disks.
     lost: LostDisks<'a>,
@@ -41,7 +38,6 @@ pub(super) struct Reports<'a> {
 impl<'a> Reports<'a> {
     pub(super) fn new(input: &'a Input, targets: &'a Targets) -> Self {
         Reports {
-            policy: &input.policy,
             input,
             targets,
             lost: LostDisks::shared(),
@@ -63,6 +59,7 @@ impl<'a> Reports<'a> {
         let empty = Tenancy {
             host,
             nova_host: "",
+            policy: &self.input.policy,
             servers: &[],
             migrations: &[],
             guests: &[],
@@ -70,7 +67,7 @@ impl<'a> Reports<'a> {
             preflight: Some(&self.input.preflight),
             targets: self.targets,
             hosting: self.input.facts.hosts.get(host).map(|it| &it.hosting),
-            fences: Some(Fences::of(&self.input.state.stored)),
+            fences: Fences::of(&self.input.state.stored),
         };
         for workload in workloads {
             let server = &workload.server;
@@ -82,7 +79,7 @@ impl<'a> Reports<'a> {
                 guests: &Vec::from_iter(guests.copied().cloned()),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
+            add(&mut stakes, tenancy.stakes(&self.lost, None));
             strays.remove(&*server.id);
             let findings = self.findings(workload, tenancy);
             residents.push(Resident { workload, findings });
@@ -92,7 +89,7 @@ impl<'a> Reports<'a> {
                 guests: slice::from_ref(guest),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(self.policy, &self.lost, None));
+            add(&mut stakes, tenancy.stakes(&self.lost, None));
         }
         (residents, stakes)
     }
@@ -110,38 +107,29 @@ impl<'a> Reports<'a> {
 
     fn findings(&self, workload: &Workload, tenancy: Tenancy<'_>) -> Vec<Finding> {
         let server = &workload.server;
-        let mut findings = match tenancy.exclusion(server, self.policy) {
+        let mut findings = match tenancy.exclusion(server) {
             Some(Exclusion::OptedOut(why)) => {
                 return vec![Reason::OptedOut.because(why.to_string())];
             }
             Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
             None => self.risks(server, tenancy),
         };
-        let blocked =
-            blocker(server, tenancy, None).map(|why| Reason::InstanceBlocked.because(why));
-        let (fleet, now) = (
-            &self.input.state.stored.fleet,
-            self.input.facts.decider.read_at,
-        );
-        let repeated = (fleet.is_repeated(&server.id, None, now))
-            .then(|| Reason::Flapping.because("it was evacuated twice within an hour"));
-        let further = [
-            blocked,
-            repeated,
-            never_started(workload),
-            autostart(server, tenancy),
-        ];
-        findings.extend(further.into_iter().flatten());
+        let Input { state, facts, .. } = self.input;
+        let blocked = blocker(server, tenancy, None);
+        findings.extend(blocked.map(|why| Reason::InstanceBlocked.because(why)));
+        if (state.stored.fleet).is_repeated(&server.id, None, facts.decider.read_at) {
+            findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
+        }
+        findings.extend(never_started(workload));
+        findings.extend(autostart(server, tenancy));
         findings
     }
 
     /// Returns a finding if the instance would depend on its host's Ceph level, which does not release it.
     fn outside_ceph(&self, server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
         let Input { facts, state, .. } = self.input;
-        let (host, devices) = facts
-            .hosts
-            .get(tenancy.host)
-            .zip(facts.devices.get(tenancy.host))?;
+        let host = facts.hosts.get(tenancy.host)?;
+        let devices = facts.devices.get(tenancy.host)?;
         let record = state.stored.hosts.get(tenancy.host)?;
         let WithoutBmc::Ceph(monitors) = WithoutBmc::of(host, devices, record) else {
             return None;
@@ -163,7 +151,7 @@ impl<'a> Reports<'a> {
             let message = format!("{obstacle}; a local disk would be rebuilt from the image");
             Reason::DiskRebuilt.because(message)
         });
-        let mut rights = tenancy.rights(server, self.policy);
+        let mut rights = tenancy.rights(server);
         let right = rights.find_map(|right| preflight.rights.get(&right)?.problem(right));
         let groups = preflight.groups.as_ref().err().map(|why| {
             Reason::GroupsUnverified.because(format!("server groups could not be listed: {why}"))
@@ -226,31 +214,16 @@ fn never_started(workload: &Workload) -> Option<Finding> {
 }
 
 fn add(total: &mut Stakes, part: Stakes) {
-    let Stakes {
-        instances,
-        recoverable,
-        unaffected,
-        never_stop,
-        independent,
-        io_errors,
-        without_rights,
-        is_unchecked,
-        stopped,
-        // The host failure is only simulated, so no external evacuation counts as approval.
-        duplicates: _,
-        second_copies: _,
-        // This matters only for a host that is off.
-        incoming: _,
-    } = part;
-    total.instances += instances;
-    total.recoverable += recoverable;
-    total.unaffected += unaffected;
-    total.never_stop += never_stop;
-    total.independent += independent;
-    total.io_errors += io_errors;
-    total.without_rights += without_rights;
-    total.stopped += stopped;
-    total.is_unchecked |= is_unchecked;
+    // The failure is only simulated, so duplicates and incoming migrations do not count.
+    total.instances += part.instances;
+    total.recoverable += part.recoverable;
+    total.unaffected += part.unaffected;
+    total.never_stop += part.never_stop;
+    total.independent += part.independent;
+    total.io_errors += part.io_errors;
+    total.without_rights += part.without_rights;
+    total.stopped += part.stopped;
+    total.is_unchecked |= part.is_unchecked;
 }
 
 fn index<T>(items: &[T], key: fn(&T) -> &String) -> HashMap<&str, Vec<&T>> {

@@ -12,8 +12,6 @@
 //! | `capacity`, `headroom` | the estimates of spare capacity |
 //! | `settings` | the settings and marks that have no effect |
 //! | `blockers` | the findings that stop a failover |
-//!
-//! Pure: no I/O and no clock.
 
 mod blockers;
 mod capacity;
@@ -50,9 +48,7 @@ use crate::model::{HostNames, Resolved};
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
     let guests: HashMap<&str, &Guest> = guests.iter().map(|it| (&*it.instance, it)).collect();
     let workloads = cloud.workloads.iter().filter(|it| !it.is_bare_metal);
-    let servers = workloads
-        .map(|it| &it.server)
-        .filter(|it| it.host.is_some());
+    let servers = (workloads.map(|it| &it.server)).filter(|it| it.host.is_some());
     let instances = servers.map(|server| (server, guests.get(&*server.id).copied()));
     sampling::samples(instances, policy, true)
 }
@@ -83,11 +79,7 @@ pub fn assess(input: &Input) -> Coverage {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, stakes) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
-            if let Some(host) = facts
-                .hosts
-                .get(&name)
-                .filter(|_| services.contains_key(&name))
-            {
+            if let Some(host) = (facts.hosts.get(&name)).filter(|_| services.contains_key(&name)) {
                 let members = clusters.entry(host.cluster.clone()).or_default();
                 members.push(spare.member(&name, &residents));
             }
@@ -108,18 +100,13 @@ pub fn assess(input: &Input) -> Coverage {
 
 /// Updates a published report with the currently open incidents, because no new report is computed during a failover.
 pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
-    let open = BTreeMap::from_iter(
-        open.iter()
-            .filter(|it| !it.is_draining())
-            .map(|it| (&it.host, it)),
-    );
+    let failures = open.iter().filter(|it| !it.is_draining());
+    let open = BTreeMap::from_iter(failures.map(|it| (&it.host, it)));
     for row in rows.iter_mut() {
         if let Some(incident) = open.get(&row.host) {
             row.findings = vec![host::open_incident(incident)];
             row.protection = worst(&row.findings);
-            row.instances
-                .iter_mut()
-                .for_each(|it| it.protection = row.protection);
+            (row.instances.iter_mut()).for_each(|it| it.protection = row.protection);
         }
     }
     if !open.is_empty() {
@@ -193,60 +180,49 @@ fn host_row(
 fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>) -> Summary {
     let workloads = || input.cloud.workloads.iter();
     let observed = hosts.iter().filter(|row| row.mode == Mode::Observe).count();
-    let observing = (observed > 0).then(|| {
-        Reason::ObserveMode.because(format!(
+    let mut findings = Vec::new();
+    if observed > 0 {
+        findings.push(Reason::ObserveMode.because(format!(
             "{observed} of {} hosts are in observe mode, where nothing is recovered; \
              the report shows what auto mode would do",
             hosts.len()
-        ))
-    });
-    let hidden = workloads()
-        .any(|one| one.server.has_vtpm.is_none())
-        .then(|| {
-            Reason::FlavorsHidden
-                .because("Nova hides the flavors' extra specs, so only the agents detect a vTPM")
-        });
-    let limited = |right: Right, effect: &str| {
-        let problem = input.preflight.rights.get(&right)?.problem(right)?;
-        Some(Reason::LimitedRights.because(format!("{problem}; {effect}")))
-    };
-    let start = limited(Right::Start, "guests stay off after their host reboots");
-    let actions = limited(Right::Actions, "some failed evacuations are noticed late");
-    let in_catalog = |kind: &str, reason: Reason, message: &str| {
-        (input.cloud.catalog.contains(kind)).then(|| reason.because(message))
-    };
-    let masakari =
-        "the catalog has Masakari; if it evacuates an instance too, the instance is damaged";
-    let masakari = in_catalog("instance-ha", Reason::Masakari, masakari);
-    let ironic = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
-    let ironic = in_catalog("baremetal", Reason::Ironic, ironic);
-    let untold = (!input.is_watched && observed < hosts.len()).then(|| {
-        Reason::NobodyTold.because(
+        )));
+    }
+    if !input.is_watched && observed < hosts.len() {
+        findings.push(Reason::NobodyTold.because(
             "the decider has no notification channel and nothing scrapes its metrics, so nobody would be told \
              that a failover needs a person",
-        )
-    });
-    let findings = [
-        observing,
-        untold,
-        capacity_caveat,
-        hidden,
-        start,
-        actions,
-        masakari,
-        ironic,
-    ];
+));
+    }
+    findings.extend(capacity_caveat);
+    if workloads().any(|one| one.server.has_vtpm.is_none()) {
+        let message = "Nova hides the flavors' extra specs, so only the agents detect a vTPM";
+        findings.push(Reason::FlavorsHidden.because(message));
+    }
+    for (right, effect) in [
+        (Right::Start, "guests stay off after their host reboots"),
+        (Right::Actions, "some failed evacuations are noticed late"),
+    ] {
+        let problem = (input.preflight.rights.get(&right)).and_then(|it| it.problem(right));
+        findings.extend(problem.map(|it| Reason::LimitedRights.because(format!("{it}; {effect}"))));
+    }
+    if input.cloud.catalog.contains("instance-ha") {
+        let message =
+            "the catalog has Masakari; if it evacuates an instance too, the instance is damaged";
+        findings.push(Reason::Masakari.because(message));
+    }
+    if input.cloud.catalog.contains("baremetal") {
+        let message = "the catalog has Ironic, whose power sync switches a fenced host on again if it manages that host";
+        findings.push(Reason::Ironic.because(message));
+    }
+    findings.extend(settings::findings(input));
     let instances = hosts.iter().flat_map(|row| &row.instances);
     Summary {
         at: input.facts.decider.read_at,
         hosts: hosts.iter().map(|row| row.protection).collect(),
         instances: instances.map(|row| row.protection).collect(),
         instances_without_host: workloads().filter(|one| one.server.host.is_none()).count(),
-        findings: findings
-            .into_iter()
-            .flatten()
-            .chain(settings::findings(input))
-            .collect(),
+        findings,
         rights: input.preflight.rights.clone(),
         absorbable_failures: BTreeMap::new(),
     }

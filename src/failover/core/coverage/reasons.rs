@@ -1,6 +1,4 @@
 //! Defines why a host or an instance is not protected, and what to do about it.
-//!
-//! Pure: no I/O and no clock.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,22 +2,21 @@
 //!
 //! This is the kind of failure that requires the most evidence. Conditions that end with time, such as the startup
 //! period, are assumed to have ended.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
 use super::input::Input;
-use crate::failover::core::data::timer::Timer;
 use crate::failover::core::judge::census::Census;
 use crate::failover::core::memory::notable::Notable;
-use crate::failover::core::memory::targets::Targets;
-use crate::failover::core::memory::targets::matching_reserves;
+use crate::failover::core::memory::targets::{Targets, matching_reserves};
 use crate::failover::core::{
     Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
-    ProbeResult, Service, Stakes,
+    ProbeResult, Service, Stakes, Timer,
 };
 use crate::model::{UtcTime, is_same_host};
+
+/// A time so early that every waiting period has elapsed.
+const LONG_AGO: UtcTime = UtcTime::from_unix_micros(0);
 
 /// The data shared by the simulated cases of all hosts.
 pub(super) struct Rehearsal<'a> {
@@ -42,7 +41,7 @@ impl<'a> Rehearsal<'a> {
         let Input { facts, state, .. } = input;
         let timer = Timer {
             now: facts.decider.read_at,
-            continuous_since: long_ago(),
+            continuous_since: LONG_AGO,
         };
         let notable = Notable::find(facts, None);
         Rehearsal {
@@ -52,7 +51,7 @@ impl<'a> Rehearsal<'a> {
                 ..input.policy.clone()
             },
             decider: Decider {
-                continuous_since: long_ago(),
+                continuous_since: LONG_AGO,
                 is_stopped: false,
                 ..notable.with_usable_standbys(&facts.decider)
             },
@@ -94,7 +93,7 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn dead(&self, name: &str, host: &Host) -> Host {
-        let (mut host, since) = (host.clone(), long_ago());
+        let (mut host, since) = (host.clone(), LONG_AGO);
         host.read_at = self.timer.now;
         if host.is_alive() {
             host.heartbeat = Heartbeat::Silent { since };
@@ -116,32 +115,16 @@ impl<'a> Rehearsal<'a> {
     }
 
     fn nova(&self, name: &str, host: &Host) -> NovaView {
-        let (service, at) = (self.services.get(name), self.timer.now);
+        let (service, sent_at, at) = (self.services.get(name), self.timer.now, self.timer.now);
         NovaView {
-            listing: Some(Listing {
-                id: 0,
-                sent_at: at,
-                at,
-            }),
-            error: None,
-            history: service.map(|service| History {
-                service: service.clone(),
-                still_since: long_ago(),
-                report: None,
-                disabled_no_later: None,
-            }),
-            other_report: None,
-            resumed_at: None,
+            listing: Some(Listing { id: 0, sent_at, at }),
+            history: service.map(|it| History::new(it, LONG_AGO)),
             targets: self.targets.count(&host.hosting, service),
             reserves: service.map_or(0, |service| {
                 let hosts = &self.input.facts.hosts;
                 matching_reserves(self.reserved.iter().copied(), hosts, (host, service)).len()
             }),
+            ..NovaView::default()
         }
     }
-}
-
-/// Returns a time so early that every waiting period has elapsed.
-fn long_ago() -> UtcTime {
-    UtcTime::from_unix_micros(0)
 }

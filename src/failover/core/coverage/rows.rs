@@ -1,6 +1,4 @@
 //! Defines the coverage report. The database holds these types as JSON, so a new field needs a default.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::reasons::{Finding, Protection, Reason};
 use crate::failover::core::{Access, Mode, Right};
 use crate::model::UtcTime;
-use crate::support::text::printable;
 
 /// The record kind of a published [`HostRow`]. The record's name is the host name.
 pub const HOST_KIND: &str = "coverage_host";
@@ -17,15 +14,6 @@ pub const HOST_KIND: &str = "coverage_host";
 /// The record kind and name under which [`Latest`] is published. It is published after the host rows.
 pub const LATEST_KIND: &str = "coverage";
 pub const LATEST_NAME: &str = "latest";
-
-/// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
-/// recovery or make it unsafe.
-pub const UNCHECKED: [&str; 4] = [
-    "guests that libvirt-guests or Nova starts at boot",
-    "whether every API server has the same policy",
-    "Manila shares and accelerator ports",
-    "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
-];
 
 /// The result of the leader's latest attempt to compute a report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,20 +90,6 @@ pub struct InstanceRow {
     pub protection: Protection,
     /// The instance's own findings, worst first.
     pub findings: Vec<Finding>,
-}
-
-impl Summary {
-    /// Lists `absorbable_failures`, as in `2 (east), 0 (west)`.
-    pub(crate) fn describe_headroom(&self) -> String {
-        let entries =
-            self.absorbable_failures
-                .iter()
-                .map(|(cluster, count)| match cluster.as_str() {
-                    "" => count.to_string(),
-                    name => format!("{count} ({})", printable(name)),
-                });
-        Vec::from_iter(entries).join(", ")
-    }
 }
 
 impl Counts {

@@ -1,9 +1,6 @@
 //! Defines the actions that the core requests from the executor, and the executor's replies.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use serde::{Deserialize, Serialize};
@@ -27,8 +24,21 @@ pub struct Request {
 
 /// An operation for the executor. The comment on each read-only action names the [`Outcome`] that it returns. An action
 /// that changes something (an effect) returns [`Outcome::Done`].
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Serialize,
+    Deserialize,
+    strum::IntoStaticStr,
+    strum::VariantNames,
+)]
 #[serde(rename_all = "snake_case", tag = "action")]
+#[strum(serialize_all = "snake_case")]
 pub enum Action {
     /// Checks that Keystone responds, and lists the `nova-compute` services: [`Outcome::Services`].
     ListServices,
@@ -46,23 +56,14 @@ pub enum Action {
     /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
     CheckDevices,
     /// Reads the power state of one level: [`Outcome::Power`].
-    PowerStatus {
-        level: String,
-    },
+    PowerStatus { level: String },
     /// Reads the event log of a level's BMC from the entry with this record ID on, or its boot progress:
     /// [`Outcome::BmcLog`].
-    ReadBmcLog {
-        level: String,
-        from: u16,
-    },
+    ReadBmcLog { level: String, from: u16 },
     /// Reads the daemons and the blocklist of a Ceph cluster: [`Outcome::Ceph`].
-    InspectCeph {
-        cluster: String,
-    },
+    InspectCeph { cluster: String },
     /// Reads only the blocklist of a Ceph cluster: [`Outcome::Blocked`].
-    ReadBlocklist {
-        cluster: String,
-    },
+    ReadBlocklist { cluster: String },
     /// Waits up to [`KDUMP_WAIT`](crate::failover::core::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
     AwaitKdump,
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::failover::core::CRASH_AGE_MAX) and are still down:
@@ -70,19 +71,13 @@ pub enum Action {
     ListCrashes,
     /// Tests the decider's permissions on these instances without changing anything, and lists the server groups:
     /// [`Outcome::Preflight`].
-    CheckRights {
-        samples: Samples,
-    },
+    CheckRights { samples: Samples },
     /// Reads the free resources of all hosts from Placement: [`Outcome::Room`].
     MeasureRoom,
     /// Powers off every device of a fence level.
-    PowerOff {
-        level: String,
-    },
+    PowerOff { level: String },
     /// Powers on every device of a fence level.
-    PowerOn {
-        level: String,
-    },
+    PowerOn { level: String },
     /// Blocklists every Ceph client at these addresses. The entries expire only after decades.
     Blocklist {
         cluster: String,
@@ -95,21 +90,13 @@ pub enum Action {
     },
     /// Blocklists the individual clients that are connected from these addresses now, on every Ceph cluster. Later
     /// clients and Ceph's daemons are not affected.
-    EvictCephClients {
-        addresses: BTreeSet<IpAddr>,
-    },
+    EvictCephClients { addresses: BTreeSet<IpAddr> },
     /// Disables the Nova service with this ID.
-    Disable {
-        service: String,
-        reason: String,
-    },
-    Enable {
-        service: String,
-    },
-    ForceDown {
-        service: String,
-        is_down: bool,
-    },
+    Disable { service: String, reason: String },
+    /// Undoes [`Action::Disable`].
+    Enable { service: String },
+    /// Sets or clears a service's `forced_down`.
+    ForceDown { service: String, is_down: bool },
     /// Evacuates an instance. The executor must never resend it.
     Evacuate {
         instance: String,
@@ -123,29 +110,18 @@ pub enum Action {
         target: Option<String>,
         is_live: bool,
     },
-    ConfirmMigration {
-        instance: String,
-    },
+    /// Completes a cold migration.
+    ConfirmMigration { instance: String },
     /// Deletes the volume attachments and port bindings that an unsuccessful live migration has left.
-    RemoveLeftovers {
-        instance: String,
-    },
+    RemoveLeftovers { instance: String },
     /// Starts or ends the host's maintenance.
-    SetMaintenance {
-        is_on: bool,
-    },
+    SetMaintenance { is_on: bool },
     /// Stops an instance that an evacuation has started.
-    Stop {
-        instance: String,
-    },
+    Stop { instance: String },
     /// Starts a stopped instance.
-    Start {
-        instance: String,
-    },
+    Start { instance: String },
     /// Hard-reboots an instance.
-    Reboot {
-        instance: String,
-    },
+    Reboot { instance: String },
     /// Releases the lease so that a standby takes it.
     HandOver,
 }
@@ -153,37 +129,22 @@ pub enum Action {
 impl Action {
     /// Whether the action changes a host or the cloud, and so needs the lease and a journal entry.
     pub fn is_effect(&self) -> bool {
-        match self {
+        !matches!(
+            self,
             Action::ListServices
-            | Action::Survey { .. }
-            | Action::ListGuests
-            | Action::CheckDevices
-            | Action::PowerStatus { .. }
-            | Action::ReadBmcLog { .. }
-            | Action::InspectCeph { .. }
-            | Action::ReadBlocklist { .. }
-            | Action::AwaitKdump
-            | Action::ListCrashes
-            | Action::CheckRights { .. }
-            | Action::MeasureRoom
-            | Action::HandOver => false,
-            Action::PowerOff { .. }
-            | Action::PowerOn { .. }
-            | Action::Blocklist { .. }
-            | Action::Unblocklist { .. }
-            | Action::EvictCephClients { .. }
-            | Action::Disable { .. }
-            | Action::Enable { .. }
-            | Action::ForceDown { .. }
-            | Action::Evacuate { .. }
-            | Action::Migrate { .. }
-            | Action::ConfirmMigration { .. }
-            | Action::RemoveLeftovers { .. }
-            | Action::SetMaintenance { .. }
-            | Action::Start { .. }
-            | Action::Stop { .. }
-            | Action::Reboot { .. } => true,
-        }
+                | Action::Survey { .. }
+                | Action::ListGuests
+                | Action::CheckDevices
+                | Action::PowerStatus { .. }
+                | Action::ReadBmcLog { .. }
+                | Action::InspectCeph { .. }
+                | Action::ReadBlocklist { .. }
+                | Action::AwaitKdump
+                | Action::ListCrashes
+                | Action::CheckRights { .. }
+                | Action::MeasureRoom
+                | Action::HandOver
+        )
     }
 
     /// The instance that the action moves to another host.
@@ -196,41 +157,7 @@ impl Action {
 
     /// The variant's name, for logs and metric labels.
     pub fn name(&self) -> &'static str {
-        self.kind().as_str()
-    }
-
-    fn kind(&self) -> ActionKind {
-        match self {
-            Action::ListServices => ActionKind::ListServices,
-            Action::Survey { .. } => ActionKind::Survey,
-            Action::ListGuests => ActionKind::ListGuests,
-            Action::CheckDevices => ActionKind::CheckDevices,
-            Action::PowerStatus { .. } => ActionKind::PowerStatus,
-            Action::AwaitKdump => ActionKind::AwaitKdump,
-            Action::PowerOff { .. } => ActionKind::PowerOff,
-            Action::PowerOn { .. } => ActionKind::PowerOn,
-            Action::Disable { .. } => ActionKind::Disable,
-            Action::Enable { .. } => ActionKind::Enable,
-            Action::ForceDown { .. } => ActionKind::ForceDown,
-            Action::Evacuate { .. } => ActionKind::Evacuate,
-            Action::Start { .. } => ActionKind::Start,
-            Action::Stop { .. } => ActionKind::Stop,
-            Action::Reboot { .. } => ActionKind::Reboot,
-            Action::ListCrashes => ActionKind::ListCrashes,
-            Action::CheckRights { .. } => ActionKind::CheckRights,
-            Action::HandOver => ActionKind::HandOver,
-            Action::InspectCeph { .. } => ActionKind::InspectCeph,
-            Action::ReadBlocklist { .. } => ActionKind::ReadBlocklist,
-            Action::Blocklist { .. } => ActionKind::Blocklist,
-            Action::Unblocklist { .. } => ActionKind::Unblocklist,
-            Action::ReadBmcLog { .. } => ActionKind::ReadBmcLog,
-            Action::EvictCephClients { .. } => ActionKind::EvictCephClients,
-            Action::MeasureRoom => ActionKind::MeasureRoom,
-            Action::Migrate { .. } => ActionKind::Migrate,
-            Action::ConfirmMigration { .. } => ActionKind::ConfirmMigration,
-            Action::RemoveLeftovers { .. } => ActionKind::RemoveLeftovers,
-            Action::SetMaintenance { .. } => ActionKind::SetMaintenance,
-        }
+        self.into()
     }
 }
 
@@ -242,7 +169,7 @@ pub struct Reply {
 }
 
 /// The result of a successful action.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, strum::EnumTryAs)]
 #[serde(rename_all = "snake_case")]
 pub enum Outcome {
     Done,
@@ -267,52 +194,15 @@ pub enum Outcome {
 }
 
 /// Why an action failed.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
 pub struct Failure {
     pub kind: FailureKind,
     /// The error message: one line, without secrets.
     pub message: String,
 }
 
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
 codes! {
-    /// The variants of [`Action`], without their fields.
-    ActionKind {
-        ListServices = "list_services",
-        Survey = "survey",
-        CheckDevices = "check_devices",
-        PowerStatus = "power_status",
-        AwaitKdump = "await_kdump",
-        PowerOff = "power_off",
-        PowerOn = "power_on",
-        Disable = "disable",
-        Enable = "enable",
-        ForceDown = "force_down",
-        Evacuate = "evacuate",
-        Start = "start",
-        Reboot = "reboot",
-        ListCrashes = "list_crashes",
-        CheckRights = "check_rights",
-        HandOver = "hand_over",
-        InspectCeph = "inspect_ceph",
-        ReadBlocklist = "read_blocklist",
-        Blocklist = "blocklist",
-        Unblocklist = "unblocklist",
-        Stop = "stop",
-        ListGuests = "list_guests",
-        ReadBmcLog = "read_bmc_log",
-        EvictCephClients = "evict_ceph_clients",
-        MeasureRoom = "measure_room",
-        Migrate = "migrate",
-        ConfirmMigration = "confirm_migration",
-        RemoveLeftovers = "remove_leftovers",
-        SetMaintenance = "set_maintenance",
-    }
 
     /// Whether a failed action may have taken effect.
     FailureKind {
@@ -368,10 +258,8 @@ pub struct LevelCheck {
     /// The system UUID, if every device of the level reports the same one.
     pub system_uuid: Option<String>,
     /// The cluster of a storage level.
-    #[serde(default)]
     pub ceph: Option<CephCluster>,
     /// The last entry of the BMC's event log, or its boot progress; None if it has neither.
-    #[serde(default)]
     pub log: Option<BmcLog>,
 }
 
@@ -386,7 +274,6 @@ pub struct CephCluster {
     pub metadata_servers: BTreeSet<IpAddr>,
     /// In a device check, the addresses with a session at a monitor. None unless the host must be among them, because
     /// it runs a guest on this cluster.
-    #[serde(default)]
     pub clients: Option<BTreeSet<IpAddr>>,
     /// The addresses at which every client is blocklisted for more than a year.
     pub blocked: BTreeSet<IpAddr>,

@@ -1,8 +1,6 @@
 //! Finds crashes of a host in its BMC's records.
 //!
 //! The hourly device check marks the end of the BMC's event log. Only an entry after that mark counts.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
@@ -99,23 +97,8 @@ impl LogEntry {
         const SENSOR_SPECIFIC_ASSERTION: u8 = 0x6f;
         const BMC: u8 = 0x20;
         const LINUX: u8 = 0x41;
-        let [
-            _,
-            _,
-            record_type,
-            _,
-            _,
-            _,
-            _,
-            source,
-            _,
-            _,
-            sensor_type,
-            _,
-            event_type,
-            data,
-            ..,
-        ] = self.0;
+        let (record_type, source, sensor_type) = (self.0[2], self.0[7], self.0[10]);
+        let (event_type, data) = (self.0[12], self.0[13]);
         if (record_type, event_type) != (SYSTEM_EVENT, SENSOR_SPECIFIC_ASSERTION) {
             return None;
         }

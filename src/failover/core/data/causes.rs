@@ -1,6 +1,4 @@
 //! Defines the causes that close a gate. The cause determines the gate's remedy, its summary and its effect on a drill.
-//!
-//! Pure: no I/O and no clock.
 
 use super::codes::codes;
 

@@ -1,8 +1,6 @@
 //! Defines the records of Nova and libvirt that decisions use.
 //!
 //! Nova's states stay text, so that an unrecognised value is treated as unknown instead of failing a listing.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +22,6 @@ pub struct Service {
     pub is_up: bool,
     /// The time of the service's last report, by Nova's clock. It is only compared with earlier values of this field.
     pub updated_at: Option<UtcTime>,
-    #[serde(default)]
     pub zone: Option<String>,
     /// Whether the cloud has Ironic, whose compute services look like hypervisor services.
     #[serde(default)]
@@ -141,7 +138,7 @@ pub struct Migration {
 }
 
 /// One agent's report of a libvirt domain. A domain that is missing from a complete poll has no report.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Guest {
     /// The instance's UUID in lower case.
     pub instance: String,
@@ -161,7 +158,6 @@ pub struct Guest {
     #[serde(default)]
     pub starts_on_boot: bool,
     /// The storage of the disks that are neither volumes nor swap; None if the agent is too old to report it.
-    #[serde(default)]
     pub nova_storage: Option<Vec<String>>,
     #[serde(default)]
     pub devices: GuestDevices,
@@ -197,7 +193,9 @@ codes! {
     }
 
     /// A domain's state.
+    #[derive(Default)]
     GuestState {
+        #[default]
         Running = "running",
         /// The guest is paused by an I/O error, or is running and had an I/O error within the last minute.
         IoError = "io_error",

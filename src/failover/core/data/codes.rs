@@ -1,6 +1,4 @@
 //! Declares enums whose names are the same in JSON, SQL, logs and metric labels.
-//!
-//! Pure: no I/O and no clock.
 
 /// Declares serializable enums with `ALL`, `as_str` and `Display`.
 macro_rules! codes {

@@ -1,6 +1,4 @@
 //! Defines operator commands and the leader's answers. Commands reach the leader through the database.
-//!
-//! Pure: no I/O and no clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -23,19 +21,13 @@ pub struct Command {
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "command")]
 pub enum Order {
-    Explain {
-        host: String,
-    },
+    /// Asks why a host is or is not fenced.
+    Explain { host: String },
     /// Approves fencing for all these incidents. If any ID is invalid, nothing is approved. If an incident's host is
     /// already fenced, the approval retries the evacuations that are waiting for an operator.
-    Approve {
-        incidents: Vec<u64>,
-        until: UtcTime,
-    },
+    Approve { incidents: Vec<u64>, until: UtcTime },
     /// States that the host is powered off.
-    ConfirmOff {
-        incident: u64,
-    },
+    ConfirmOff { incident: u64 },
     /// Powers an evacuated host on and returns it to service.
     Recover {
         incident: u64,
@@ -44,21 +36,17 @@ pub enum Order {
         accepts_disks: bool,
     },
     /// Closes an incident without changing the host or Nova.
-    Abandon {
-        incident: u64,
-    },
+    Abandon { incident: u64 },
     /// Asks for a new coverage report. The core only acknowledges it; the daemon makes the report.
     RefreshCoverage,
     /// States that the configured fence devices belong to this host.
-    ConfirmIdentity {
-        host: String,
-    },
+    ConfirmIdentity { host: String },
+    /// Rehearses a failover.
     Drill(DrillOrder),
+    /// Empties a running host.
     Drain(DrainOrder),
     /// Cancels the host's drain, or returns the drained host to service.
-    EndDrain {
-        host: String,
-    },
+    EndDrain { host: String },
 }
 
 /// The emptying of a running host by migration.
@@ -71,7 +59,7 @@ pub struct DrainOrder {
 }
 
 /// The plan of a drain.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainReport {
     /// The agent's name.
     pub host: String,
@@ -130,6 +118,16 @@ pub struct DrillCheck {
     pub name: String,
     pub is_ok: bool,
     pub detail: String,
+}
+
+impl Command {
+    /// The operator, and the reason if one was given.
+    pub(crate) fn author(&self) -> String {
+        match self.reason.as_str() {
+            "" => self.by.clone(),
+            reason => format!("{} ({reason})", self.by),
+        }
+    }
 }
 
 impl Response {

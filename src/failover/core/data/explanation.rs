@@ -1,6 +1,4 @@
 //! Defines the explanation of why a host is or is not fenced.
-//!
-//! Pure: no I/O and no clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -54,7 +52,6 @@ pub struct GateReport {
     /// A description of the result, with the figures behind it.
     pub detail: String,
     /// Why the gate is closed. Assessments stored by earlier releases have no cause.
-    #[serde(default)]
     pub cause: Option<Cause>,
     /// For a closed gate, the category of its remedy.
     pub opened_by: Option<Opener>,

@@ -1,6 +1,4 @@
 //! Defines the input of a step. All times are by the database's clock.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -62,7 +60,7 @@ pub struct Lease {
 }
 
 /// The evidence about one host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Host {
     /// When this evidence was read. The time may be old if the host has not changed and is not in
     /// [`Report::relied_on`].
@@ -109,18 +107,16 @@ pub struct Hosting {
 }
 
 /// Whether a host's readings arrive.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum Heartbeat {
+    /// They arrive in time.
+    #[default]
     Alive,
     /// A collector was listening and has received nothing since this time.
-    Silent {
-        since: UtcTime,
-    },
+    Silent { since: UtcTime },
     /// The collector cannot confirm that the data is valid. The reason is a code such as `collector_deaf`.
-    Unusable {
-        reason: String,
-    },
+    Unusable { reason: String },
 }
 
 impl Heartbeat {
@@ -145,14 +141,15 @@ codes! {
 }
 
 /// A host's `storage_connectivity`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "state")]
 pub enum Storage {
     /// There is no current reading, or its value is not recognised.
+    #[default]
     Unknown,
-    Reachable {
-        since: UtcTime,
-    },
+    /// It has been 1 since this time.
+    Reachable { since: UtcTime },
+    /// It has been 0 since this time.
     Lost {
         since: UtcTime,
         /// The number of consecutive failed polls.
@@ -175,7 +172,6 @@ pub struct Gateway {
     pub is_lost: bool,
     /// The backing storage of a path, in the format of an instance's `disks`. It is `local:` for any target on the host
     /// itself.
-    #[serde(default)]
     pub source: Option<String>,
 }
 
@@ -217,7 +213,6 @@ pub struct Devices {
     /// Whether the host sends kdump notices.
     pub has_kdump: bool,
     /// The storage fence level, which is tried when no power level that answers is left.
-    #[serde(default)]
     pub storage: Option<StorageLevel>,
     /// Whether the decider has a login for a Ceph cluster.
     #[serde(default)]
@@ -265,7 +260,19 @@ impl Host {
     }
 
     pub(crate) fn is_silent(&self) -> bool {
-        matches!(self.heartbeat, Heartbeat::Silent { .. })
+        self.silent_since().is_some()
+    }
+
+    pub(crate) fn silent_since(&self) -> Option<UtcTime> {
+        match self.heartbeat {
+            Heartbeat::Silent { since } => Some(since),
+            _ => None,
+        }
+    }
+
+    /// Whether the host shows that it is running.
+    pub(crate) fn responds(&self) -> bool {
+        self.is_alive() || self.answers_pings()
     }
 
     /// Whether the host sends heartbeats and, if it is a compute node, reaches its storage.

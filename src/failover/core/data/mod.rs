@@ -1,6 +1,4 @@
 //! The types that cross the boundary of the core, and small helpers. Nothing here decides.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod actions;
 pub(super) mod bmc_log;

@@ -1,8 +1,6 @@
 //! Lists names in a message.
-//!
-//! Pure: no I/O and no clock.
 
-/// Maximum number of instances named in a message.
+/// Maximum number of instances or hosts named in a message.
 const NAMES_MAX: usize = 5;
 
 pub(crate) fn name_list(names: &[&str]) -> String {

@@ -1,6 +1,4 @@
 //! Defines the settings that decisions depend on.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -140,10 +138,8 @@ impl Policy {
     pub(crate) fn failures_allowed(&self, size: usize) -> usize {
         let share = size.saturating_mul(self.mass_failure_percent as usize) / 100;
         let below_half = size.saturating_sub(1) / 2;
-        share
-            .max(self.mass_failure_hosts as usize)
-            .min(below_half)
-            .max(1)
+        let allowed = share.max(self.mass_failure_hosts as usize);
+        allowed.min(below_half).max(1)
     }
 
     /// How long a request that a previous leader started can still be running.

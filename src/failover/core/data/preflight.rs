@@ -4,8 +4,6 @@
 //! Nova accepts an evacuation first, and then calls Neutron, Cinder, Glance and Barbican with the requester's token. A
 //! refusal at that point leaves the instance in error, so each right is tested beforehand on a few instances that need
 //! it. The gates, the evacuation, crash restarts, drills and the coverage report all use this check.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
@@ -96,10 +94,7 @@ impl Right {
 
     /// Whether Nova detects that this permission is missing only after it has begun to change the instance.
     pub(crate) fn is_checked_late(self) -> bool {
-        matches!(
-            self,
-            Right::Ports | Right::Volumes | Right::Images | Right::Keys
-        )
+        [Right::Ports, Right::Volumes, Right::Images, Right::Keys].contains(&self)
     }
 
     /// Whether this permission is tested even for a failed host. Other tests would send a request to one of the host's

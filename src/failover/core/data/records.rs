@@ -1,6 +1,4 @@
 //! Defines the state that survives a restart. The database holds these types as JSON, so a new field needs a default.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -123,15 +121,15 @@ impl HostRecord {
 pub type Ledger = BTreeMap<String, Entry>;
 
 /// What should become of one guest.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Entry {
     pub goal: Goal,
     pub since: UtcTime,
     /// When the guest was last started for this goal, by a request or by its evacuation.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub started_at: Option<UtcTime>,
     /// The start of the guest's latest run that had I/O errors.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub io_error_at: Option<UtcTime>,
     /// Whether a crash of the guest, and not of its host, has led to this goal.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -146,10 +144,7 @@ impl Entry {
         Entry {
             goal,
             since,
-            started_at: None,
-            io_error_at: None,
-            is_crash: false,
-            is_approved: false,
+            ..Entry::default()
         }
     }
 
@@ -214,7 +209,7 @@ pub struct PastFence {
 }
 
 /// One failure or drain of one host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Incident {
     pub id: u64,
     pub host: String,
@@ -240,7 +235,6 @@ pub struct Incident {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_starts: bool,
     /// When the decider began to recover the host because instances could run nowhere else.
-    #[serde(default)]
     pub tried_return_at: Option<UtcTime>,
     /// Whether a request to disable the Nova service may have been sent.
     pub has_disabled: bool,
@@ -249,17 +243,14 @@ pub struct Incident {
     /// In `observe` mode, when the host would have been fenced.
     pub would_fence_at: Option<UtcTime>,
     /// When the host most recently became healthy again without having been fenced.
-    #[serde(default)]
     pub returned_at: Option<UtcTime>,
     /// When the fence was first confirmed.
-    #[serde(default)]
     pub fenced_at: Option<UtcTime>,
     /// When the first kdump notice arrived.
     pub kdump_at: Option<UtcTime>,
     /// The levels to which `off` may have been sent, in order.
     pub levels_off: Vec<String>,
     /// The blocklist entries that may have been added. The field is cleared once they have been removed.
-    #[serde(default)]
     pub blocklist: Option<Blocklist>,
     /// The confirmed fence. A power fence is cleared on evidence that the host is running, but a storage fence is not.
     pub fence: Option<Fence>,
@@ -268,10 +259,9 @@ pub struct Incident {
     /// The host's instances by UUID. The map is empty until the host is fenced or drained.
     pub instances: BTreeMap<String, Instance>,
     /// Present if the incident is a drill that an operator ordered.
-    #[serde(default)]
     pub drill: Option<Drill>,
     /// Present if the incident began as a drain, until the host is fenced.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<Drain>,
     /// The reserved hosts that were asked to make room.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -358,10 +348,21 @@ impl Incident {
     /// top. A drill's guests keep running until the fence.
     pub fn downtime(&self, instance: &Instance) -> Option<Duration> {
         let stopped_at = self.fenced_at.filter(|_| self.drill.is_some());
-        Some(between(
-            stopped_at.unwrap_or(self.failed_at),
-            instance.running_at?,
-        ))
+        let stopped_at = stopped_at.unwrap_or(self.failed_at);
+        Some(between(stopped_at, instance.running_at?))
+    }
+
+    pub(crate) fn has_need(&self, code: NeedCode) -> bool {
+        self.needs.iter().any(|need| need.code == code)
+    }
+
+    pub(crate) fn any_instance(&self, is: impl Fn(&Instance) -> bool) -> bool {
+        self.instances.values().any(is)
+    }
+
+    /// Whether Nova has put the instance on another host.
+    pub(crate) fn has_moved(&self, id: &str) -> bool {
+        (self.instances.get(id)).is_some_and(|it| it.destination.is_some())
     }
 
     /// Whether the incident is a drain, in any phase, and not a failure.
@@ -386,7 +387,6 @@ pub struct Need {
     /// The cause and the remedy. The text does not change while the cause stays the same.
     pub message: String,
     /// The cause that closes the gate, if the need concerns a single gate.
-    #[serde(default)]
     pub cause: Option<Cause>,
 }
 
@@ -425,7 +425,7 @@ pub struct Closure {
 }
 
 /// One instance of a fenced host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Instance {
     pub name: String,
     pub state: InstanceState,
@@ -446,10 +446,8 @@ pub struct Instance {
     /// The name of the instance's new host in Nova.
     pub destination: Option<String>,
     /// The target host of the latest evacuation.
-    #[serde(default)]
     pub target: Option<String>,
     /// The ID of the instance's server group.
-    #[serde(default)]
     pub group: Option<String>,
     /// The number of evacuations that failed.
     #[serde(default)]
@@ -464,32 +462,31 @@ pub struct Instance {
     #[serde(default, rename = "was_stopped")]
     pub is_cold: bool,
     /// Release 0.4's form of [`Entry::io_error_at`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub io_error_at: Option<UtcTime>,
     /// Whether the new host has the original disks, or an operator has accepted the disks that it has.
     #[serde(default)]
     pub are_disks_accepted: bool,
     /// The kind of condition that blocks the evacuation request, if decisions depend on it. `detail` holds the
     /// description.
-    #[serde(default)]
     pub hold: Option<Hold>,
     /// Whether an operator has approved the evacuation.
     #[serde(default)]
     pub is_approved: bool,
     /// When the evacuation was first requested.
-    #[serde(default)]
     pub requested_at: Option<UtcTime>,
     /// When the guest began to run on its new host.
-    #[serde(default)]
     pub running_at: Option<UtcTime>,
 }
 
 codes! {
     /// The result of the verdict table.
+    #[derive(Default)]
     Verdict {
         NotEvaluated = "not_evaluated",
         FailedStorage = "failed_storage",
         SharedStorageOutage = "shared_storage_outage",
+        #[default]
         Healthy = "healthy",
         Suspect = "suspect",
         Unknown = "unknown",
@@ -508,8 +505,10 @@ codes! {
     }
 
     /// What should become of a guest.
+    #[derive(Default)]
     Goal {
         /// It ran when the trouble began, and nothing is known to have stopped it.
+        #[default]
         Running = "running",
         /// It should run, and has not run for long enough since a fence, a reboot or a crash.
         Start = "start",
@@ -534,8 +533,10 @@ codes! {
     }
 
     /// The phase of an incident.
+    #[derive(Default)]
     Phase {
         /// Waiting for the grace period and the gates.
+        #[default]
         Failed = "failed",
         /// The power-off request may have been sent.
         Fencing = "fencing",
@@ -565,8 +566,10 @@ codes! {
     }
 
     /// The progress of an instance's evacuation.
+    #[derive(Default)]
     InstanceState {
         /// The instance will be evacuated when nothing blocks it.
+        #[default]
         Planned = "planned",
         /// The request may have been sent; Nova shows no trace of it yet.
         Requested = "requested",

@@ -1,7 +1,5 @@
 //! Iterates over several sorted maps in step, like a merge join. For a whole fleet, this is much faster than one lookup
 //! per host.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Ordering;
 use std::iter::Peekable;

@@ -1,6 +1,4 @@
 //! Measures time in a way that tolerates gaps in the evidence and jumps of the clock.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
@@ -22,6 +20,11 @@ impl Timer {
             false => since.max(self.continuous_since),
         };
         between(start, self.now)
+    }
+
+    /// Whether something that last happened at `last`, or never, is due again.
+    pub(crate) fn is_due(self, last: Option<UtcTime>, interval: Duration) -> bool {
+        last.is_none_or(|at| self.age(at) >= interval)
     }
 
     /// Whether `at` lies within the last `period`, or in the future.

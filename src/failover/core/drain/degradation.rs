@@ -1,13 +1,12 @@
 //! Finds a host whose storage still works although one of its paths has failed, and opens a drain for it.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Drain, EventKind, Gateway, Incident, Phase, Verdict};
+use crate::failover::core::{
+    Drain, EventKind, Gateway, Incident, Phase, Verdict, between, seconds,
+};
 
 /// How long a host is left alone after an operator has ended its drain.
 const DECLINED_FOR: Duration = seconds(24 * 3600);

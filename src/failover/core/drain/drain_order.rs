@@ -1,6 +1,4 @@
 //! Applies an operator's commands to start and to end a drain.
-//!
-//! Pure: no I/O and no clock.
 
 use super::{drain_plan, draining, migrating};
 use crate::failover::core::turn::Turn;
@@ -28,10 +26,7 @@ pub(crate) fn start(
     if order.is_dry_run || report.problem.is_some() {
         return Response::Drain(Box::new(report));
     }
-    let why = match command.reason.as_str() {
-        "" => format!("ordered by {}", command.by),
-        reason => format!("ordered by {} ({reason})", command.by),
-    };
+    let why = format!("ordered by {}", command.author());
     let kind = match incident {
         Some(_) => EventKind::Command,
         None => EventKind::Opened,
@@ -67,11 +62,7 @@ fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> 
     } else if turn.is_unknown_to_nova() {
         Some(format!("Nova lists no service for {name}"))
     } else {
-        let error = case
-            .nova
-            .error
-            .as_ref()
-            .filter(|_| turn.service().is_none());
+        let error = (case.nova.error.as_ref()).filter(|_| turn.service().is_none());
         error.map(|error| format!("OpenStack is unavailable: {error}"))
     }
 }
@@ -85,12 +76,7 @@ pub(crate) fn end(
     let name = turn.case.name.clone();
     let incident = match incident {
         Some(incident) if incident.is_draining() => incident,
-        Some(other) => {
-            return Err(format!(
-                "incident {} on {name} is {}",
-                other.id, other.phase
-            ));
-        }
+        Some(it) => return Err(format!("incident {} on {name} is {}", it.id, it.phase)),
         None => return Err(format!("{name} is not being drained")),
     };
     if incident.phase == Phase::Drained && !turn.case.host.is_healthy() {

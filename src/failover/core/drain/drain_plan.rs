@@ -1,11 +1,8 @@
 //! Decides which instances a drain moves, and estimates whether the other hosts have room for them.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::guests::instances::Change;
 use crate::failover::core::memory::requests::Finished;
 use crate::failover::core::survey::obstacle::Obstacle;
@@ -13,8 +10,8 @@ use crate::failover::core::survey::sampling;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, DrainProspect, DrainReport, GuestState, InstanceState as State, Policy, Resources,
-    Right, Server,
+    Action, DrainProspect, DrainReport, InstanceState as State, Preflight, Resources, Right,
+    Server, seconds,
 };
 use crate::model::{HostNames, Resolved};
 
@@ -29,7 +26,7 @@ pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainRep
         turn.read(Action::MeasureRoom, Pace::URGENT);
     }
     if !is_recent(turn, turn.watch.survey.as_ref()) {
-        turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+        turn.poll_survey(Pace::URGENT);
         return None;
     }
     (test_rights(turn) && has_room).then(|| report(turn, moves_stopped))
@@ -41,11 +38,10 @@ fn is_recent<T>(turn: &Turn<'_>, read: Option<&Finished<T>>) -> bool {
 
 /// Keeps the test of the rights that the surveyed instances need up to date. Returns whether there is a result.
 pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
-    let tenancy = (turn.watch.survey()).and_then(|it| turn.tenancy(&turn.case.name, it));
-    let Some(tenancy) = tenancy else { return true };
-    let residents = tenancy
-        .residents()
-        .map(|it| (it, tenancy.own_guest(&it.id)));
+    let Some(tenancy) = turn.tenancy() else {
+        return true;
+    };
+    let residents = (tenancy.residents()).map(|it| (it, tenancy.own_guest(&it.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
     let is_complete = (turn.watch.preflight())
         .is_none_or(|tested| samples.keys().all(|it| tested.rights.contains_key(it)));
@@ -57,16 +53,11 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
 }
 
 fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
-    let (name, watch) = (&turn.case.name, &turn.watch);
     let mut report = DrainReport {
-        host: name.clone(),
-        problem: None,
-        unknown_capacity: None,
-        warning: None,
-        instances: Vec::new(),
-        incident: None,
+        host: turn.case.name.clone(),
+        ..DrainReport::default()
     };
-    let Some(tenancy) = watch.survey().and_then(|it| turn.tenancy(name, it)) else {
+    let Some(tenancy) = turn.tenancy() else {
         let error = turn.case.nova.error.as_deref().unwrap_or("no answer");
         report.problem = Some(format!("Nova does not list the host's instances: {error}"));
         return report;
@@ -75,7 +66,7 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
     servers.sort_by_key(|it| Reverse(it.size.memory_mb));
     let mut room = free_capacity(turn, tenancy);
     for server in servers {
-        let mut outcome = tenancy.drain_outcome(server, moves_stopped, &turn.case.policy);
+        let mut outcome = tenancy.drain_outcome(server, moves_stopped);
         if let (State::Planned, Ok(room)) = (outcome.0, &mut room)
             && !room.iter_mut().any(|free| free.take(server.size))
         {
@@ -89,17 +80,10 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
             detail: outcome.1,
         });
     }
-    let must_move = report
-        .instances
-        .iter()
-        .any(|it| it.state != State::OptedOut);
+    let must_move = (report.instances.iter()).any(|it| it.state != State::OptedOut);
     report.unknown_capacity = room.err().filter(|_| must_move);
-    let cleanup = tenancy
-        .preflight
-        .and_then(|it| it.objection(Right::CleanUp));
-    report.warning = cleanup
-        .filter(|_| must_move)
-        .and_then(|it| it.problem(Right::CleanUp));
+    let warning = |it: &Preflight| it.objection(Right::CleanUp)?.problem(Right::CleanUp);
+    report.warning = tenancy.preflight.filter(|_| must_move).and_then(warning);
     report.problem = problem(turn, must_move);
     report
 }
@@ -110,21 +94,15 @@ fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
         Ok(tested) => tested,
         Err(failure) => return Some(format!("the decider's rights are untested: {failure}")),
     };
-    let mut rights = [Right::Services]
-        .into_iter()
-        .chain(must_move.then_some(Right::Migrate));
-    let missing = rights.find_map(|it| tested.objection(it)?.problem(it));
+    let problem = |right| tested.objection(right)?.problem(right);
+    let missing = problem(Right::Services).or(problem(Right::Migrate).filter(|_| must_move));
     let is_alone = must_move && turn.case.nova.targets == 0;
     missing.or(is_alone.then(|| "no other host is up and enabled".to_owned()))
 }
 
 /// The free resources of each host of the cluster that could receive instances, or why they are unknown.
 fn free_capacity(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Result<Vec<Resources>, String> {
-    let read = turn
-        .watch
-        .room
-        .as_ref()
-        .ok_or("Placement has not answered")?;
+    let read = (turn.watch.room.as_ref()).ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let providers = HostNames::from_iter(free.keys().map(String::as_str));
     let targets = tenancy.candidates().all().filter(|target| {
@@ -141,15 +119,10 @@ fn free_capacity(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Result<Vec<Resources>
 impl Tenancy<'_> {
     /// Returns `planned` for an instance to move, `opted_out` for one that may stay because it does not run, and
     /// `ineligible` for one that cannot move.
-    pub(crate) fn drain_outcome(
-        self,
-        server: &Server,
-        moves_stopped: bool,
-        policy: &Policy,
-    ) -> Change {
+    pub(crate) fn drain_outcome(self, server: &Server, moves_stopped: bool) -> Change {
         let (guest, state) = (self.own_guest(&server.id), server.vm_state.as_str());
-        let is_active = guest.is_some_and(|it| it.state != GuestState::Stopped);
-        let is_live = matches!(state, "active" | "paused" | "building");
+        let is_active = guest.is_some_and(|it| it.is_active());
+        let is_live = matches!(state, "active" | "paused" | "building") || server.is_starting();
         let obstacle = match state {
             _ if is_live => None,
             _ if is_active => Some(format!(
@@ -158,15 +131,15 @@ impl Tenancy<'_> {
             "stopped" if moves_stopped => None,
             _ => return (State::OptedOut, format!("it stays, in state {state}")),
         };
-        let obstacle = obstacle.or_else(|| Some(self.drain_obstacle(server, policy)?.to_string()));
-        obstacle.map_or((State::Planned, String::new()), |why| {
-            (State::Ineligible, why)
-        })
+        match obstacle.or_else(|| Some(self.drain_obstacle(server)?.to_string())) {
+            Some(why) => (State::Ineligible, why),
+            None => (State::Planned, String::new()),
+        }
     }
 
-    fn drain_obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+    fn drain_obstacle(self, server: &Server) -> Option<Obstacle> {
         let denied = self.preflight.and_then(|it| it.objection(Right::Migrate));
         let denied = denied.map(|access| Obstacle::Right(Right::Migrate, access.clone()));
-        denied.or_else(|| self.placement_obstacle(server, policy))
+        denied.or_else(|| self.placement_obstacle(server))
     }
 }

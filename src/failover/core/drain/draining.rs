@@ -7,20 +7,16 @@
 //!
 //! A host that fails keeps its incident, which continues as an ordinary failover. If the host comes back without a
 //! fence, `releasing` resumes the drain.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::{degradation, drain_plan, migrating};
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::host::{observing, wanted};
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Drain, DrainReport, Ending, EventKind, GuestState, Incident, InstanceState, Mode,
-    NeedCode, Phase, Verdict,
+    Action, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode, NeedCode, Phase,
+    Verdict, name_list, seconds,
 };
 
 /// How often a drained host is checked for guests.
@@ -34,10 +30,7 @@ const EXCESS: &str = "too many hosts of the cluster are drained or have failed";
 impl Incident {
     /// Whether the incident is in one of a drain's own phases.
     pub fn is_draining(&self) -> bool {
-        matches!(
-            self.phase,
-            Phase::Degraded | Phase::Draining | Phase::Drained
-        )
+        [Phase::Degraded, Phase::Draining, Phase::Drained].contains(&self.phase)
     }
 
     /// Whether a failure or a reboot has interrupted a drain that should continue.
@@ -82,18 +75,14 @@ fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Continues an interrupted drain.
 pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let is_degraded = incident
-        .drain
-        .as_ref()
-        .is_some_and(|it| !it.paths.is_empty());
-    incident.verdict = if is_degraded {
-        Verdict::Degraded
-    } else {
-        Verdict::Drain
+    let drain = incident.drain.get_or_insert_default();
+    drain.is_empty = false;
+    incident.verdict = match drain.paths.is_empty() {
+        true => Verdict::Drain,
+        false => Verdict::Degraded,
     };
     incident.returned_at = None;
     incident.ledger.clear();
-    incident.drain.get_or_insert_default().is_empty = false;
     turn.enter(incident, Phase::Draining, "the host is healthy again");
 }
 
@@ -108,12 +97,7 @@ pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
 fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    let Some(mode) = turn
-        .case
-        .policy
-        .drain_mode
-        .map(|it| it.min(turn.case.mode()))
-    else {
+    let Some(mode) = (turn.case.policy.drain_mode).map(|it| it.min(turn.case.mode())) else {
         return end(turn, incident, "not started, since drain_mode is off");
     };
     if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
@@ -150,21 +134,15 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
             turn.log(EventKind::WouldDrain, "auto mode would drain the host now");
         }
         (None, _) if (is_excess || mode == Mode::Approve) && turn.case.approver().is_none() => {
-            let why = if is_excess {
-                format!(", since {EXCESS}")
-            } else {
-                String::new()
-            };
+            let why = is_excess.then(|| format!(", since {EXCESS}"));
+            let why = why.unwrap_or_default();
             let message = format!("the drain needs approval{why}; run `compute-ha approve {id}`");
             turn.need(NeedCode::Approval, message);
         }
         (None, _) if turn.may_act() => {
             incident.drain.get_or_insert_default().started_at = Some(turn.timer.now);
-            turn.enter(
-                incident,
-                Phase::Draining,
-                "the other hosts have the path, and room",
-            );
+            let why = "the other hosts have the path, and room";
+            turn.enter(incident, Phase::Draining, why);
         }
         (None, _) => turn.report_suspension(),
     }
@@ -172,17 +150,11 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 
 /// Whether one more drained host would exceed the limit for failed hosts, which drained ones count towards.
 fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
-    let others = turn.other_incidents.values();
-    let drained = others
-        .filter(|it| it.cluster == incident.cluster && it.phase == Phase::Drained)
-        .count();
+    let is_drained = |it: &&Incident| it.cluster == incident.cluster && it.phase == Phase::Drained;
+    let drained = turn.other_incidents.values().filter(is_drained).count();
     // The size of the cluster omits hosts in maintenance.
-    let peers = &turn.case.peers;
-    drained + peers.failed
-        >= turn
-            .case
-            .policy
-            .failures_allowed(peers.cluster_size + drained)
+    let (peers, policy) = (&turn.case.peers, &turn.case.policy);
+    drained + peers.failed >= policy.failures_allowed(peers.cluster_size + drained)
 }
 
 /// Returns why the decider does not start this drain by itself.
@@ -198,11 +170,8 @@ fn objection(report: &DrainReport) -> Option<String> {
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
 fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     if drain.by.is_none() && (drain.paths.iter()).all(|path| degradation::has_spread(turn, path)) {
-        return end(
-            turn,
-            incident,
-            "stopped, since other hosts lack the path too",
-        );
+        let why = "stopped, since other hosts lack the path too";
+        return end(turn, incident, why);
     }
 
     let is_overdue = turn.timer.age(incident.changed_at()) >= CHANGE_TIMEOUT && turn.may_act();
@@ -235,18 +204,13 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 
 /// The `drained` phase: waits for the operator, unless a guest starts on the host.
 fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if turn.timer.age(
-        turn.watch
-            .guests
-            .as_ref()
-            .map_or(incident.phase_since, |it| it.at),
-    ) >= REVIEW_INTERVAL
-    {
+    let listed_at = (turn.watch.guests.as_ref()).map_or(incident.phase_since, |it| it.at);
+    if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
         turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
     }
     let list = turn.guests_since(incident.phase_since);
     let mut guests = list.iter().flat_map(|it| &it.guests);
-    if guests.any(|it| it.is_current && it.state != GuestState::Stopped) {
+    if guests.any(|it| it.is_current && it.is_active()) {
         incident.drain.get_or_insert_default().is_empty = false;
         turn.enter(incident, Phase::Draining, "a guest has started on the host");
     } else if !turn.case.host.is_healthy() {
@@ -256,13 +220,11 @@ fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Names the instances that stayed on a drained host, and that their owners try to start while it is down.
 fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
-    if !(incident.instances.values()).any(|it| it.state == InstanceState::OptedOut) {
+    if !incident.any_instance(|it| it.state == InstanceState::OptedOut) {
         return;
     }
-    turn.poll_survey(Pace::Routine(REVIEW_INTERVAL), Vec::new(), Vec::new());
-    let survey = turn.watch.survey();
-    let tenancy = survey.and_then(|it| turn.tenancy(&incident.host, it));
-    let starting = tenancy.into_iter().flat_map(Tenancy::residents);
+    turn.poll_survey(Pace::Routine(REVIEW_INTERVAL));
+    let starting = turn.tenancy().into_iter().flat_map(Tenancy::residents);
     let starting = starting.filter(|it| it.is_starting() || it.vm_state == "active");
     let names = Vec::from_iter(starting.map(|it| it.name.as_str()));
     if !names.is_empty() {

@@ -7,22 +7,18 @@
 //!
 //! Unlike an evacuation, a migration may be requested again after a lost answer: Nova refuses a second one while the
 //! first is running.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::drain_plan;
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::{Timer, backoff, seconds};
 use crate::failover::core::guests::guard::blocker;
 use crate::failover::core::guests::instances::Change;
 use crate::failover::core::guests::{dispatch, evacuating, instances, ledger};
 use crate::failover::core::survey::tenancy::{Tenancy, ranks};
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, EventKind, Guest, Hold, Incident, Instance, InstanceState as State, Migration,
-    NeedCode, Phase, Server,
+    Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
+    Server, Timer, backoff, name_list, seconds,
 };
 
 /// How long Nova's records may show no trace of a request before it is repeated.
@@ -55,9 +51,7 @@ pub(crate) fn advance(
     moves_stopped: bool,
 ) -> Option<bool> {
     evacuating::take_answers(turn, incident);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
-    let is_empty = tenancy.map(|tenancy| {
+    let is_empty = turn.fresh_tenancy().map(|tenancy| {
         follow(turn, incident, tenancy, moves_stopped);
         halt_on_error(incident, tenancy);
         request(turn, incident, tenancy);
@@ -74,11 +68,8 @@ pub(crate) fn advance(
             && !is_awaited
     });
     let quiet_for = turn.timer.age(incident.changed_at());
-    ledger::survey(
-        turn,
-        Some(incident),
-        Pace::Urgent(backoff(quiet_for).min(seconds(9))),
-    );
+    let pace = Pace::Urgent(backoff(quiet_for).min(seconds(9)));
+    ledger::survey(turn, Some(incident), pace);
     if is_empty != Some(true) {
         report_stall(turn, incident, quiet_for);
     }
@@ -89,15 +80,14 @@ pub(crate) fn advance(
 /// it until then. Returns whether one is still in progress.
 pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_cold = |one: &Instance| one.is_cold && one.is_in_flight();
-    if !incident.instances.values().any(is_cold) {
+    if !incident.any_instance(is_cold) {
         return false;
     }
     evacuating::take_answers(turn, incident);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    if let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) {
+    if let Some(tenancy) = turn.fresh_tenancy() {
         follow_requests(turn, incident, tenancy);
     }
-    incident.instances.values().any(is_cold)
+    incident.any_instance(is_cold)
 }
 
 /// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
@@ -111,10 +101,7 @@ fn halt_on_error(incident: &mut Incident, tenancy: Tenancy<'_>) {
         return;
     };
     let (id, name, host) = (&server.id, &server.name, &incident.host);
-    let cause = server
-        .fault
-        .as_ref()
-        .map_or(String::new(), |it| format!(" ({it})"));
+    let cause = (server.fault.as_ref()).map_or(String::new(), |it| format!(" ({it})"));
     incident.drain.get_or_insert_default().halt.get_or_insert_with(|| format!(
         "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` and \
          nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state active \
@@ -126,16 +113,10 @@ fn halt_on_error(incident: &mut Incident, tenancy: Tenancy<'_>) {
 pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
     for (id, instance) in &mut incident.instances {
         // The operator knows of the earlier attempts, so they do not halt the drain again.
-        instance.requested_at.take_if(|_| {
-            !matches!(
-                instance.state,
-                State::Requested | State::Moving | State::Migrated
-            )
-        });
-        if matches!(
-            instance.state,
-            State::Refused | State::Failed | State::NoCapacity
-        ) {
+        let state = instance.state;
+        let has_begun = instance.is_in_flight() || state == State::Migrated;
+        instance.requested_at.take_if(|_| !has_begun);
+        if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
             (instance.refusals, instance.failures) = (0, 0);
             instances::apply(turn, (id, instance), Some((State::Planned, String::new())));
         }
@@ -145,27 +126,19 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
 fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>, moves_stopped: bool) {
     let timer = turn.timer;
     for server in tenancy.residents() {
-        let planned = || Instance::new(&server.name, server.priority(), 0, timer.now);
-        incident
-            .instances
-            .entry(server.id.clone())
-            .or_insert_with(planned);
+        incident.add_instance(server, 0, timer.now);
     }
     follow_requests(turn, incident, tenancy);
     for server in tenancy.residents() {
         let instance = incident.instances.get_mut(&server.id);
-
         let is_open = |it: &&mut Instance| !it.is_in_flight() && it.state != State::Refused;
         let Some(instance) = instance.filter(is_open) else {
             continue;
         };
-        let outcome = tenancy.drain_outcome(server, moves_stopped, &turn.case.policy);
+        let outcome = tenancy.drain_outcome(server, moves_stopped);
         let is_delayed = outcome.0 == State::Planned && !instance.may_migrate(timer);
-        instances::apply(
-            turn,
-            (&server.id, instance),
-            Some(outcome).filter(|_| !is_delayed),
-        );
+        let change = Some(outcome).filter(|_| !is_delayed);
+        instances::apply(turn, (&server.id, instance), change);
     }
 }
 
@@ -190,7 +163,7 @@ fn follow_requests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenanc
     }
     for instance in unconfirmed {
         let what = format!("confirming the migration of {instance}");
-        turn.change(incident, Action::ConfirmMigration { instance }, what);
+        turn.change(incident, Action::ConfirmMigration { instance }, &what);
     }
 }
 
@@ -235,33 +208,27 @@ impl Instance {
         }
         self.failures += 1;
         let (id, status) = (row.id, &row.status);
-        Some(match &row.destination {
-            Some(host) => (
-                State::Failed,
-                format!("migration {id} to {host} is {status}"),
-            ),
-            None if status == "cancelled" => (State::Failed, format!("migration {id} is {status}")),
-            None => (
-                State::NoCapacity,
-                format!("Nova found no host for migration {id}"),
-            ),
-        })
+        let state = match row.destination.is_some() || status == "cancelled" {
+            true => State::Failed,
+            false => State::NoCapacity,
+        };
+        let detail = match &row.destination {
+            Some(host) => format!("migration {id} to {host} is {status}"),
+            None if state == State::Failed => format!("migration {id} is {status}"),
+            None => format!("Nova found no host for migration {id}"),
+        };
+        Some((state, detail))
     }
 }
 
 /// Requests the next migration, unless one is running.
 fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let instances = || incident.instances.iter();
-    let is_left = instances().any(|(_, it)| !it.is_settled());
+    let is_left = incident.any_instance(|it| !it.is_settled());
     let is_halted = incident.drain.as_ref().is_some_and(|it| it.halt.is_some());
     let is_busy = |it: &Instance| {
         it.is_in_flight() || it.state == State::Failed && turn.timer.age(it.since) < ROLLBACK_TIME
     };
-    if !is_left
-        || is_halted
-        || instances().any(|(_, it)| is_busy(it))
-        || !drain_plan::test_rights(turn)
-    {
+    if !is_left || is_halted || incident.any_instance(is_busy) || !drain_plan::test_rights(turn) {
         return;
     }
     if tenancy.preflight.is_none() {
@@ -281,13 +248,13 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     servers.sort_by_key(|it| ranks.get(it.id.as_str()));
     for server in servers {
         let target = dispatch::choose_target(turn, incident, &server.id, &[], tenancy);
-        let (id, timer) = (incident.id, turn.timer);
+        let timer = turn.timer;
         let instance = incident.instances.get_mut(&server.id);
         let is_due = |it: &&mut Instance| {
             it.state == State::Planned && timer.age(it.since) >= RETRY_PAUSE * it.refusals
         };
         if let Some(instance) = instance.filter(is_due)
-            && migrate(turn, id, (server, instance), tenancy, target)
+            && migrate(turn, (server, instance), tenancy, target)
         {
             let earlier = tenancy.unsuccessful_live_migration(&server.id);
             if earlier.is_some_and(|row| row.destination.is_some()) {
@@ -301,25 +268,20 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
 /// Returns whether the instance's migration was requested.
 fn migrate(
     turn: &mut Turn<'_>,
-    incident: u64,
     (server, instance): (&Server, &mut Instance),
     tenancy: Tenancy<'_>,
     target: Option<String>,
 ) -> bool {
-    let (label, now) = (format!("{} ({})", server.name, server.id), turn.timer.now);
-    let task = server
-        .task_state
-        .as_ref()
-        .map(|task| match tenancy.open_migrations(server).next() {
- None if task == "migrating" && instance.failures > 0 => format!("Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {}`", server.id),
- _ => format!("its task state is {task}") });
-    let hold = task.or_else(|| blocker(server, tenancy, Some(now)));
-    instance.hold = hold.as_ref().map(|_| Hold::Busy);
-    if let Some(why) = hold {
-        if why != instance.detail {
-            turn.log(EventKind::Instance, format!("{label} is blocked: {why}"));
-        }
-        instance.detail = why;
+    let (id, now) = (&server.id, turn.timer.now);
+    let is_left_over = tenancy.open_migrations(server).next().is_none() && instance.failures > 0;
+    let hold = match server.task() {
+        "" => blocker(server, tenancy, Some(now)),
+        "migrating" if is_left_over => Some(format!(
+            "Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {id}`"
+        )),
+        task => Some(format!("its task state is {task}")),
+    };
+    if !instance.set_hold(turn, id, hold.map(|why| (Hold::Busy, why))) {
         return false;
     }
     let is_live = server.vm_state != "stopped";
@@ -327,24 +289,17 @@ fn migrate(
     if !is_live && survey.is_none_or(|it| turn.timer.age(it.at) >= COLD_SURVEY_AGE_MAX) {
         return false;
     }
-    let verb = if is_live {
-        "live-migrating"
-    } else {
-        "migrating"
-    };
+    let live = if is_live { "live-" } else { "" };
     let action = Action::Migrate {
-        instance: server.id.clone(),
+        instance: id.clone(),
         target,
         is_live,
     };
-    let is_sent = turn.act_for(Some(incident), action, format!("{verb} {label}"));
+    let is_sent = turn.act(action, format!("{live}migrating {}", server.label()));
     if is_sent {
-        (instance.state, instance.since, instance.detail) = (State::Requested, now, String::new());
-        instance.is_cold = !is_live;
+        (instance.state, instance.since, instance.is_cold) = (State::Requested, now, !is_live);
         instance.requested_at.get_or_insert(now);
-        instance.migration_floor = tenancy
-            .last_migration_of(&server.id)
-            .map_or(0, |row| row.id);
+        instance.migration_floor = tenancy.last_migration_of(id).map_or(0, |row| row.id);
     }
     is_sent
 }
@@ -352,12 +307,8 @@ fn migrate(
 /// Notifies an operator once the drain can make no further progress by itself.
 fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     let left = Vec::from_iter(incident.instances.values().filter(|it| !it.is_settled()));
-    if let Some(halt) = incident
-        .drain
-        .as_ref()
-        .and_then(|it| it.halt.clone())
-        .filter(|_| !left.is_empty())
-    {
+    let halt = incident.drain.as_ref().and_then(|it| it.halt.clone());
+    if let Some(halt) = halt.filter(|_| !left.is_empty()) {
         return turn.need(NeedCode::DrainStalled, halt);
     }
     let is_final = |it: &&Instance| {
@@ -370,19 +321,13 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     if !is_stalled || !turn.may_act() {
         return;
     }
-    let names = Vec::from_iter(left.iter().map(|it| it.name.as_str()));
+    let names = name_list(&Vec::from_iter(left.iter().map(|it| it.name.as_str())));
     let message = match left.iter().find(|it| !it.detail.is_empty()) {
         _ if turn.watch.survey().is_none() => "Nova does not list the host's instances".to_owned(),
         _ if left.is_empty() => {
             "a migration to the host is open, or its agent reports a guest that Nova does not have there".to_owned()
         }
-        Some(first) => format!(
-            "{}: not migrated ({}: {})",
-            name_list(&names),
-            first.name,
-            first.detail
-        ),
-        None => format!("{}: not migrated", name_list(&names)),
-    };
+        Some(first) => format!("{names}: not migrated ({}: {})", first.name, first.detail),
+None => format!("{names}: not migrated"), };
     turn.need(NeedCode::DrainStalled, message);
 }

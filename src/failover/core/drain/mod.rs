@@ -1,6 +1,4 @@
 //! Empties a running host by migration.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod degradation;
 pub(super) mod drain_order;

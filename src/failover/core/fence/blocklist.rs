@@ -1,6 +1,4 @@
 //! Decides which addresses a storage fence must blocklist, and which instances are then safe to evacuate.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -68,12 +66,8 @@ impl StorageLevel {
         let others = facts.hosts.iter().filter(|(other, _)| *other != name);
         let mut addresses = others.flat_map(|(other, host)| {
             let level = facts.devices.get(other).and_then(|it| it.storage.as_ref());
-            let configured = level
-                .into_iter()
-                .flat_map(|it| it.addresses.iter().copied());
-            let all = reported(host)
-                .map(|subnet| subnet.address())
-                .chain(configured);
+            let configured = level.into_iter().flat_map(|it| &it.addresses).copied();
+            let all = reported(host).map(|it| it.address()).chain(configured);
             all.map(move |address| (other, address))
         });
         let (other, address) = addresses.find(|(_, address)| clients.contains(address))?;
@@ -98,10 +92,7 @@ impl HostRecord {
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
         let is_confirmed = self.is_verified(&level.id, host)
-            && self
-                .verified
-                .get(&level.id)
-                .is_some_and(|it| it.by.is_some());
+            && (self.verified.get(&level.id)).is_some_and(|it| it.by.is_some());
         level.unreported(host).filter(|_| !is_confirmed)
     }
 }
@@ -188,8 +179,6 @@ fn address_list(addresses: &BTreeSet<IpAddr>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failover::core::GuestState;
-    use crate::model::UtcTime;
 
     #[test]
     fn a_disk_is_on_the_cluster_if_one_of_its_monitors_is() {
@@ -205,17 +194,9 @@ mod tests {
             (&[], false),
         ] {
             let guest = Guest {
-                has_crashed: false,
-                instance: String::new(),
-                host: String::new(),
-                state: GuestState::Running,
-                is_current: true,
-                since: UtcTime::from_unix_micros(0),
                 disks: Some(vec!["rbd:vms".to_owned()]),
                 rbd_monitors: lists.iter().map(|list| (*list).to_owned()).collect(),
-                starts_on_boot: false,
-                nova_storage: None,
-                devices: crate::failover::core::GuestDevices::default(),
+                ..Guest::default()
             };
             let obstacle = unfenced_disk(Some(&guest), &monitors.into());
             assert_eq!(obstacle.is_none(), is_released, "{lists:?}");

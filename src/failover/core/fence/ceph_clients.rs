@@ -3,18 +3,16 @@
 //! An evacuated guest cannot take its image's lock while Ceph lists the old client as a watcher, which it does for 30 s
 //! after the client's last message. Blocklisting that client ends the wait. This is no fence: nothing waits for it, and
 //! it is not repeated if it fails.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 
 use super::blocklist::reported;
+use crate::failover::core::Action;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Action, Incident};
 use crate::model::UnknownReason;
 
 /// Requests the eviction of the Ceph clients of a host that has just been confirmed off.
-pub(crate) fn evict(turn: &mut Turn<'_>, incident: &Incident) {
+pub(crate) fn evict(turn: &mut Turn<'_>) {
     let case = &turn.case;
     let is_ambiguous =
         case.host.heartbeat.unknown_reason() == Some(UnknownReason::IdentityConflict);
@@ -23,16 +21,12 @@ pub(crate) fn evict(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     }
     let mut addresses = BTreeSet::from_iter(reported(&case.host).map(|it| it.address()));
-    let others = turn
-        .facts
-        .hosts
-        .iter()
-        .filter(|(name, _)| **name != case.name);
+    let others = (turn.facts.hosts.iter()).filter(|(name, _)| **name != case.name);
     for subnet in others.flat_map(|(_, host)| reported(host)) {
         addresses.remove(&subnet.address());
     }
     if !addresses.is_empty() {
-        let what = "evicting the host's Ceph clients, to release their locks".to_owned();
-        turn.act(incident, Action::EvictCephClients { addresses }, what);
+        let what = "evicting the host's Ceph clients, to release their locks";
+        turn.act(Action::EvictCephClients { addresses }, what);
     }
 }

@@ -1,19 +1,16 @@
 //! The `fencing` and `fenced` phases: powers the host off, confirms that it is off, and detects if it starts running
 //! again.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::ceph_clients;
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
 use crate::failover::core::judge::gates::FLAPPING_PERIOD;
 use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Action, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Heartbeat, Incident,
-    NeedCode, PastFence, Phase, Power, Verdict,
+    NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
 use crate::model::UnknownReason;
 
@@ -68,9 +65,7 @@ pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
 /// Returns the level that was polled during the grace period, if it has not answered. A BMC dies with its host's power,
 /// and its fence agent would take up to `fence_timeout` to give up.
 pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
-    let Heartbeat::Silent { since } = turn.case.host.heartbeat else {
-        return None;
-    };
+    let since = turn.case.host.silent_since()?;
     let level = turn.case.levels().next()?;
     let is_unresponsive = match turn.watch.power.get(level) {
         Some(reading) => reading.result.is_err(),
@@ -80,18 +75,14 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
 }
 
 pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
-    let mut failures = turn.watch.round.failed.iter();
-    failures.any(|(failed, _)| failed == level)
+    turn.watch.round.failed.iter().any(|it| it == level)
 }
 
 fn pause(turn: &mut Turn<'_>) {
     let round = &mut turn.watch.round;
     round.has_failed = true;
-    if turn
-        .timer
-        .age(*round.exhausted_at.get_or_insert(turn.timer.now))
-        >= ROUND_PAUSE
-    {
+    let exhausted_at = *round.exhausted_at.get_or_insert(turn.timer.now);
+    if turn.timer.age(exhausted_at) >= ROUND_PAUSE {
         round.failed.clear();
         round.exhausted_at = None;
     }
@@ -102,7 +93,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         level: level.clone(),
     };
     let Some(Attempt::Ended(ended, mark)) = turn.watch.attempts.get(&off).cloned() else {
-        let is_sent = turn.act(incident, off, format!("powering off through {level}"));
+        let is_sent = turn.act(off, format!("powering off through {level}"));
         if is_sent && !incident.levels_off.contains(&level) {
             incident.levels_off.push(level);
         }
@@ -123,10 +114,8 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
             }
             Some(_) if turn.timer.age(ended.at) < CONFIRM_TIMEOUT => return,
             Some(Unconfirmed::Contradicted(obstacle)) => {
-                turn.log(
-                    EventKind::ActionFailed,
-                    format!("{level} did not fence the host: {obstacle}"),
-                );
+                let message = format!("{level} did not fence the host: {obstacle}");
+                turn.log(EventKind::ActionFailed, message);
                 distrust_if_contradicted(turn, &level);
                 result.clone().err().map_or(obstacle, |it| {
                     format!("{}; the device may still switch the host off", it.message)
@@ -135,14 +124,12 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         },
     };
     if is_rehearsal && turn.case.host.is_alive() {
-        return turn.abort_drill(
-            incident,
-            format!("{level} did not power the host off: {failure}"),
-        );
+        let why = format!("{level} did not power the host off: {failure}");
+        return turn.abort_drill(incident, why);
     }
     turn.watch.attempts.remove(&off);
     turn.watch.round.off_at = None;
-    turn.watch.round.failed.push((level, failure));
+    turn.watch.round.failed.push(level);
 }
 
 /// Why a fence is not confirmed yet.
@@ -155,12 +142,8 @@ enum Unconfirmed {
 /// Polls the level's power state, and returns why the fence is not confirmed yet. Readings with a request ID up to
 /// `mark` predate the power-off and are ignored.
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
-    let reading = turn
-        .watch
-        .power
-        .get(level)
-        .filter(|reading| reading.id > mark)
-        .cloned();
+    let reading = turn.watch.power.get(level).cloned();
+    let reading = reading.filter(|it| it.id > mark);
     // The first of the two readings may be older, if the host had lost its power by itself.
     let off_since = turn.watch.off_since.get(level).copied();
     let interval = match (&reading, off_since) {
@@ -237,14 +220,11 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         fences.push(PastFence { at, was_off });
     }
     if incident.fenced_at.is_none() && !matches!(by, FencedBy::Storage(_)) {
-        ceph_clients::evict(turn, incident);
+        ceph_clients::evict(turn);
     }
     incident.fenced_at.get_or_insert(at);
-    let running = incident
-        .ledger
-        .values_mut()
-        .filter(|it| it.goal == Goal::Running);
-    running.for_each(|it| it.set(Goal::Start, at));
+    let entries = incident.ledger.values_mut();
+    (entries.filter(|it| it.goal == Goal::Running)).for_each(|it| it.set(Goal::Start, at));
     turn.watch.confirmed_at = Some(at);
     let why = match &by {
         FencedBy::Level(level) => {
@@ -269,19 +249,14 @@ pub(crate) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<Stri
 
 /// Returns any evidence that the host is running. Reads from before the current phase do not count.
 pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
-    let is_recent = |id: u64| id > turn.watch.phase_mark;
-    let report = turn
-        .case
-        .nova
-        .history
-        .as_ref()
-        .and_then(|history| history.report);
+    let has_reported =
+        (turn.case.nova.report()).is_some_and(|it| it.after.id > turn.watch.phase_mark);
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
     } else if turn.case.host.answers_pings() {
         Some("it answers pings".to_owned())
-    } else if was_off && report.is_some_and(|report| is_recent(report.after.id)) {
+    } else if was_off && has_reported {
         Some("its Nova service reports".to_owned())
     } else {
         let level = watched_level(turn, incident)?;
@@ -322,11 +297,8 @@ impl Turn<'_> {
     /// powered off.
     pub(crate) fn abort_drill(&mut self, incident: &mut Incident, why: String) {
         incident.ledger.retain(|_, entry| entry.is_due());
-        self.enter(
-            incident,
-            Phase::Releasing,
-            &format!("the drill failed: {why}"),
-        );
+        let message = format!("the drill failed: {why}");
+        self.enter(incident, Phase::Releasing, &message);
         if let Some(drill) = &mut incident.drill {
             drill.failure = Some(why);
         }

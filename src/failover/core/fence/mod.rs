@@ -1,6 +1,4 @@
 //! Powers a host off or blocklists it, and confirms that.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod blocklist;
 pub(super) mod ceph_clients;

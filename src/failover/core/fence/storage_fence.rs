@@ -3,8 +3,6 @@
 //!
 //! The host may keep running under this fence. Only the blocklist confirms the fence, and evidence that the host is
 //! running does not invalidate it.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,7 +11,6 @@ use std::time::Duration;
 use super::blocklist::{unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
-use crate::failover::core::data::timer::{POWER_AGE_MAX, backoff, seconds};
 use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
 use crate::failover::core::judge::identity::UNLISTED_CLIENTS;
 use crate::failover::core::memory::watch::Attempt;
@@ -21,7 +18,7 @@ use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Action, Approval, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
-    Phase, StorageLevel,
+    POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
 use crate::model::UnknownReason;
 
@@ -73,7 +70,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         }
         turn.log(EventKind::ActionFailed, message);
         turn.watch.round.awaits_ceph_since = None;
-        turn.watch.round.failed.push((level.id.clone(), why));
+        turn.watch.round.failed.push(level.id.clone());
     }
 }
 
@@ -115,7 +112,7 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     blocklist.addresses.extend(clients);
     blocklist.monitors = cluster.monitors;
     let what = format!("blocklisting {}", blocklist.describe());
-    if turn.act(incident, blocklist.adding(), what) {
+    if turn.act(blocklist.adding(), what) {
         incident.blocklist = Some(blocklist);
     }
     Ok(())
@@ -133,9 +130,8 @@ fn refusal(
         return Some(problem);
     }
     if let Some(address) = case.record.unconfirmed(level, &case.host) {
-        return Some(format!(
-            "{address} is not verified as an address of the host"
-        ));
+        let why = format!("{address} is not verified as an address of the host");
+        return Some(why);
     }
     let why = match (&incident.blocklist, case.host.heartbeat.unknown_reason()) {
         (_, Some(UnknownReason::IdentityConflict)) => {
@@ -158,9 +154,7 @@ fn refusal(
 }
 
 fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
-    let survey = turn.watch.survey();
-    let tenancy = survey.and_then(|survey| turn.tenancy(&turn.case.name, survey));
-    tenancy.is_some_and(|tenancy| {
+    turn.tenancy().is_some_and(|tenancy| {
         let mut guests = tenancy.own_guests();
         guests.all(|guest| unfenced_disk(Some(guest), &cluster.monitors).is_some())
     })
@@ -173,11 +167,8 @@ fn read_back(
     incident: &mut Incident,
     (mark, waited): (u64, Duration),
 ) -> Result<(), String> {
-    let Some((blocklist, level)) = incident
-        .blocklist
-        .as_ref()
-        .zip(turn.case.devices.storage.clone())
-    else {
+    let level = turn.case.devices.storage.clone();
+    let Some((blocklist, level)) = incident.blocklist.as_ref().zip(level) else {
         return Ok(());
     };
     turn.watch.blocked.take_if(|read| read.id <= mark);
@@ -206,10 +197,8 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         return false;
     };
     if let Some(address) = unblocked_address(turn, blocklist) {
-        let why = format!(
-            "{address} is not in the blocklist of ceph {}",
-            blocklist.cluster
-        );
+        let cluster = &blocklist.cluster;
+        let why = format!("{address} is not in the blocklist of ceph {cluster}");
         fencing::repeat(turn, incident, &why);
         // Try the storage level first, because the host may be writing now and the power levels have already failed.
         turn.watch.round.is_storage_first = true;
@@ -218,8 +207,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     if turn.fresh_blocklist().is_some() {
         turn.watch.confirmed_at = Some(turn.timer.now);
     }
-    let instances = || incident.instances.values();
-    let is_waiting = instances().any(|one| one.is_held_by(None));
+    let is_waiting = incident.any_instance(|one| one.is_held_by(None));
     let interval = match is_waiting {
         true => seconds(2),
         false => backoff(turn.timer.age(incident.changed_at())).max(seconds(10)),
@@ -232,9 +220,9 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // A drill evacuates a running host, as a real failure may require.
     let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
     let needs_power_off = fencing::evidence_of_running(turn, incident).is_some() && !is_rehearsing
-        || instances().any(|one| one.is_held_by(Some(Hold::Withheld)))
+        || incident.any_instance(|one| one.is_held_by(Some(Hold::Withheld)))
         || is_waiting && is_unreadable;
-    let is_running = turn.case.host.is_alive() || turn.case.host.answers_pings();
+    let is_running = turn.case.host.responds();
     if incident.phase == Phase::Evacuated && is_running && turn.watch.round.has_failed {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
@@ -270,12 +258,7 @@ fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     let level = turn.case.devices.storage.as_ref();
     let clients = level.map_or(BTreeSet::new(), |level| level.clients(&turn.case.host));
     let new = clients.difference(&blocklist.addresses).next();
-    let removed = || {
-        blocklist
-            .addresses
-            .difference(turn.fresh_blocklist()?)
-            .next()
-    };
+    let removed = || (blocklist.addresses.difference(turn.fresh_blocklist()?)).next();
     new.or_else(removed).copied()
 }
 
@@ -291,10 +274,7 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
 pub(crate) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
-    let why = unfenced_instance(
-        tenancy.server(id),
-        tenancy.own_guest(id),
-        &blocklist.monitors,
-    )?;
+    let (server, guest) = (tenancy.server(id), tenancy.own_guest(id));
+    let why = unfenced_instance(server, guest, &blocklist.monitors)?;
     Some(format!("not released by the storage fence: {why}"))
 }

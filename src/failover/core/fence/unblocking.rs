@@ -1,15 +1,10 @@
 //! Removes the entries of a storage fence while its host is recovering.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::seconds;
-use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Guest, Incident, InstanceState};
+use crate::failover::core::{Guest, Incident, InstanceState, name_list, seconds};
 
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);
@@ -41,7 +36,7 @@ pub(crate) fn lift(
     if host.boot_id.is_none() || host.boot_id == blocklist.boot_id {
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
-    let tenancy = turn.tenancy(&incident.host, turn.watch.survey()?)?;
+    let tenancy = turn.tenancy()?;
     // Someone may have evacuated a guest by hand. The next survey reads it by its ID.
     let is_unread = |it: &Guest| {
         tenancy.server(&it.instance).is_none()
@@ -58,12 +53,9 @@ pub(crate) fn lift(
             format!("the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute")
         });
     }
-    let is_ready = incident.fence.is_none()
-        && are_evacuations_over
-        && turn.watch.attempts.get(&blocklist.adding()) != Some(&Attempt::Pending);
-    if is_ready {
+    if incident.fence.is_none() && are_evacuations_over && !turn.is_pending(&blocklist.adding()) {
         let what = format!("removing {entries} from the blocklist");
-        turn.ensure_for(Some(incident.id), action, UNBLOCK_RETRY, what);
+        turn.ensure(action, UNBLOCK_RETRY, &what);
     }
     is_failing
         .then(|| format!("failed to remove {entries} from the blocklist; retrying every minute"))

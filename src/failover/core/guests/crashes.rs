@@ -1,16 +1,15 @@
 //! Enters the crashed guests of a host in that host's own ledger, and journals what becomes of each.
 //!
 //! A crash opens no incident, because a tenant could then keep one open.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::reconciler::Progress;
 use super::{ledger, reconciler};
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash};
+use crate::failover::core::{
+    Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Timer, seconds,
+};
 use crate::model::UtcTime;
 
 /// The period of the rate limit.
@@ -42,8 +41,7 @@ impl HostRecord {
         is_restarted: bool,
         timer: Timer,
     ) {
-        self.crashes
-            .retain(|it| timer.is_within(it.at, RATE_PERIOD));
+        (self.crashes).retain(|it| timer.is_within(it.at, RATE_PERIOD));
         let instance = instance.to_owned();
         self.crashes.push(PastCrash {
             instance,
@@ -61,6 +59,10 @@ pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &
         let (id, record) = (&crash.instance, &mut turn.case.record);
         record.note_crash(id, crash.at, false, turn.timer);
         (record.ledger).insert(id.clone(), Entry::crashed(turn.timer.now));
+        if incident.is_none() && !turn.case.host.is_healthy() {
+            let message = format!("{id} crashed and stays down until its host is healthy");
+            turn.log(EventKind::Crash, message);
+        }
     }
 }
 
@@ -74,8 +76,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         return;
     }
     ledger::survey(turn, incident, Pace::URGENT);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    let tenancy = turn.fresh_tenancy();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
         let is_read = turn.watch.surveyed.contains(&id)
             && (turn.watch.survey.as_ref()).is_some_and(|it| it.sent_at >= entry.since);
@@ -101,7 +102,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
                 continue;
             }
         };
-        let label = server.map_or(id.clone(), |it| format!("{} ({id})", it.name));
+        let label = server.map_or(id.clone(), |it| it.label());
         turn.log(EventKind::Crash, format!("{label} crashed and {outcome}"));
     }
 }

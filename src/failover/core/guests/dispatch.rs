@@ -1,17 +1,15 @@
 //! Chooses which planned instances of a fenced host to evacuate now, and where to.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::guard;
-use crate::failover::core::data::timer::{Timer, between, seconds};
 use crate::failover::core::fence::{fencing, storage_fence};
 use crate::failover::core::memory::targets::{Fit, Target};
 use crate::failover::core::survey::tenancy::{Tenancy, ranks};
 use crate::failover::core::turn::Turn;
 use crate::failover::core::{
-    Action, EventKind, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server,
+    Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server, Timer,
+    between, seconds,
 };
 use crate::model::UtcTime;
 
@@ -60,7 +58,7 @@ impl FleetRecord {
 }
 
 pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let ranks = ranks(tenancy.servers.iter(), &turn.case.policy);
+    let ranks = ranks(tenancy.servers.iter(), tenancy.policy);
     let planned = incident.instances.iter();
     let planned = planned.filter(|(_, one)| one.state == State::Planned);
     let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
@@ -69,57 +67,52 @@ pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
         let Some((server, instance)) = tenancy.server(&id).zip(incident.instances.get(&id)) else {
             continue;
         };
-        let (mut instance, label) = (instance.clone(), format!("{} ({id})", instance.name));
-        let (hold, detail) = find_hold(turn, incident, (server, &instance), tenancy).unzip();
-        let detail = detail.unwrap_or_default();
-        if hold.is_some() && detail != instance.detail {
-            turn.log(EventKind::Instance, format!("{label} is blocked: {detail}"));
-        }
-        (instance.hold, instance.detail) = (hold, detail);
+        let mut instance = instance.clone();
+        let hold = find_hold(turn, incident, (server, &instance), tenancy);
+        let is_free = instance.set_hold(turn, &id, hold);
         if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
-            turn.waits.extend(hold.is_none().then(|| reason.to_owned()));
-        } else if hold.is_none() && clean_up(turn, incident, (&id, &instance), tenancy) {
-            let was_rejected = instance.errors > 0 || instance.refusals > 0;
-            // A named target may be full, which would put a stopped instance in error.
-            let may_name = !was_rejected && server.vm_state != "stopped";
-            let avoided = match may_name {
-                true => avoided_hosts(turn, &id, tenancy),
-                false => Vec::new(),
-            };
-            let target = choose_target(turn, incident, &id, &avoided, tenancy);
-            let to = target
-                .as_ref()
-                .map_or(String::new(), |host| format!(" to {host}"));
-            let action = Action::Evacuate {
-                instance: id.clone(),
-                target: target.clone(),
-            };
-            if turn.act(incident, action, format!("evacuating {label}{to}")) {
-                turn.fleet.leftovers.retain(|it| *it != id);
-                if incident.drill.is_none() {
-                    turn.fleet.record_evacuation(&id, incident.id, turn.timer);
-                }
-                (instance.state, instance.since) = (State::Requested, turn.timer.now);
-                instance.requested_at.get_or_insert(turn.timer.now);
-                (instance.migration_floor, instance.target) =
-                    (tenancy.last_evacuation_of(&id), target);
-                if let Some(entry) = incident.ledger.get_mut(&id) {
-                    entry.evacuate(server, turn.timer.now);
-                }
-            }
+            turn.waits.extend(is_free.then(|| reason.to_owned()));
+        } else if is_free && clean_up(turn, (&id, &instance), tenancy) {
+            evacuate(turn, incident, (server, &mut instance), tenancy);
         }
         incident.instances.insert(id, instance);
     }
 }
 
+fn evacuate(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    (server, instance): (&Server, &mut Instance),
+    tenancy: Tenancy<'_>,
+) {
+    let (id, now) = (&server.id, turn.timer.now);
+    // A named target may be full, which would put a stopped instance in error.
+    let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
+    let avoided = may_name.then(|| avoided_hosts(turn, id, tenancy));
+    let target = choose_target(turn, incident, id, &avoided.unwrap_or_default(), tenancy);
+    let to = (target.as_ref()).map_or(String::new(), |host| format!(" to {host}"));
+    let action = Action::Evacuate {
+        instance: id.clone(),
+        target: target.clone(),
+    };
+    if !turn.act(action, format!("evacuating {} ({id}){to}", instance.name)) {
+        return;
+    }
+    turn.fleet.leftovers.retain(|it| it != id);
+    if incident.drill.is_none() {
+        turn.fleet.record_evacuation(id, incident.id, turn.timer);
+    }
+    (instance.state, instance.since) = (State::Requested, now);
+    instance.requested_at.get_or_insert(now);
+    (instance.migration_floor, instance.target) = (tenancy.last_evacuation_of(id), target);
+    if let Some(entry) = incident.ledger.get_mut(id) {
+        entry.evacuate(server, now);
+    }
+}
+
 /// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
 /// evacuation is still requested, because there may be no leftovers.
-fn clean_up(
-    turn: &mut Turn<'_>,
-    incident: &Incident,
-    (id, instance): (&str, &Instance),
-    tenancy: Tenancy<'_>,
-) -> bool {
+fn clean_up(turn: &mut Turn<'_>, (id, instance): (&str, &Instance), tenancy: Tenancy<'_>) -> bool {
     // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
     let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
         || instance.failures > 0 && tenancy.was_migrated(id);
@@ -134,11 +127,9 @@ fn clean_up(
         turn.watch.attempts.remove(&action);
         return true;
     }
-    let what = format!(
-        "cleaning up after the live migration of {} ({id})",
-        instance.name
-    );
-    turn.act(incident, action, what);
+    let name = &instance.name;
+    let what = format!("cleaning up after the live migration of {name} ({id})");
+    turn.act(action, what);
     false
 }
 
@@ -152,29 +143,18 @@ fn find_hold(
     let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
     let is_repeated = !instance.is_approved
         && incident.drill.is_none()
-        && turn
-            .fleet
-            .is_repeated(&server.id, Some(incident.id), turn.timer.now);
+        && (turn.fleet).is_repeated(&server.id, Some(incident.id), turn.timer.now);
     if let Some(why) = blocklist.and_then(|it| storage_fence::withholds(it, tenancy, &server.id)) {
         Some((Hold::Withheld, why))
-    } else if let Some(why) = guard::objection(
-        turn,
-        Some(incident),
-        (server, tenancy),
-        incident.fenced_since(),
-    ) {
+    } else if let Some(why) = guard::objection_after_fence(turn, incident, server, tenancy) {
         Some((Hold::Busy, why))
     } else if !tenancy.is_here(server) {
         Some((Hold::Busy, "Nova no longer has it on this host".to_owned()))
     } else if turn.case.nova.targets == 0 {
         Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
     } else {
-        is_repeated.then(|| {
-            (
-                Hold::Repeated,
-                "it was evacuated twice within an hour".to_owned(),
-            )
-        })
+        let why = "it was evacuated twice within an hour";
+        is_repeated.then(|| (Hold::Repeated, why.to_owned()))
     }
 }
 
@@ -195,7 +175,7 @@ fn wait(
         .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
     if !is_fenced {
         Some("the fence has not been confirmed again")
-    } else if !turn.are_rights_recent() || !tenancy.is_checked(server, policy) {
+    } else if !turn.are_rights_recent() || !tenancy.is_checked(server) {
         Some("the decider's rights have not been tested")
     } else if (incident.ledger.get(&server.id)).is_some_and(|it| it.is_in_doubt(server)) {
         Some("Nova has not shown who has stopped an instance")
@@ -228,8 +208,7 @@ fn awaits_higher_priority(
     let is_coming = |one: &Instance| {
         (one.is_held_by(None) || one.is_in_flight() || one.state == State::Moved)
             && one.running_at.is_none()
-            && one
-                .requested_at
+            && (one.requested_at)
                 .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
     };
     let mut others = tenancy.servers.iter();
@@ -259,10 +238,8 @@ fn avoided_hosts<'a>(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'a>) -> Vec<&'a
     let is_excused =
         |it: &&Target| (turn.facts.hosts.get(&it.agent)).is_some_and(|host| host.excuse.is_some());
     let excused = tenancy.candidates().all().filter(is_excused);
-    excused
-        .map(|it| &it.host)
-        .chain(tenancy.interrupted_destination(id))
-        .collect()
+    let interrupted = tenancy.interrupted_destination(id);
+    excused.map(|it| &it.host).chain(interrupted).collect()
 }
 
 /// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if
@@ -288,17 +265,10 @@ pub(crate) fn choose_target(
     };
     let rank = |target: &&Target| {
         let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
-        let attempts = tenancy
-            .evacuations_of(id)
-            .filter(|row| is_it(&row.destination));
+        let attempts = (tenancy.evacuations_of(id)).filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
-        (
-            !is_healthy(target),
-            attempts.count(),
-            is_elsewhere(target),
-            is_avoided(target),
-            arrivals.count(),
-        )
+        let fit = (is_elsewhere(target), is_avoided(target));
+        (!is_healthy(target), attempts.count(), fit, arrivals.count())
     };
     let best = match must_name {
         true => candidates.that(Fit::Has, guest).min_by_key(rank)?,

@@ -1,18 +1,15 @@
 //! The `evacuating` phase: plans, requests and tracks the evacuation of a fenced host's instances.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{dispatch, guard, instance_needs, instances, ledger, reconciler};
-use crate::failover::core::data::timer::{backoff, seconds};
 use crate::failover::core::fence::fencing;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Entry, FencedBy, Goal, GuestState, Hold, Incident, Instance, InstanceState as State,
-    Phase, Server,
+    Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
+    backoff, seconds,
 };
 
 /// How long the power state of the level that fenced the host may be unreadable. The fence is then repeated, which also
@@ -27,8 +24,7 @@ const REVIEW_INTERVAL: Duration = seconds(15);
 
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_down: bool) {
     take_answers(turn, incident);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
+    let tenancy = turn.fresh_tenancy();
     if let Some(tenancy) = tenancy {
         ledger::enter_guests(turn, incident, tenancy);
         plan(turn, incident, tenancy);
@@ -43,7 +39,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_do
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
     }
-    if survey.is_none() && turn.watch.survey().is_none() {
+    if turn.watch.survey().is_none() {
         turn.wait("Nova has not listed the host's instances");
     }
     poll(turn, incident);
@@ -52,22 +48,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_do
 
 /// In the `evacuated` phase, returns to `evacuating` if a recovered guest has I/O errors or crashes.
 pub(crate) fn review(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let timer = turn.timer;
-    if !incident
-        .instances
-        .values()
-        .any(|one| one.is_under_review(timer))
-    {
+    if !incident.any_instance(|one| one.is_under_review(turn.timer)) {
         return;
     }
     ledger::survey(turn, Some(incident), Pace::Routine(REVIEW_INTERVAL));
     reconciler::advance(turn, incident);
     if incident.owes_evacuated_guests() {
-        turn.enter(
-            incident,
-            Phase::Evacuating,
-            "a guest has failed on its new host",
-        );
+        let why = "a guest has failed on its new host";
+        turn.enter(incident, Phase::Evacuating, why);
     }
 }
 
@@ -81,19 +69,13 @@ impl Incident {
 }
 
 fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let instances = || incident.instances.values();
     let quiet_for = turn.timer.age(incident.changed_at());
-    let is_planned = instances().any(|one| one.is_held_by(None));
-    let is_retrying = instances().any(|one| one.state == State::Failed && one.awaits_retry);
-    let interval = match (is_retrying || instances().any(Instance::is_in_flight))
-        && quiet_for < FAST_POLL_PERIOD
-    {
-        true => seconds(1),
-        false => backoff(if is_planned {
-            Duration::ZERO
-        } else {
-            quiet_for
-        }),
+    let is_planned = incident.any_instance(|it| it.is_held_by(None));
+    let is_moving = incident.any_instance(|it| it.is_in_flight() || it.will_be_retried());
+    let interval = match is_planned {
+        _ if is_moving && quiet_for < FAST_POLL_PERIOD => seconds(1),
+        true => backoff(Duration::ZERO),
+        false => backoff(quiet_for),
     };
     turn.poll_services(Pace::Routine(backoff(quiet_for)));
     ledger::survey(turn, Some(incident), Pace::Urgent(interval));
@@ -104,17 +86,11 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     turn.poll_power(&level, Pace::Urgent(interval.max(seconds(2))));
     let is_by_level =
         matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
-    let is_unreadable = turn
-        .watch
-        .power
-        .get(&level)
-        .is_some_and(|reading| reading.result.is_err());
+    let is_unreadable =
+        (turn.watch.power.get(&level)).is_some_and(|reading| reading.result.is_err());
     if is_by_level && is_planned && is_unreadable && quiet_for >= UNCONFIRMED_MAX {
-        fencing::repeat(
-            turn,
-            incident,
-            &format!("{level} no longer confirms that the host is off"),
-        );
+        let why = format!("{level} no longer confirms that the host is off");
+        fencing::repeat(turn, incident, &why);
     }
 }
 
@@ -137,23 +113,13 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let now = turn.timer.now;
     // A failure has interrupted these migrations of a drain.
     incident.instances.retain(|_, one| !one.is_cold);
-    let floor = *incident
-        .migration_floor
-        .get_or_insert(tenancy.last_evacuation());
+    let floor = *(incident.migration_floor).get_or_insert(tenancy.last_evacuation());
     for server in tenancy.residents() {
-        let floor = tenancy
-            .unresolved_evacuation(server)
-            .map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
-        let planned = || Instance::new(&server.name, server.priority(), floor, now);
-        incident
-            .instances
-            .entry(server.id.clone())
-            .or_insert_with(planned);
+        let unresolved = tenancy.unresolved_evacuation(server);
+        let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
+        incident.add_instance(server, floor, now);
     }
-    for guest in tenancy
-        .own_guests()
-        .filter(|guest| guest.state != GuestState::Stopped)
-    {
+    for guest in tenancy.own_guests().filter(|it| it.is_active()) {
         let id = &guest.instance;
         let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
@@ -168,17 +134,9 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
 
 fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let targets = turn.case.nova.targets;
-    let has_new_target = turn
-        .watch
-        .targets
-        .replace(targets)
-        .is_some_and(|before| targets > before);
-    let staying = BTreeSet::from_iter(
-        tenancy
-            .residents()
-            .filter(|it| stays(turn, incident, it, tenancy))
-            .map(|it| &it.id),
-    );
+    let has_new_target = (turn.watch.targets.replace(targets)).is_some_and(|it| targets > it);
+    let staying = (tenancy.residents()).filter(|it| stays(turn, incident, it, tenancy));
+    let staying = BTreeSet::from_iter(staying.map(|it| &it.id));
     for (id, instance) in &mut incident.instances {
         let change = match tenancy.server(id) {
             Some(_) if staying.contains(id) => Some((
@@ -187,19 +145,15 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             )),
             Some(server) => {
                 instance.hold.take_if(|hold| *hold == Hold::Unlisted);
-                instance.follow((server, tenancy), &turn.case.policy, turn.timer)
+                instance.follow((server, tenancy), turn.timer)
             }
             None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
             None if instance.hold == Some(Hold::Unlisted) => None,
             None => Some((State::Deleted, String::new())),
         };
         instances::apply(turn, (id, instance), change);
-        let has_new_target = has_new_target
-            || incident
-                .reserves
-                .iter()
-                .any(|it| it.is_untried_by(instance));
-        if instance.is_retry_due((id, tenancy), has_new_target, turn.timer) {
+        let has_reserve = (incident.reserves.iter()).any(|it| it.is_untried_by(instance));
+        if instance.is_retry_due((id, tenancy), has_new_target || has_reserve, turn.timer) {
             let change = instance.retry(id, tenancy);
             instances::apply(turn, (id, instance), change);
         }
@@ -214,13 +168,7 @@ fn stays(turn: &Turn<'_>, incident: &Incident, server: &Server, tenancy: Tenancy
     incident.goal(&server.id) == Some(Goal::Off)
         && server.is_idle_in_error()
         && incident.instances.get(&server.id).is_some_and(is_untouched)
-        && guard::objection(
-            turn,
-            Some(incident),
-            (server, tenancy),
-            incident.fenced_since(),
-        )
-        .is_none()
+        && guard::objection_after_fence(turn, incident, server, tenancy).is_none()
 }
 
 /// Whether two successive surveys show nothing left to do.
@@ -228,33 +176,18 @@ fn is_complete(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) -
     let is_accounted =
         |id: &String| incident.instances.contains_key(id) || turn.watch.surveyed.contains(id);
     let is_settled = !incident.owes_evacuated_guests()
-        && tenancy
-            .own_guests()
-            .all(|guest| is_accounted(&guest.instance));
-    let id = turn
-        .watch
-        .survey
-        .as_ref()
-        .map(|survey| survey.id)
-        .filter(|_| is_settled);
+        && tenancy.own_guests().all(|it| is_accounted(&it.instance));
+    let id = (turn.watch.survey.as_ref().map(|it| it.id)).filter(|_| is_settled);
     let first = turn.watch.settled_survey.or(id).filter(|_| is_settled);
     turn.watch.settled_survey = first;
     first != id
 }
 
 fn summary(incident: &Incident) -> String {
-    let count = |state| {
-        incident
-            .instances
-            .values()
-            .filter(|one| one.state == state)
-            .count()
-    };
-    let mut text = format!(
-        "{} of {} instances recovered",
-        count(State::Recovered),
-        incident.instances.len()
-    );
+    let instances = incident.instances.values();
+    let count = |state| instances.clone().filter(|it| it.state == state).count();
+    let (recovered, all, id) = (count(State::Recovered), instances.len(), incident.id);
+    let mut text = format!("{recovered} of {all} instances recovered");
     for (state, label) in [(State::OptedOut, "opted out"), (State::Deleted, "deleted")] {
         if count(state) > 0 {
             text += &format!(", {} {label}", count(state));
@@ -267,8 +200,5 @@ fn summary(incident: &Incident) -> String {
         true => "blocklisted",
         false => "off",
     };
-    format!(
-        "{text}; the host stays {state} until `compute-ha recover {}`",
-        incident.id
-    )
+    format!("{text}; the host stays {state} until `compute-ha recover {id}`")
 }

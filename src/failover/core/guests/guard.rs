@@ -1,6 +1,4 @@
 //! The start guard, which clears every evacuation, start, reboot and clean-up. It keeps a disk from having two writers.
-//!
-//! Pure: no I/O and no clock.
 
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::Turn;
@@ -36,14 +34,24 @@ pub(crate) fn objection(
         // A host without an agent never lists its guests. A rollback that Nova and the source agree on has to do.
         let is_rolled_back =
             server.vm_state == "active" && home.is_some_and(|it| it.state == GuestState::Running);
-        let mut hosts = tenancy
-            .stray_hosts(server, given_up)
+        let mut hosts = (tenancy.stray_hosts(server, given_up))
             .filter(|it| !is_rolled_back || has_agent(turn, it));
         let host = hosts.find(is_unchecked)?;
         Some(format!(
             "{host}, to which its migration failed, has not listed its guests"
         ))
     })
+}
+
+/// Like [`objection`] for an instance of a fenced host.
+pub(crate) fn objection_after_fence(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    tenancy: Tenancy<'_>,
+) -> Option<String> {
+    let since = (incident.fence.as_ref()).map_or(incident.phase_since, |it| it.at);
+    objection(turn, Some(incident), (server, tenancy), since)
 }
 
 /// Returns what forbids moving an instance whose host is running.
@@ -93,7 +101,7 @@ fn may_run_guests(turn: &Turn<'_>, nova_host: &str, tenancy: Tenancy<'_>) -> boo
         // The services of a cell that is down are missing too.
         return has_agent(turn, nova_host);
     };
-    let record = tenancy.fences.and_then(|it| it.records.get(name));
+    let record = tenancy.fences.records.get(name);
     let was_fenced = record.is_some_and(|it| !it.fences.is_empty());
     let is_gone = (turn.facts.hosts.get(name)).is_none_or(|it| was_fenced && it.is_silent());
     !(tenancy.is_fenced_off(nova_host) || history.service.is_forced_down && is_gone)

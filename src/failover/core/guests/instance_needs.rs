@@ -1,14 +1,12 @@
 //! Notifies the operator of instances whose evacuation has stalled or is impossible.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Hold, Incident, Instance, InstanceState as State, NeedCode};
+use crate::failover::core::{
+    Hold, Incident, Instance, InstanceState as State, NeedCode, between, name_list, seconds,
+};
 
 /// An instance is escalated to an operator after it has been blocked for this long.
 const BLOCKED_MAX: Duration = seconds(120);
@@ -24,11 +22,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
     let instances = || incident.instances.values();
     // Gaps in the evidence restart other timers, but must not delay notifying an operator.
     let held = |since| between(since, turn.timer.now);
-    let was_blocked = incident
-        .needs
-        .iter()
-        .any(|it| it.code == NeedCode::InstanceBlocked);
-    let is_stalled = (turn.may_act() || was_blocked)
+    let is_stalled = (turn.may_act() || incident.has_need(NeedCode::InstanceBlocked))
         && !instances().any(Instance::is_in_flight)
         && held(incident.changed_at()) >= BLOCKED_MAX;
     let mut groups: BTreeMap<NeedCode, Vec<&Instance>> = BTreeMap::new();
@@ -37,11 +31,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
             groups.entry(code).or_default().push(instance);
         }
     }
-    let is_unlisted = turn
-        .watch
-        .survey
-        .as_ref()
-        .is_some_and(|survey| survey.result.is_err());
+    let is_unlisted = (turn.watch.survey.as_ref()).is_some_and(|survey| survey.result.is_err());
     if is_unlisted && held(incident.changed_at()) >= BLOCKED_MAX {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);
@@ -58,21 +48,20 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
 
 fn code(instance: &Instance, held: Duration, is_stalled: bool) -> Option<NeedCode> {
     let is_blocked = held >= BLOCKED_MAX && instance.hold.is_some();
+    let are_disks_open = !instance.are_disks_accepted;
     Some(match instance.state {
         State::Planned if instance.hold == Some(Hold::Withheld) => NeedCode::FenceFailed,
         State::Planned if instance.hold == Some(Hold::Repeated) => NeedCode::Approval,
         State::Planned if is_blocked || is_stalled => NeedCode::InstanceBlocked,
         State::Moving if instance.is_stuck(held) => NeedCode::InstanceBlocked,
-        State::Moved if held >= DISKS_WAIT_MAX && !instance.are_disks_accepted => {
-            NeedCode::NotRunning
-        }
+        State::Moved if held >= DISKS_WAIT_MAX && are_disks_open => NeedCode::NotRunning,
         State::NoCapacity => NeedCode::NoCapacity,
         State::Refused => NeedCode::NovaRefuses,
         State::Unanswered => NeedCode::EvacuationUnanswered,
         State::Failed if !instance.awaits_retry || held >= RETRY_WAIT_MAX => {
             NeedCode::EvacuationFailed
         }
-        State::DiskReplaced if !instance.are_disks_accepted => NeedCode::DiskReplaced,
+        State::DiskReplaced if are_disks_open => NeedCode::DiskReplaced,
         State::Ineligible => NeedCode::InstancesLeft,
         _ => return None,
     })

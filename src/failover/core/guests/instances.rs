@@ -11,20 +11,17 @@
 //!
 //! A request is retried automatically only if it has certainly ended and left no copy of the guest. An evacuation that
 //! someone else requested is detected and tracked in any state.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{Timer, between, seconds};
 use crate::failover::core::memory::targets::Fit;
 use crate::failover::core::survey::disks;
 use crate::failover::core::survey::disks::Comparison;
 use crate::failover::core::survey::tenancy::{Exclusion, Tenancy};
 use crate::failover::core::turn::Turn;
 use crate::failover::core::{
-    EventKind, Failure, FailureKind, Hold, Instance, InstanceState as State, Migration, Policy,
-    Server,
+    EventKind, Failure, FailureKind, Hold, Incident, Instance, InstanceState as State, Migration,
+    Server, Timer, between, seconds,
 };
 use crate::model::UtcTime;
 
@@ -53,31 +50,22 @@ const ERRORS_MAX: u32 = 12;
 /// An instance's new state, and the reason for it.
 pub(crate) type Change = (State, String);
 
+impl Incident {
+    /// Plans an instance, unless the incident knows it.
+    pub(crate) fn add_instance(&mut self, server: &Server, migration_floor: u64, now: UtcTime) {
+        let planned = || Instance::new(&server.name, server.priority(), migration_floor, now);
+        (self.instances.entry(server.id.clone())).or_insert_with(planned);
+    }
+}
+
 impl Instance {
     pub(crate) fn new(name: &str, priority: i64, migration_floor: u64, now: UtcTime) -> Instance {
         Instance {
             name: name.to_owned(),
-            state: State::Planned,
             since: now,
-            detail: String::new(),
             priority,
-            refusals: 0,
-            errors: 0,
             migration_floor,
-            needs_start: false,
-            destination: None,
-            target: None,
-            group: None,
-            failures: 0,
-            awaits_retry: false,
-            given_up: 0,
-            is_cold: false,
-            io_error_at: None,
-            are_disks_accepted: false,
-            hold: None,
-            is_approved: false,
-            requested_at: None,
-            running_at: None,
+            ..Instance::default()
         }
     }
 
@@ -94,9 +82,28 @@ impl Instance {
         matches!(self.state, State::Requested | State::Moving)
     }
 
+    pub(crate) fn will_be_retried(&self) -> bool {
+        self.state == State::Failed && self.awaits_retry
+    }
+
     /// Whether the instance is planned and its `hold` equals the given one.
     pub(crate) fn is_held_by(&self, hold: Option<Hold>) -> bool {
         self.state == State::Planned && self.hold == hold
+    }
+
+    /// Records and journals what blocks the instance's move. Returns whether nothing does.
+    pub(in crate::failover::core) fn set_hold(
+        &mut self,
+        turn: &mut Turn<'_>,
+        id: &str,
+        hold: Option<(Hold, String)>,
+    ) -> bool {
+        if let Some((_, why)) = hold.as_ref().filter(|(_, why)| *why != self.detail) {
+            let message = format!("{} ({id}) is blocked: {why}", self.name);
+            turn.log(EventKind::Instance, message);
+        }
+        (self.hold, self.detail) = hold.map_or((None, String::new()), |it| (Some(it.0), it.1));
+        self.hold.is_none()
     }
 
     /// Applies Nova's answer to the request.
@@ -107,25 +114,16 @@ impl Instance {
             Err(failure) if failure.kind == FailureKind::Unknown => None,
             Err(failure) => {
                 self.refusals += 1;
-                let is_final = self.refusals > RETRIES_MAX;
-                Some((
-                    if is_final {
-                        State::Refused
-                    } else {
-                        State::Planned
-                    },
-                    failure.message,
-                ))
+                match self.refusals > RETRIES_MAX {
+                    true => Some((State::Refused, failure.message)),
+                    false => Some((State::Planned, failure.message)),
+                }
             }
         }
     }
 
     pub(crate) fn is_stuck(&self, age: Duration) -> bool {
-        let limit = if self.target.is_some() {
-            MOVING_MAX
-        } else {
-            SCHEDULING_MAX
-        };
+        let limit = self.target.as_ref().map_or(SCHEDULING_MAX, |_| MOVING_MAX);
         self.state == State::Moving && age >= limit
     }
 
@@ -183,18 +181,10 @@ impl Instance {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
 
-    fn compare_disks(
-        &mut self,
-        server: &Server,
-        tenancy: Tenancy<'_>,
-        policy: &Policy,
-    ) -> Option<Change> {
+    fn compare_disks(&mut self, server: &Server, tenancy: Tenancy<'_>) -> Option<Change> {
         let (old, new) = (tenancy.own_guest(&server.id), tenancy.guest_at_home(server));
-        let host = server
-            .host
-            .as_deref()
-            .filter(|_| !self.are_disks_accepted)?;
-        match disks::compare(old, new, policy) {
+        let host = (server.host.as_deref()).filter(|_| !self.are_disks_accepted)?;
+        match disks::compare(old, new, tenancy.policy) {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}
             Comparison::Replaced(how) => {
@@ -208,14 +198,13 @@ impl Instance {
     pub(crate) fn follow(
         &mut self,
         (server, tenancy): (&Server, Tenancy<'_>),
-        policy: &Policy,
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
             State::Recovered | State::Deleted => return None,
             _ if server.vm_state == "soft-delete" => return Some((State::Deleted, String::new())),
             State::DiskReplaced => return None,
-            State::Moved => return self.compare_disks(server, tenancy, policy),
+            State::Moved => return self.compare_disks(server, tenancy),
             _ => {}
         }
 
@@ -230,13 +219,11 @@ impl Instance {
             let host = server.host.as_deref().unwrap_or_default();
             return Some((State::Moved, format!("on {host}")));
         }
-        let is_attempted = !matches!(
-            self.state,
-            State::Planned | State::Ineligible | State::OptedOut | State::Refused
-        );
+        use State::{Ineligible, OptedOut, Planned, Refused};
+        let is_attempted = !matches!(self.state, Planned | Ineligible | OptedOut | Refused);
         match newest.filter(|row| is_attempted || row.status != "error") {
             Some(row) => Some(self.follow_migration(row, server, tenancy)),
-            None => self.follow_without_migration(server, tenancy, policy, timer),
+            None => self.follow_without_migration(server, tenancy, timer),
         }
     }
 
@@ -251,24 +238,19 @@ impl Instance {
         }
         let cause = server.evacuation_error.as_ref().or(server.fault.as_ref());
         let cause = cause.map_or(String::new(), |cause| format!(": {cause}"));
-        let id = row.id;
-        if row.status == "error" {
+        let (id, status) = (row.id, &row.status);
+        if status == "error" {
             self.errors += u32::from(self.state != State::NoCapacity);
-            return (
-                State::NoCapacity,
-                format!("migration {id} ended in error{cause}"),
-            );
+            let detail = format!("migration {id} ended in error{cause}");
+            return (State::NoCapacity, detail);
         }
         let has_ended =
-            row.status == "failed" || row.is_unclaimed() && server.evacuation_error.is_some();
+            status == "failed" || row.is_unclaimed() && server.evacuation_error.is_some();
         let detail = match &row.destination {
             Some(host) if has_ended => format!("migration {id} to {host} failed{cause}"),
             None if has_ended => format!("migration {id} failed{cause}"),
             _ if row.is_open() && server.is_idle_in_error() => {
-                format!(
-                    "migration {id} is {}, but the instance is in error{cause}",
-                    row.status
-                )
+                format!("migration {id} is {status}, but the instance is in error{cause}")
             }
             _ => return (State::Moving, String::new()),
         };
@@ -282,7 +264,6 @@ impl Instance {
         &self,
         server: &Server,
         tenancy: Tenancy<'_>,
-        policy: &Policy,
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
@@ -298,13 +279,13 @@ impl Instance {
                 Some((State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
-                match tenancy.exclusion(server, policy) {
-                    Some(Exclusion::OptedOut(_)) => Some((State::OptedOut, String::new())),
-                    Some(Exclusion::Ineligible(reason)) => {
-                        Some((State::Ineligible, format!("{reason}; {}", reason.remedy())))
+                Some(match tenancy.exclusion(server) {
+                    Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
+                    Some(Exclusion::Ineligible(it)) => {
+                        (State::Ineligible, format!("{it}; {}", it.remedy()))
                     }
-                    None => Some((State::Planned, String::new())),
-                }
+                    None => (State::Planned, String::new()),
+                })
             }
             _ => None,
         }
@@ -329,10 +310,8 @@ pub(crate) fn apply(
         (State::Planned, _) => format!("will be retried after: {detail}"),
         _ => format!("is {state}: {detail}"),
     };
-    turn.log(
-        EventKind::Instance,
-        format!("{} ({id}) {change}", instance.name),
-    );
+    let message = format!("{} ({id}) {change}", instance.name);
+    turn.log(EventKind::Instance, message);
     if state != instance.state {
         (instance.state, instance.since) = (state, turn.timer.now);
     }

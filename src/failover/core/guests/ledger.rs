@@ -8,17 +8,14 @@
 //!   ↑ ↓ Nova's evacuation will start it
 //!  stop
 //! ```
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server,
+    Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server, seconds,
 };
 use crate::model::UtcTime;
 
@@ -33,11 +30,6 @@ const REVIEWS_PER_SURVEY: usize = 4;
 impl Incident {
     pub(crate) fn goal(&self, instance: &str) -> Option<Goal> {
         self.ledger.get(instance).map(|entry| entry.goal)
-    }
-
-    /// When the current fence was confirmed.
-    pub(crate) fn fenced_since(&self) -> UtcTime {
-        self.fence.as_ref().map_or(self.phase_since, |it| it.at)
     }
 
     /// Whether the reconciler has a guest to start or to stop.
@@ -84,7 +76,7 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
 pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, now: UtcTime) {
     let is_fenced = incident.fenced_at.is_some();
     for id in stopped {
-        let has_left = (incident.instances.get(&id)).is_some_and(|it| it.destination.is_some())
+        let has_left = incident.has_moved(&id)
             || incident.goal(&id) == Some(Goal::Done) && incident.phase != Phase::Releasing;
         if !(is_fenced && has_left) {
             incident.ledger.insert(id, Entry::new(Goal::Start, now));
@@ -95,14 +87,13 @@ pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, no
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
 pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
     // If restarts are enabled, the host's own ledger has the crashes.
-    let survey = (turn.watch.survey()).filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
-    let guests = survey.into_iter().flat_map(|it| &it.guests);
-    let crashed = guests.filter(|it| it.host == incident.host && it.has_crashed);
-    let crashed = BTreeSet::from_iter(crashed.map(|it| &it.instance));
+    let tenancy = (turn.tenancy()).filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
+    let has_crashed =
+        |id: &str| (tenancy.and_then(|it| it.own_guest(id))).is_some_and(|it| it.has_crashed);
     for (id, entry) in &mut incident.ledger {
         match entry.goal {
             Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
-            Goal::Running if crashed.contains(id) => *entry = Entry::crashed(turn.timer.now),
+            Goal::Running if has_crashed(id) => *entry = Entry::crashed(turn.timer.now),
             _ => {}
         }
     }
@@ -130,8 +121,7 @@ impl Entry {
 /// Requests a survey of the host. It also reads by ID every instance that the incident or the agent knows, because a
 /// listing can be incomplete, and the history of those whose state alone decides nothing.
 pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pace) {
-    let (name, timer, last) = (&turn.case.name, turn.timer, turn.watch.survey());
-    let tenancy = last.and_then(|it| turn.tenancy(name, it));
+    let (timer, tenancy) = (turn.timer, turn.tenancy());
     let instances = || incident.into_iter().flat_map(|it| &it.instances);
     let entries = || {
         let owed = incident.into_iter().flat_map(|it| &it.ledger);
@@ -163,13 +153,11 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let traced = (evacuated.map(|(id, _)| id)).chain(stopped.map(|(id, _)| id));
     let traced = Vec::from_iter(BTreeSet::from_iter(traced.cloned()));
     let is_in_doubt = entries().any(|(id, it)| server(id).is_some_and(|one| it.is_in_doubt(one)));
-    let pace = if is_in_doubt {
-        Pace::Urgent(Duration::ZERO)
-    } else {
-        pace
+    let pace = match is_in_doubt {
+        true => Pace::Urgent(Duration::ZERO),
+        false => pace,
     };
-    let further = further.into_iter().cloned().collect();
-    turn.poll_survey(pace, further, traced);
+    turn.poll_survey_of(pace, further.into_iter().cloned().collect(), traced);
 }
 
 /// Keeps up to `REVIEWS_PER_SURVEY` instances: those that follow the ones in the last survey.

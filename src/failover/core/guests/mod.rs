@@ -2,8 +2,6 @@
 //!
 //! `ledger` records the decision, `reconciler` starts and stops guests, and `guard` clears every request that can start
 //! one. `evacuating` moves the instances of a fenced host, and `crashes` enters crashed guests in a ledger.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod crashes;
 pub(super) mod dispatch;

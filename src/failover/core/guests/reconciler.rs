@@ -3,20 +3,17 @@
 //! A guest is started once. If it dies again, or has crashed, a further start counts against
 //! `crash_restarts_per_hour`. An entry ends when its guest has run for 30 s, or its owner has stopped or deleted it.
 //! Anything else becomes a need.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::instances::Change;
 use super::{guard, instances};
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::{Timer, between, seconds, service_retry};
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::Turn;
 use crate::failover::core::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
-    InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage,
+    InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage, Timer, between,
+    name_list, seconds, service_retry,
 };
 use crate::model::UtcTime;
 
@@ -44,9 +41,11 @@ const BLOCKED_MAX: Duration = seconds(120);
 
 /// How long a guest may take to run on another host before an operator is notified.
 const MOVED_WAIT_MAX: Duration = seconds(300);
+const NOT_SEEN: &str = "the target's agent has not seen it run";
 
 /// The same on its own host, where Nova may look for stopped guests only every ten minutes.
 const RETURNED_WAIT_MAX: Duration = seconds(15 * 60);
+const NOT_RETURNED: &str = "it has not run since the host's return";
 
 /// Where a guest stands. Each text is a reason, and does not change from step to step.
 pub(crate) enum Progress {
@@ -62,8 +61,7 @@ pub(crate) enum Progress {
 
 /// Advances the guests that have left the host and, in `releasing`, those that have stayed.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) else {
+    let Some(tenancy) = turn.fresh_tenancy() else {
         let known = incident.needs.iter().filter(|_| incident.owes_guests());
         return (turn.needs).extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
     };
@@ -88,25 +86,18 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             false => instance.map_or(entry.since, |it| it.since),
         };
         let progress = reconcile(turn, Some(incident), (server, tenancy), &mut entry);
-        let label = format!("{} ({id})", server.name);
         let problem = match progress {
             Progress::Reached => None,
             Progress::Stuck(why) => Some((why, Duration::ZERO)),
             Progress::Blocked(why) => {
-                turn.wait(format!("{label} is blocked: {why}"));
+                turn.wait(format!("{} is blocked: {why}", server.label()));
                 Some((why, BLOCKED_MAX))
             }
             Progress::Waiting(why) if is_here => {
                 turn.wait(why);
-                Some((
-                    "it has not run since the host's return".to_owned(),
-                    RETURNED_WAIT_MAX,
-                ))
+                Some((NOT_RETURNED.to_owned(), RETURNED_WAIT_MAX))
             }
-            Progress::Waiting(_) => Some((
-                "the target's agent has not seen it run".to_owned(),
-                MOVED_WAIT_MAX,
-            )),
+            Progress::Waiting(_) => Some((NOT_SEEN.to_owned(), MOVED_WAIT_MAX)),
         };
         let overdue = problem.filter(|(_, limit)| between(since, turn.timer.now) >= *limit);
         problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
@@ -152,7 +143,7 @@ pub(crate) fn reconcile(
         }
         _ if instance.is_some_and(|it| it.state == State::DiskReplaced) => Goal::Off,
         Goal::Stop if server.vm_state == "stopped" || tenancy.is_here(server) => Goal::Off,
-        Goal::Stop => return stop(turn, incident, server, entry),
+        Goal::Stop => return stop(turn, server, entry),
         Goal::Running | Goal::Start => match guest {
             Some(guest) if guest.is_active() => match has_run(server, guest, entry, timer) {
                 Progress::Reached => Goal::Done,
@@ -162,7 +153,7 @@ pub(crate) fn reconcile(
                 if server.vm_state != "error"
                     && was_halted_unseen(turn, incident, guest, entry) =>
             {
-                let message = format!("{} ({id}) has run and was shut down", server.name);
+                let message = format!("{} has run and was shut down", server.label());
                 turn.log(EventKind::Instance, message);
                 Goal::Off
             }
@@ -202,36 +193,19 @@ fn was_halted_unseen(
         return false;
     };
     let moved_at = incident.instances.get(&guest.instance).map(|it| it.since);
-    let times = entry
-        .started_at
-        .into_iter()
-        .chain(moved_at)
-        .chain([incident.opened_at]);
+    let known_at = (entry.started_at.max(moved_at)).unwrap_or(since);
+    let settled_at = known_at.max(since).max(incident.opened_at);
     !guest.has_crashed
         && guest.since < turn.watch.since
-        && between(times.fold(since, Ord::max), guest.since) > SETTLED_AFTER
-        && incident
-            .needs
-            .iter()
-            .all(|it| it.code != NeedCode::NotRunning)
+        && between(settled_at, guest.since) > SETTLED_AFTER
+        && !incident.has_need(NeedCode::NotRunning)
 }
 
-fn stop(
-    turn: &mut Turn<'_>,
-    incident: Option<&Incident>,
-    server: &Server,
-    entry: &Entry,
-) -> Progress {
+fn stop(turn: &mut Turn<'_>, server: &Server, entry: &Entry) -> Progress {
     if server.task_state.is_none() {
-        let instance = server.id.clone();
-        let what = format!("stopping {} ({instance})", server.name);
+        let (instance, what) = (server.id.clone(), format!("stopping {}", server.label()));
         let retry = service_retry(turn.timer.age(entry.since));
-        turn.ensure_for(
-            incident.map(|it| it.id),
-            Action::Stop { instance },
-            retry,
-            what,
-        );
+        turn.ensure(Action::Stop { instance }, retry, &what);
     }
     Progress::Blocked("its owner wants it stopped, but Nova has not stopped it".to_owned())
 }
@@ -252,9 +226,8 @@ fn start(
         return Progress::Blocked(why);
     }
     let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
-    let died_at = guest
-        .map(|it| it.since)
-        .filter(|it| entry.started_at.is_some_and(|at| *it > at));
+    let died_at =
+        (guest.map(|it| it.since)).filter(|it| entry.started_at.is_some_and(|at| *it > at));
     let is_restart = entry.is_crash || died_at.is_some();
     let has_crashed = is_restart && guest.is_some_and(|it| it.has_crashed);
     let is_launching = |at: UtcTime| timer.held(at) < LAUNCH_TIME;
@@ -274,12 +247,9 @@ fn start(
     if entry.is_in_doubt(server) {
         return Progress::Waiting("Nova has not shown who has stopped an instance");
     }
+    let start_retry = service_retry(timer.age(down_since));
     let (action, verb, retry) = match server.vm_state.as_str() {
-        "stopped" => (
-            Action::Start { instance },
-            "starting",
-            service_retry(timer.age(down_since)),
-        ),
+        "stopped" => (Action::Start { instance }, "starting", start_retry),
         // Nova starts an instance that is active or in error only with a hard reboot.
         state if state == "error" || state == "active" && has_crashed => {
             if let Some(progress) = reboot_rights(turn, server, tenancy) {
@@ -292,18 +262,14 @@ fn start(
     let failure = turn.ended(&action).and_then(|it| it.result.clone().err());
     let is_new = entry.started_at.is_none() || died_at.is_some() || entry.is_approved;
     let retry = if is_new { Duration::ZERO } else { retry };
-    let verb = if has_crashed {
-        "restarting the crashed guest"
-    } else {
-        verb
+    let verb = match has_crashed {
+        true => "restarting the crashed guest",
+        false => verb,
     };
-    let what = format!("{verb} {} ({})", server.name, server.id);
-    if turn.ensure_for(incident.map(|it| it.id), action, retry, what) {
+    if turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
         if is_restart {
-            turn.case
-                .record
-                .note_crash(&server.id, timer.now, true, timer);
+            (turn.case.record).note_crash(&server.id, timer.now, true, timer);
         }
     }
     match failure {
@@ -322,13 +288,11 @@ fn readiness(
     let mut services = turn.services.by_host.iter();
     let service = services.find(|(_, it)| it.service.host.eq_ignore_ascii_case(home));
     if !tenancy.is_here(server) {
-        let fences = tenancy.fences.zip(service);
-        let is_taken_over = fences.is_some_and(|(fences, (name, _))| {
-            let owed = fences.incidents.get(name).map(|it| &it.ledger);
-            let mut ledgers = owed
-                .into_iter()
-                .chain(fences.records.get(name).map(|it| &it.ledger));
-            ledgers.any(|it| it.get(id).is_some_and(Entry::should_run))
+        let is_taken_over = service.is_some_and(|(name, _)| {
+            let owed = tenancy.fences.incidents.get(name).map(|it| &it.ledger);
+            let crashed = tenancy.fences.records.get(name).map(|it| &it.ledger);
+            let mut entries = owed.into_iter().chain(crashed).filter_map(|it| it.get(id));
+            entries.any(Entry::should_run)
         });
         match incident.and_then(|it| it.instances.get(id)) {
             _ if is_taken_over => {
@@ -340,18 +304,16 @@ fn readiness(
             }
             // After a failed migration, the disks and ports on that host may be the outdated ones.
             _ => {
-                return Some(Progress::Blocked(format!(
-                    "Nova has it on {home}, where it does not run"
-                )));
+                let why = format!("Nova has it on {home}, where it does not run");
+                return Some(Progress::Blocked(why));
             }
         }
     }
     let is_ready = service.is_some_and(|(name, it)| {
         it.service.is_up && turn.facts.hosts.get(name).is_some_and(Host::is_healthy)
     });
-    (!is_ready).then_some(Progress::Waiting(
-        "the host's storage or its Nova service is not up yet",
-    ))
+    let why = "the host's storage or its Nova service is not up yet";
+    (!is_ready).then_some(Progress::Waiting(why))
 }
 
 fn restart_refusal(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
@@ -381,17 +343,15 @@ fn reboot_rights(turn: &mut Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> 
     if age.is_none_or(|it| it > RIGHTS_AGE_MAX) {
         turn.check_rights(false);
     }
-    let rights = tenancy.rights(server, &turn.case.policy);
+    let rights = tenancy.rights(server);
     let mut rights = rights.filter(|it| matches!(it, Right::Volumes | Right::Keys));
     let missing = rights.find_map(|right| match tenancy.preflight?.rights.get(&right) {
         Some(access) => access.problem(right),
         None => Some(format!("the right to {} was not tested", right.verb())),
     });
     let is_tested = tenancy.preflight.is_some() && age.is_some_and(|it| it <= RIGHTS_AGE_MAX);
-    let waiting = (!is_tested).then_some(Progress::Waiting(
-        "the decider's rights have not been tested",
-    ));
-    missing.map(Progress::Stuck).or(waiting)
+    let waiting = Progress::Waiting("the decider's rights have not been tested");
+    (missing.map(Progress::Stuck)).or((!is_tested).then_some(waiting))
 }
 
 impl Instance {

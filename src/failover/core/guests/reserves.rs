@@ -1,16 +1,14 @@
 //! Enables reserved hosts for a failover that lacks room, and reserves them again if nothing landed there.
 //!
 //! As with InstanceHA, a host is reserved if its service is disabled with `reserved` in the reason.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{backoff, between, seconds};
 use crate::failover::core::memory::targets;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service,
+    Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service, backoff,
+    between, seconds,
 };
 
 /// The scheduler may reject a host for this long after Nova first lists it as enabled.
@@ -34,9 +32,7 @@ impl Instance {
 
     /// Whether an evacuation is running or about to be requested.
     fn is_being_placed(&self) -> bool {
-        self.is_in_flight()
-            || self.is_held_by(None)
-            || self.state == State::Failed && self.awaits_retry
+        self.is_in_flight() || self.is_held_by(None) || self.will_be_retried()
     }
 }
 
@@ -83,17 +79,12 @@ fn enable_next(turn: &mut Turn<'_>, incident: &Incident, tried: &[Reserve]) -> O
 fn enable(turn: &mut Turn<'_>, incident: &Incident, reserve: &Reserve, service: &Service) -> bool {
     let service = service.id.clone();
     let what = format!("enabling the reserved host {}", reserve.host);
-    turn.change(incident, Action::Enable { service }, what)
+    turn.change(incident, Action::Enable { service }, &what)
 }
 
 /// Waits until the host is enabled, and later until it has received an instance or is reserved again.
 fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
-    let Some(service) = turn
-        .services
-        .by_host
-        .get(&reserve.host)
-        .map(|it| &it.service)
-    else {
+    let Some(service) = turn.services.of(&reserve.host) else {
         reserve.is_released = turn.services.listing.is_some();
         return;
     };
@@ -101,10 +92,7 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
     let instances = || incidents().flat_map(|it| it.instances.values());
     let is_used = instances().any(|it| it.destination.as_ref() == Some(&service.host));
     let is_needed = instances().any(Instance::is_being_placed)
-        || incident
-            .instances
-            .values()
-            .any(|it| it.lacks_room() && reserve.is_untried_by(it));
+        || incident.any_instance(|it| it.lacks_room() && reserve.is_untried_by(it));
     // A host that has failed is left to its own incident.
     reserve.is_released = is_used || !service.is_up;
     if reserve.is_released
@@ -127,11 +115,9 @@ fn follow(turn: &mut Turn<'_>, incident: &Incident, reserve: &mut Reserve) {
         (false, _) => reserve.is_released = true,
         (true, Some(_)) => {
             let (service, reason) = (service.id.clone(), reserve.reason.clone());
-            let what = format!(
-                "reserving {} again, since nothing landed there",
-                reserve.host
-            );
-            turn.change(incident, Action::Disable { service, reason }, what);
+            let host = &reserve.host;
+            let what = format!("reserving {host} again, since nothing landed there");
+            turn.change(incident, Action::Disable { service, reason }, &what);
         }
     }
 }

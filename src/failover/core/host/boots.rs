@@ -3,16 +3,14 @@
 //!
 //! This uses only the stored boot ID and the agents' reports, so it also works if the decider was not running during
 //! the reboot.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::data::sorted::seek;
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, Write};
+use crate::failover::core::{
+    Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek,
+};
 
 /// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
 /// used.
@@ -25,20 +23,14 @@ const ADOPTIONS_MAX: usize = 200;
 /// scan of all records.
 const SPARSE_RATIO: usize = 10;
 
-/// The result of comparing boot IDs.
-pub(crate) struct Boots {
-    pub(crate) rebooted: Vec<String>,
-    /// Whether some boot IDs remain to be stored in the next step.
-    pub(crate) has_backlog: bool,
-}
-
-/// Finds which of these hosts have rebooted, and stores the boot IDs that need no action.
+/// Stores the boot IDs that need no action. Returns the hosts that have rebooted, and whether boot IDs remain to be
+/// stored in the next step.
 pub(crate) fn track_boots(
     policy: &Policy,
     stored: &mut Stored,
     (facts, hosts): (&Facts, &[(&String, &Host)]),
     report: &mut Report,
-) -> Boots {
+) -> (Vec<String>, bool) {
     let (mut rebooted, mut adopted) = (Vec::new(), Vec::new());
     let mut records = stored.hosts.iter().peekable();
     let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
@@ -53,12 +45,7 @@ pub(crate) fn track_boots(
             continue;
         }
         // A drain's maintenance is meant for an empty host.
-        let is_drained = || {
-            stored
-                .incidents
-                .get(name)
-                .is_some_and(|it| it.drain.is_some())
-        };
+        let is_drained = || (stored.incidents.get(name)).is_some_and(|it| it.drain.is_some());
         let is_left_to_operator = host.is_in_maintenance() && !is_drained()
             || record.is_some_and(|it| it.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe
@@ -73,13 +60,9 @@ pub(crate) fn track_boots(
     for (name, host) in adopted {
         let record = stored.hosts.entry(name.clone()).or_default();
         record.boot_id.clone_from(&host.boot_id);
-        let write = Write::Host(name.clone(), record.clone().into());
-        report.writes.push(write);
+        report.write_host(name, record);
     }
-    Boots {
-        rebooted,
-        has_backlog,
-    }
+    (rebooted, has_backlog)
 }
 
 impl Turn<'_> {

@@ -1,6 +1,4 @@
 //! Observes one host, and keeps its power, Nova service and maintenance in the state that its incident wants.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod boots;
 pub(super) mod observing;

@@ -1,16 +1,13 @@
 //! Gathers the evidence about a host that is not healthy, and journals changes of its verdict.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{backoff, seconds};
 use crate::failover::core::judge::census::has_lost_storage;
 use crate::failover::core::memory::watch::Watch;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Action, Devices, EventKind, Excuse, Heartbeat, Host, Incident, KdumpWait, Phase, Power,
-    ProbeResult, Storage, Verdict,
+    ProbeResult, Storage, Verdict, backoff, seconds,
 };
 use crate::model::UtcTime;
 
@@ -45,7 +42,7 @@ impl Watch {
         if host.is_alive() {
             (self.kdump, self.bmc_log) = (None, None);
         }
-        if host.is_alive() || host.answers_pings() {
+        if host.responds() {
             self.off_since.clear();
         }
     }
@@ -71,11 +68,9 @@ impl Watch {
             _ => return None,
         };
         // A new leader learns from the incident when the outage began.
-        let inherited = incident
-            .filter(|it| self.verdict.is_none() && it.returned_at.is_none() && !it.is_draining());
-        self.down_since = (self.down_since)
-            .or(inherited.map(|it| it.failed_at))
-            .or(since);
+        let inherited = incident.filter(|it| it.returned_at.is_none() && !it.is_draining());
+        let inherited = (inherited.map(|it| it.failed_at)).filter(|_| self.verdict.is_none());
+        self.down_since = self.down_since.or(inherited).or(since);
         None
     }
 
@@ -96,10 +91,8 @@ impl Watch {
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let (verdict, now) = (turn.finding.verdict, turn.timer.now);
     let watch = &mut turn.watch;
-    let since = watch
-        .verdict
-        .filter(|(old, _)| *old == verdict)
-        .map_or(now, |(_, since)| since);
+    let lasting = watch.verdict.filter(|(old, _)| *old == verdict);
+    let since = lasting.map_or(now, |(_, since)| since);
     watch.verdict = Some((verdict, since));
     watch.healthy_since = match verdict {
         Verdict::Healthy => watch.healthy_since.or(Some(now)),
@@ -115,17 +108,10 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     }
     let is_due =
         verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
-    if is_due && std::mem::replace(&mut watch.logged, verdict) != verdict {
-        let is_wanted = match incident {
-            Some(incident) => incident.phase == Phase::Failed,
-            None => !verdict.is_failure(),
-        };
-        if is_wanted {
-            turn.log(
-                EventKind::Verdict,
-                format!("{verdict}: {}", turn.finding.evidence),
-            );
-        }
+    let is_wanted = incident.map_or(!verdict.is_failure(), |it| it.phase == Phase::Failed);
+    if is_due && std::mem::replace(&mut watch.logged, verdict) != verdict && is_wanted {
+        let message = format!("{verdict}: {}", turn.finding.evidence);
+        turn.log(EventKind::Verdict, message);
     }
 }
 
@@ -133,9 +119,7 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// left to the caller, at the returned pace.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
     if turn.case.host.excuse.is_some() && incident.is_none() && turn.case.record.ledger.is_empty() {
-        turn.watch
-            .survey
-            .take_if(|_| turn.watch.explaining_since.is_none());
+        (turn.watch.survey).take_if(|_| turn.watch.explaining_since.is_none());
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
@@ -144,18 +128,15 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     }
     if !(is_silent || verdict.is_failure() || incident.is_some()) {
         if turn.watch.service_down_at.is_some() && turn.case.host.excuse.is_none() {
-            turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL), Vec::new(), Vec::new());
+            turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
         return None;
     }
     let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
     // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
     let unreported = (turn.case.nova.history.as_ref()).filter(|it| it.report.is_none());
-    let starts = [
-        unreported.map(|it| it.still_since),
-        turn.case.nova.resumed_at,
-    ];
-    let since = starts.into_iter().flatten().fold(since, Ord::max);
+    let start = (unreported.map(|it| it.still_since)).max(turn.case.nova.resumed_at);
+    let since = since.max(start.unwrap_or(since));
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);
     if verdict == Verdict::Unknown && !turn.watch.is_empty {
@@ -167,7 +148,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     if incident.is_some() {
         turn.poll_rights();
     } else if is_service_down || turn.watch.survey().is_none() {
-        turn.poll_survey(pace, Vec::new(), Vec::new());
+        turn.poll_survey(pace);
     }
     let is_gone = is_silent && !turn.case.host.answers_pings();
     if is_gone && incident.is_none() && turn.watch.rights.is_none() {
@@ -198,16 +179,10 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
             if let Some(incident) = incident.filter(|incident| incident.kdump_at.is_none()) {
                 incident.kdump_at = Some(since);
                 let limit = turn.case.policy.kdump_max.as_secs();
-                turn.log(
-                    EventKind::Kdump,
-                    format!("the host is writing a crash dump; waiting up to {limit} s"),
-                );
+                let message = format!("the host is writing a crash dump; waiting up to {limit} s");
+                turn.log(EventKind::Kdump, message);
             }
-            let last = turn
-                .watch
-                .kdump
-                .as_ref()
-                .map(|wait| turn.timer.age(wait.at));
+            let last = turn.watch.kdump.as_ref().map(|it| turn.timer.age(it.at));
             if last >= Some(KDUMP_PAUSE) && turn.timer.held(since) < turn.case.policy.kdump_max {
                 turn.read(Action::AwaitKdump, Pace::URGENT);
             }

@@ -11,16 +11,12 @@
 //! | no incident | | ended | |
 //!
 //! Only the decider's own changes are undone.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::memory::services::disabled_reason;
-use crate::failover::core::memory::watch::Attempt;
 use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Action, Incident, NeedCode, Phase, Service};
+use crate::failover::core::{Action, Incident, NeedCode, Phase, Service, between, seconds};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
@@ -50,7 +46,7 @@ pub(crate) fn reconcile(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let is_empty = incident.drain.as_ref().is_some_and(|it| it.is_empty);
     let is_excused =
         incident.phase == Phase::Drained || incident.phase == Phase::Draining && is_empty;
-    let has_maintenance = set_maintenance(turn, Some(incident.id), is_excused);
+    let has_maintenance = set_maintenance(turn, is_excused);
     let has_service = match service_goal(turn, incident) {
         ServiceGoal::Untouched => true,
         ServiceGoal::Disabled => disable(turn, incident),
@@ -89,15 +85,14 @@ pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Starts the host's maintenance, or ends the one that the decider has started. An operator's window is left to expire,
 /// and is then continued. Returns whether nothing is left to do.
-pub(crate) fn set_maintenance(turn: &mut Turn<'_>, incident: Option<u64>, is_wanted: bool) -> bool {
+pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
     let [start, end] = [true, false].map(|is_on| Action::SetMaintenance { is_on });
     if is_wanted {
         let host = turn.facts.hosts.get(&turn.case.name);
         let is_set = host.is_none_or(|it| it.is_in_maintenance());
         if !is_set {
-            let what = "starting the host's maintenance".to_owned();
-            let is_sent = turn.ensure_for(incident, start, MAINTENANCE_RETRY, what);
-            turn.case.record.has_maintenance |= is_sent;
+            let what = "starting the host's maintenance";
+            turn.case.record.has_maintenance |= turn.ensure(start, MAINTENANCE_RETRY, what);
         }
         return is_set;
     }
@@ -105,11 +100,8 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, incident: Option<u64>, is_wan
         turn.watch.attempts.remove(&end);
         turn.case.record.has_maintenance = false;
     }
-    if turn.case.record.has_maintenance
-        && turn.watch.attempts.get(&start) != Some(&Attempt::Pending)
-    {
-        let what = "ending the host's maintenance".to_owned();
-        turn.ensure_for(incident, end, MAINTENANCE_RETRY, what);
+    if turn.case.record.has_maintenance && !turn.is_pending(&start) {
+        turn.ensure(end, MAINTENANCE_RETRY, "ending the host's maintenance");
         turn.wait("the host's maintenance has not ended");
     }
     !turn.case.record.has_maintenance
@@ -126,7 +118,7 @@ fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     if service.is_open() && turn.fresh_service().is_some() {
         let (service, reason) = (service.id.clone(), disabled_reason(incident.id));
-        let what = "disabling the Nova service".to_owned();
+        let what = "disabling the Nova service";
         incident.has_disabled |= turn.change(incident, Action::Disable { service, reason }, what);
     }
     !service.is_open()
@@ -147,11 +139,7 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     turn.poll_services(Pace::URGENT);
     turn.wait("the Nova service is not forced down yet");
     if let Some(service) = service {
-        let action = Action::ForceDown {
-            service: service.id.clone(),
-            is_down: true,
-        };
-        let what = "forcing the Nova service down".to_owned();
+        let (action, what) = (forcing(service, true), "forcing the Nova service down");
         incident.has_forced_down |= turn.change(incident, action, what);
     }
     if turn.timer.age(incident.phase_since) >= FORCE_DOWN_TIMEOUT && turn.may_act() {
@@ -164,6 +152,11 @@ fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     false
 }
 
+fn forcing(service: &Service, is_down: bool) -> Action {
+    let service = service.id.clone();
+    Action::ForceDown { service, is_down }
+}
+
 /// Reverts the decider's changes to the Nova service. Returns whether all are reverted.
 fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     let Some(service) = turn.fresh_service() else {
@@ -172,38 +165,27 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     };
     let id = service.id.clone();
     let (action, what) = if incident.has_forced_down && service.is_forced_down {
-        (
-            Action::ForceDown {
-                service: id,
-                is_down: false,
-            },
-            "clearing forced_down on the Nova service",
-        )
+        let what = "clearing forced_down on the Nova service";
+        (forcing(service, false), what)
     } else if service.is_disabled_for(incident.id) {
         (Action::Enable { service: id }, "enabling the Nova service")
     } else {
         return true;
     };
     if turn.case.host.is_healthy() {
-        turn.change(incident, action, what.to_owned());
+        turn.change(incident, action, what);
     }
     false
 }
 
 /// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
 pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let mut pending = turn
-        .watch
-        .attempts
-        .iter()
-        .filter(|(_, attempt)| **attempt == Attempt::Pending);
-    if pending.any(|(action, _)| matches!(action, Action::PowerOff { .. })) {
+    let is_off = |it: &&Action| matches!(it, Action::PowerOff { .. });
+    if (turn.watch.attempts.keys().filter(is_off)).any(|it| turn.is_pending(it)) {
         return;
     }
     if incident.fence.take().is_some() && incident.levels_off.is_empty() {
-        incident
-            .levels_off
-            .extend(turn.case.levels().next().cloned());
+        (incident.levels_off).extend(turn.case.levels().next().cloned());
     }
     for level in incident.levels_off.clone().into_iter().rev() {
         let action = Action::PowerOn {
@@ -214,12 +196,8 @@ pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
             incident.levels_off.retain(|other| *other != level);
             continue;
         }
-        turn.ensure_for(
-            Some(incident.id),
-            action,
-            POWER_ON_RETRY,
-            format!("powering on through {level}"),
-        );
+        let what = format!("powering on through {level}");
+        turn.ensure(action, POWER_ON_RETRY, &what);
         if is_done.is_none() {
             return;
         }

@@ -2,21 +2,17 @@
 //!
 //! A drill is an ordinary incident that an operator opens. It may use a fence level that is not verified yet, and
 //! verifies it if the host goes off. A drill of the storage level evacuates the running host, and powers it off afterwards.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::data::names::name_list;
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::fence::blocklist::unfenced_instance;
 use crate::failover::core::judge::gates;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Action, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
-    GuestState, Incident, Mode, Phase, Response, Right, Server, Verdict,
+    Incident, Mode, Phase, Response, Right, Server, Verdict, name_list, seconds,
 };
 
 /// How long the check results are kept until the command is sent again.
@@ -24,6 +20,8 @@ pub(crate) const CHECKS_KEPT: Duration = seconds(120);
 
 /// How long a drill waits for Nova to disable the service.
 const PREPARE_TIMEOUT: Duration = seconds(120);
+
+const CLOSED: &str = "the host is closed to new instances";
 
 type Checked = Result<String, String>;
 
@@ -45,20 +43,14 @@ pub(crate) fn order(
         return Response::Pending;
     }
     turn.watch.drill_since = None;
-    let survey = turn.watch.survey().cloned();
-    let tenancy = survey.as_ref().and_then(|one| turn.tenancy(&name, one));
-    let level = order
-        .level
-        .checked_sub(1)
-        .and_then(|index| turn.case.devices.all_levels().nth(index))
-        .cloned();
+    let (tenancy, devices) = (turn.tenancy(), &turn.case.devices);
+    let index = order.level.checked_sub(1);
+    let level = index.and_then(|it| devices.all_levels().nth(it)).cloned();
     let mut report = DrillReport {
         checks: checks(turn, order, level.as_ref(), tenancy),
-        instances: tenancy.map_or(Vec::new(), |one| one.prospects(&turn.case.policy)),
+        instances: tenancy.map_or(Vec::new(), Tenancy::prospects),
         host: name.clone(),
-        is_storage_level: level
-            .iter()
-            .any(|it| turn.case.devices.is_storage_level(it)),
+        is_storage_level: level.iter().any(|it| devices.is_storage_level(it)),
         level: level.clone(),
         incident: None,
     };
@@ -69,12 +61,8 @@ pub(crate) fn order(
             instances: report.instances.iter().map(|one| one.id.clone()).collect(),
             failure: None,
         };
-        let reason = Some(&command.reason).filter(|reason| !reason.is_empty());
-        let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
-        turn.log(
-            EventKind::Opened,
-            format!("drill: ordered by {}{reason}", drill.by),
-        );
+        let message = format!("drill: ordered by {}", command.author());
+        turn.log(EventKind::Opened, message);
         let mut opened = turn.new_incident(id, Verdict::Drill);
         (opened.failed_at, opened.drill) = (turn.timer.now, Some(drill));
         (*incident, report.incident) = (Some(opened), Some(id));
@@ -98,7 +86,7 @@ fn gather(turn: &mut Turn<'_>) -> bool {
         return has_devices;
     }
     if turn.watch.survey.is_none() {
-        turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
+        turn.poll_survey(Pace::URGENT);
     } else if turn.watch.rights.is_none() {
         turn.check_rights(true);
     }
@@ -116,15 +104,9 @@ fn checks(
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
     let mut checks = vec![("mode", mode), ("cluster", cluster(turn, 0))];
-    checks.extend(relevant_gates(turn).map(|gate| {
-        (
-            gate.gate.as_str(),
-            if gate.is_open {
-                Ok(gate.detail)
-            } else {
-                Err(gate.detail)
-            },
-        )
+    checks.extend(relevant_gates(turn).map(|it| match it.is_open {
+        true => (it.gate.as_str(), Ok(it.detail)),
+        false => (it.gate.as_str(), Err(it.detail)),
     }));
     checks.push(("fence_device", device(turn, order, level)));
     checks.push(("rights", rights(turn)));
@@ -142,12 +124,8 @@ fn checks(
 
 /// Returns the closed gates that block the drill, and the open gates that a drill report always shows.
 fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
-    let shown = [
-        Gate::Startup,
-        Gate::SelfCheck,
-        Gate::ConvergedRole,
-        Gate::ForeignChange,
-    ];
+    use Gate::{ConvergedRole, ForeignChange, SelfCheck, Startup};
+    let shown = [Startup, SelfCheck, ConvergedRole, ForeignChange];
     let gates = gates::check_all(&turn.case, Verdict::Drill).into_iter();
     gates.filter(move |gate| match gate.cause {
         // The drill tests the instances itself.
@@ -159,12 +137,11 @@ fn relevant_gates(turn: &Turn<'_>) -> impl Iterator<Item = GateReport> {
 
 /// Checks that no other host has failed. `own` is the number of failures that the drill itself contributes: 0 or 1.
 fn cluster(turn: &Turn<'_>, own: usize) -> Checked {
-    match turn.case.peers.failed.saturating_sub(own) {
-        0 => Ok("no other host has failed".to_owned()),
-        failed => Err(format!(
-            "other hosts that failed or were fenced recently: {failed}"
-        )),
-    }
+    let failed = turn.case.peers.failed.saturating_sub(own);
+    let why = format!("other hosts that failed or were fenced recently: {failed}");
+    (failed == 0)
+        .then(|| "no other host has failed".to_owned())
+        .ok_or(why)
 }
 
 fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checked {
@@ -173,17 +150,14 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
         0 => "no fence device is configured".to_owned(),
         _ => format!("there is no level {}; the host has {count}", order.level),
     })?;
+    let is_verified = record.is_verified(level, &turn.case.host);
     match record.device_problems.get(level) {
         Some(problem) => Err(format!("{level}: {}", problem.message)),
-        None if turn.case.devices.is_storage_level(level) => {
-            match record.is_verified(level, &turn.case.host) {
-                true => Ok(format!("{level} passed its check, and is verified")),
-                false => Err(format!("{level} is not verified")),
-            }
-        }
-        None if record.is_verified(level, &turn.case.host) => {
-            Ok(format!("{level} reports power on, and is verified"))
-        }
+        None if turn.case.devices.is_storage_level(level) => match is_verified {
+            true => Ok(format!("{level} passed its check, and is verified")),
+            false => Err(format!("{level} is not verified")),
+        },
+        None if is_verified => Ok(format!("{level} reports power on, and is verified")),
         None => Ok(format!(
             "{level} reports power on, but is NOT verified: if it belongs to another machine, the drill powers that one off"
         )),
@@ -193,11 +167,8 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
 /// Checks that the storage level would release every instance.
 fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
     for server in tenancy.residents() {
-        let (guest, monitors) = (
-            tenancy.own_guest(&server.id),
-            &turn.case.record.ceph_monitors,
-        );
-        if let Some(why) = unfenced_instance(Some(server), guest, monitors) {
+        let guest = tenancy.own_guest(&server.id);
+        if let Some(why) = unfenced_instance(Some(server), guest, &turn.case.record.ceph_monitors) {
             return Err(format!("{} would not be released: {why}", server.name));
         }
     }
@@ -205,27 +176,20 @@ fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
 }
 
 fn rights(turn: &Turn<'_>) -> Checked {
-    let rights = turn
-        .watch
-        .rights
-        .as_ref()
-        .ok_or("Nova lists no service for this host")?;
+    let rights = (turn.watch.rights.as_ref()).ok_or("Nova lists no service for this host")?;
     let tested = &rights.result.as_ref().map_err(ToString::to_string)?.rights;
     if let Some(problem) = tested.iter().find_map(|(right, it)| it.problem(*right)) {
         return Err(problem);
     }
     let verbs = |is_tested| {
-        let rights = Right::ALL
-            .into_iter()
-            .filter(|it| !it.is_for_drains() && tested.contains_key(it) == is_tested);
+        let is_listed = |it: &Right| !it.is_for_drains() && tested.contains_key(it) == is_tested;
+        let rights = Right::ALL.into_iter().filter(is_listed);
         Vec::from_iter(rights.map(Right::verb)).join(", ")
     };
+    let allowed = format!("allowed to {}", verbs(true));
     Ok(match verbs(false).as_str() {
-        "" => format!("allowed to {}", verbs(true)),
-        others => format!(
-            "allowed to {}; not tested, since no instance here needs it: {others}",
-            verbs(true)
-        ),
+        "" => allowed,
+        others => format!("{allowed}; not tested, since no instance here needs it: {others}"),
     })
 }
 
@@ -234,32 +198,25 @@ fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) ->
     let fits = |server: &Server, name: &String| {
         server.id.eq_ignore_ascii_case(name) || server.name == *name
     };
+    let mut chosen = BTreeSet::new();
     for name in named {
-        match tenancy
-            .residents()
-            .filter(|server| fits(server, name))
-            .count()
-        {
-            0 => return Err(format!("{name} is not on this host")),
-            1 => {}
-            count => {
+        let found = Vec::from_iter(tenancy.residents().filter(|it| fits(it, name)));
+        let count = found.len();
+        match found[..] {
+            [] => return Err(format!("{name} is not on this host")),
+            [server] => chosen.insert(server.id.clone()),
+            _ => {
                 return Err(format!(
                     "{count} instances are named {name}; give their UUIDs"
                 ));
             }
-        }
+        };
     }
-    let chosen = tenancy
-        .residents()
-        .filter(|server| named.iter().any(|name| fits(server, name)));
-    let chosen = BTreeSet::from_iter(chosen.map(|server| server.id.clone()));
     only(tenancy, &chosen)?;
-    let prospects = tenancy.prospects(&turn.case.policy);
-    if let Some((name, why)) = prospects
-        .iter()
-        .find_map(|one| Some((&one.name, one.exclusion.as_ref()?)))
-    {
-        return Err(format!("{name} would stay down: {why}"));
+    for server in tenancy.residents() {
+        if let Some(why) = tenancy.exclusion(server) {
+            return Err(format!("{} would stay down: {why}", server.name));
+        }
     }
     match (chosen.len(), turn.case.nova.targets) {
         (0, _) => Ok("the host is empty, so only fencing is rehearsed".to_owned()),
@@ -270,18 +227,10 @@ fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) ->
 
 /// Fails if the host has an instance or an active guest that is not in `chosen`.
 fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
-    let servers = tenancy
-        .residents()
-        .filter(|server| !chosen.contains(&server.id));
-    let guests = tenancy.own_guests().filter(|guest| {
-        let is_resident = tenancy
-            .server(&guest.instance)
-            .is_some_and(|one| tenancy.is_here(one));
-        guest.state != GuestState::Stopped && !is_resident
-    });
-    let others = servers
-        .map(|server| &server.name)
-        .chain(guests.map(|guest| &guest.instance));
+    let servers = tenancy.residents().filter(|it| !chosen.contains(&it.id));
+    let guests = tenancy.own_guests().filter(|it| it.is_active());
+    let strays = guests.filter(|it| tenancy.resident(&it.instance).is_none());
+    let others = (servers.map(|it| &it.name)).chain(strays.map(|it| &it.instance));
     match Vec::from_iter(others.map(String::as_str)).as_slice() {
         [] => Ok(()),
         others => Err(format!("not named for the drill: {}", name_list(others))),
@@ -293,21 +242,15 @@ fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
 pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Drill) {
     turn.poll_services(Pace::URGENT);
     if turn.timer.held(incident.phase_since) >= PREPARE_TIMEOUT {
-        return turn.abort_drill(
-            incident,
-            "the host or Nova was not ready in time".to_owned(),
-        );
+        let why = "the host or Nova was not ready in time";
+        return turn.abort_drill(incident, why.to_owned());
     }
-    if !turn
-        .fresh_service()
-        .is_some_and(|service| service.is_disabled_for(incident.id))
-    {
+    if !(turn.fresh_service()).is_some_and(|it| it.is_disabled_for(incident.id)) {
         turn.watch.survey = None;
         return;
     }
-    turn.poll_survey(Pace::URGENT, Vec::new(), Vec::new());
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let Some(tenancy) = survey.as_ref().and_then(|one| turn.tenancy(&name, one)) else {
+    turn.poll_survey(Pace::URGENT);
+    let Some(tenancy) = turn.fresh_tenancy() else {
         return;
     };
     let is_ready = turn.finding.verdict == Verdict::Healthy
@@ -315,11 +258,7 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         && relevant_gates(turn).all(|gate| gate.is_open);
     match only(tenancy, &drill.instances).and_then(|()| cluster(turn, 1)) {
         Err(why) => turn.abort_drill(incident, why),
-        Ok(_) if is_ready => turn.enter(
-            incident,
-            Phase::Fencing,
-            "the host is closed to new instances",
-        ),
+        Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, CLOSED),
         Ok(_) => {}
     }
 }

@@ -1,17 +1,14 @@
 //! The `failed` phase: waits for the grace period and the gates, or for the host to come back.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::fence::fencing;
 use crate::failover::core::guests::ledger;
 use crate::failover::core::host::observing;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
     Assessment, Cause, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident, Mode, NeedCode,
-    Opener, Phase, Power, Verdict,
+    Opener, Phase, Power, Verdict, between, seconds,
 };
 
 /// Delay after an incident opens before closed gates are reported. This gives the first reads time to complete.
@@ -38,14 +35,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 
 /// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let (name, survey) = (turn.case.name.clone(), turn.watch.survey().cloned());
-    if let Some(tenancy) = survey.as_ref().and_then(|it| turn.tenancy(&name, it)) {
-        incident
-            .migration_floor
-            .get_or_insert(tenancy.last_evacuation());
+    if let Some(tenancy) = turn.tenancy() {
+        (incident.migration_floor).get_or_insert(tenancy.last_evacuation());
         ledger::enter_guests(turn, incident, tenancy);
         let lost = turn.case.host.lost_disks();
-        turn.case.stakes = Some(tenancy.stakes(&turn.case.policy, &lost, Some(incident)));
+        turn.case.stakes = Some(tenancy.stakes(&lost, Some(incident)));
     }
     if let Some(pace) = observing::gather(turn, Some(incident)) {
         ledger::survey(turn, Some(incident), pace);
@@ -62,14 +56,9 @@ impl Turn<'_> {
     /// the incident lets the decider recognise its own earlier changes in Nova.
     pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
         incident.boot_id.clone_from(&self.case.host.boot_id);
-        incident
-            .instances
-            .retain(|_, one| one.is_cold && one.is_in_flight());
+        (incident.instances).retain(|_, one| one.is_cold && one.is_in_flight());
         incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
-        incident
-            .ledger
-            .values_mut()
-            .for_each(|it| *it = Entry::new(Goal::Start, it.since));
+        (incident.ledger.values_mut()).for_each(|it| *it = Entry::new(Goal::Start, it.since));
         incident.failed_at = self.failed_at();
         incident.drill = None;
         if !incident.resumes_drain() {
@@ -124,7 +113,7 @@ fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         turn.poll_power(level, Pace::URGENT);
     }
     turn.fresh_service().is_some()
-        && turn.fresh_survey().is_some()
+        && turn.fresh_tenancy().is_some()
         && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
 }
 
@@ -155,14 +144,10 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
     let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
     if closed != turn.watch.held_by {
         turn.watch.held_by = closed;
-        let reasons = assessment
-            .closed_gates()
-            .map(|gate| format!("{} ({})", gate.gate, gate.detail));
-        let reasons = Vec::from_iter(reasons).join(", ");
-        turn.log(
-            EventKind::Held,
-            format!("not fencing; closed gates: {reasons}"),
-        );
+        let describe = |gate: &GateReport| format!("{} ({})", gate.gate, gate.detail);
+        let reasons = Vec::from_iter(assessment.closed_gates().map(describe)).join(", ");
+        let message = format!("not fencing; closed gates: {reasons}");
+        turn.log(EventKind::Held, message);
     }
     true
 }
@@ -211,11 +196,8 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
 }
 
 fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let Some(healthy_since) = turn
-        .watch
-        .healthy_since
-        .filter(|_| turn.case.host.is_healthy())
-    else {
+    let is_healthy = turn.case.host.is_healthy();
+    let Some(healthy_since) = turn.watch.healthy_since.filter(|_| is_healthy) else {
         return;
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
@@ -234,20 +216,13 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     if turn.has_new_boot() {
         return turn.wait("the agent has not listed its guests since the reboot");
     }
-    let how = if has_rebooted {
-        "rebooted and came back"
-    } else {
-        "came back"
-    };
-    let why = format!("the host {how} by itself after {outage} s");
+    let how = if has_rebooted { "rebooted and " } else { "" };
+    let why = format!("the host {how}came back by itself after {outage} s");
     ledger::take_return(turn, incident, has_rebooted);
     let has_changed =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
-    match has_changed
-        || incident.owes_guests()
-        || !incident.instances.is_empty()
-        || incident.resumes_drain()
-    {
+    let has_guests = incident.owes_guests() || !incident.instances.is_empty();
+    match has_changed || has_guests || incident.resumes_drain() {
         true => turn.enter(incident, Phase::Releasing, &why),
         false => turn.close(incident, Ending::Cancelled, why),
     }

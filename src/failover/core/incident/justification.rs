@@ -2,20 +2,17 @@
 //!
 //! A fence can be delayed for hours by a failing device or by the stop file. A restored backup can also bring back an
 //! incident that ended long ago. The incident's phase alone therefore never justifies a fence.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::failed;
-use crate::failover::core::data::timer::seconds;
 use crate::failover::core::fence::{fencing, storage_fence};
 use crate::failover::core::guests::ledger;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    Action, Cause, Guest, GuestState, Incident, InstanceState, NeedCode, Opener, Phase, Service,
-    Verdict,
+    Action, Cause, Guest, Incident, Instance, InstanceState, NeedCode, Opener, Phase, Service,
+    Verdict, seconds,
 };
 
 /// Delay before an operator is notified if Nova does not show whether a running host still has evacuated guests.
@@ -44,17 +41,13 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
     let assessment = turn.case.assess();
     if !assessment.is_due() {
         // The host may have been powered off, perhaps by an operator who is about to run `confirm-off`.
-        let host = &turn.case.host;
-        let is_undecided =
-            assessment.verdict == Verdict::Unknown || assessment.verdict.is_failure();
+        let (host, verdict) = (&turn.case.host, assessment.verdict);
+        let is_undecided = verdict == Verdict::Unknown || verdict.is_failure();
         if is_undecided && host.is_silent() && !host.answers_pings() {
             turn.wait("the host has fallen silent, and does not count as dead yet");
             return is_paused;
         }
-        let why = format!(
-            "no fence was confirmed, and the verdict is now {}",
-            assessment.verdict
-        );
+        let why = format!("no fence was confirmed, and the verdict is now {verdict}");
         turn.enter(incident, Phase::Failed, &why);
         return false;
     }
@@ -81,9 +74,7 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_services(pace);
     ledger::survey(turn, Some(incident), pace);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(&name, it));
-    let Some((tenancy, service)) = tenancy.zip(turn.fresh_service()) else {
+    let Some((tenancy, service)) = turn.fresh_tenancy().zip(turn.fresh_service()) else {
         return without_nova(turn, incident);
     };
     // The decider has powered this host on in vain, and nobody has returned it to service.
@@ -109,14 +100,10 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 /// Whether the host may still run an evacuated guest. nova-compute completes an evacuation when it has destroyed the
 /// old guest, and only then can `forced_down` be cleared.
 fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
-    let may_arrive = (incident.instances.values())
-        .any(|one| one.is_in_flight() || one.state == InstanceState::Unanswered);
-    let has_left = |guest: &Guest| {
-        let server = tenancy.server(&guest.instance);
-        is_evacuated(incident, guest) && !server.is_some_and(|it| tenancy.is_here(it))
-    };
-    !tenancy.is_cleaned_up()
-        || service.is_forced_down && (may_arrive || tenancy.own_guests().any(has_left))
+    let may_arrive = |it: &Instance| it.is_in_flight() || it.state == InstanceState::Unanswered;
+    let mut left = (tenancy.own_guests()).filter(|it| tenancy.resident(&it.instance).is_none());
+    let may_run = incident.any_instance(may_arrive) || left.any(|it| is_evacuated(incident, it));
+    !tenancy.is_cleaned_up() || service.is_forced_down && may_run
 }
 
 /// Decides whether to repeat the fence when Nova's data is unavailable. The fence is then justified only if the agent
@@ -128,11 +115,9 @@ fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
     }
     turn.poll_guests();
     let list = turn.guests_since(incident.phase_since);
-    let mut guests = list
-        .iter()
-        .filter(|it| it.is_complete)
-        .flat_map(|it| &it.guests);
-    if guests.any(|guest| is_evacuated(incident, guest)) {
+    if list
+        .is_some_and(|it| it.is_complete && it.guests.iter().any(|it| is_evacuated(incident, it)))
+    {
         return true;
     }
     if turn.timer.age(incident.phase_since) >= NOVA_WAIT {
@@ -146,6 +131,6 @@ fn without_nova(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 fn is_evacuated(incident: &Incident, guest: &Guest) -> bool {
     let instance = incident.instances.get(&guest.instance);
     guest.is_current
-        && guest.state != GuestState::Stopped
+        && guest.is_active()
         && instance.is_some_and(|one| one.destination.is_some() || one.is_in_flight())
 }

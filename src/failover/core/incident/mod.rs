@@ -1,6 +1,4 @@
 //! Moves an incident through its phases, and applies the operator's commands to it. Start with `phases`.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod drill;
 pub(super) mod failed;

@@ -1,6 +1,4 @@
 //! Validates and applies operator commands. A refused command changes nothing.
-//!
-//! Pure: no I/O and no clock.
 
 use super::recovering;
 use crate::failover::core::drain::drain_order;
@@ -20,10 +18,7 @@ pub(crate) fn hosts(
     now: UtcTime,
 ) -> Result<Vec<String>, String> {
     let open = |id: &u64| {
-        let incident = stored
-            .incidents
-            .values()
-            .find(|incident| incident.id == *id);
+        let incident = stored.incidents.values().find(|it| it.id == *id);
         incident.ok_or_else(|| match (1..=stored.fleet.last_incident).contains(id) {
             true => format!("incident {id} is closed"),
             false => format!("there is no incident {id}"),
@@ -44,10 +39,8 @@ pub(crate) fn hosts(
             return Err("the approval has already expired".to_owned());
         }
         Order::Approve { incidents, .. } => {
-            return incidents
-                .iter()
-                .map(|id| approvable(active(id)?, now))
-                .collect();
+            let hosts = incidents.iter().map(|id| approvable(active(id)?, now));
+            return hosts.collect();
         }
         Order::Explain { host } | Order::ConfirmIdentity { host } | Order::EndDrain { host } => {
             compute_host(facts, host)?
@@ -83,17 +76,13 @@ fn awaits_consent(incident: &Incident) -> bool {
 }
 
 fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
-    let can_retry = incident.instances.values().any(|one| one.is_retryable(now))
+    let can_retry = incident.any_instance(|one| one.is_retryable(now))
         && (incident.phase == Phase::Evacuating || incident.is_returning_stranded());
-    let can_start = incident
-        .needs
-        .iter()
-        .any(|it| it.code == NeedCode::NotRunning);
-    match awaits_consent(incident) || can_retry || can_start {
+    let (id, phase) = (incident.id, incident.phase);
+    match awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
         true => Ok(incident.host.clone()),
         false => Err(format!(
-            "incident {} is {} and has nothing to approve",
-            incident.id, incident.phase
+            "incident {id} is {phase} and has nothing to approve"
         )),
     }
 }
@@ -127,40 +116,33 @@ fn approve(
     command: &Command,
     until: UtcTime,
 ) -> Result<String, String> {
-    let (id, host) = (incident.id, &incident.host);
+    let (id, host, now) = (incident.id, &incident.host, turn.timer.now);
     if awaits_consent(incident) {
-        let verb = if incident.is_draining() {
-            "draining"
-        } else {
-            "fencing"
+        let verb = match incident.is_draining() {
+            true => "draining",
+            false => "fencing",
         };
         let (by, reason) = (command.by.clone(), command.reason.clone());
         incident.approval = Some(Approval {
             by,
             reason,
-            at: turn.timer.now,
+            at: now,
             until,
         });
+        let until = until.to_second_text();
         return Ok(format!(
-            "incident {id}: {verb} {host} is approved until {} UTC",
-            until.to_second_text()
+            "incident {id}: {verb} {host} is approved until {until} UTC"
         ));
     }
-    let (now, survey) = (turn.timer.now, turn.watch.survey().cloned());
-    let tenancy = survey.as_ref().and_then(|it| turn.tenancy(host, it));
-    let tenancy =
-        tenancy.ok_or("Nova has not listed the host's instances; check it, and try again")?;
+    let tenancy = (turn.tenancy())
+        .ok_or("Nova has not listed the host's instances; check it, and try again")?;
+    let can_start = incident.has_need(NeedCode::NotRunning);
     let is_returning = incident.is_returning_stranded();
     let mut instances = Vec::from_iter(incident.instances.iter_mut());
     let is_evacuating =
         incident.phase == Phase::Evacuating || is_returning && !turn.case.host.is_alive();
     instances.retain(|(_, one)| is_evacuating && one.is_retryable(now));
-    if instances.is_empty()
-        && incident
-            .needs
-            .iter()
-            .all(|it| it.code != NeedCode::NotRunning)
-    {
+    if instances.is_empty() && !can_start {
         return Err(format!(
             "{host} is back, and starts its instances after its probation"
         ));
@@ -183,12 +165,8 @@ fn approve(
         let change = instance.retry(id, tenancy);
         instances::apply(turn, (id, instance), change);
     }
-    for entry in incident
-        .ledger
-        .values_mut()
-        .filter(|it| it.goal == Goal::Start)
-    {
-        entry.is_approved = true;
+    for entry in incident.ledger.values_mut() {
+        entry.is_approved |= entry.goal == Goal::Start;
     }
     Ok(format!(
         "incident {id}: the {what} from {host} will be retried"
@@ -199,10 +177,11 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
     let (id, host) = (incident.id, incident.host.clone());
     let is_only_blocklisted = incident.is_storage_fenced() && incident.phase != Phase::Recovering;
     if !matches!(incident.phase, Phase::Failed | Phase::Fencing) && !is_only_blocklisted {
-        return Err(format!(
+        let why = format!(
             "incident {id} is {} and needs no confirmation",
             incident.phase
-        ));
+        );
+        return Err(why);
     }
     if let Some(sign) = fencing::evidence_of_running(turn, incident) {
         return Err(format!("{host} is not off: {sign}"));
@@ -234,22 +213,17 @@ fn recover(
         instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
     }
     // The next phase checks again with a fresh survey.
-    let tenancy = turn
-        .watch
-        .survey()
-        .and_then(|survey| turn.tenancy(&host, survey));
     if let Some(blocker) =
-        tenancy.and_then(|tenancy| recovering::power_on_blocker(&accepted, tenancy))
+        (turn.tenancy()).and_then(|it| recovering::power_on_blocker(&accepted, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }
     *incident = accepted;
     turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
-    let how = if has_device {
-        "will be powered on"
-    } else {
-        "has no verified fence device, so power it on by hand"
+    let how = match has_device {
+        true => "will be powered on",
+        false => "has no verified fence device, so power it on by hand",
     };
     Ok(format!(
         "incident {id}: {host} {how}; it is enabled once its storage is stable"
@@ -266,10 +240,8 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
         "incident {id} is abandoned; the power and the Nova service of {host} stay as they are"
     );
     if let Some(blocklist) = &incident.blocklist {
-        text += &format!(
-            ", and so do the blocklist entries for {}",
-            blocklist.describe()
-        );
+        let entries = blocklist.describe();
+        text += &format!(", and so do the blocklist entries for {entries}");
     }
     if turn.case.record.has_maintenance {
         text += "; the drain's maintenance ends";
@@ -278,18 +250,15 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
 }
 
 fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
-    let case = &mut turn.case;
-    let mut problems = case.record.device_problems.iter();
-    let wrong = problems
-        .find(|(level, problem)| problem.is_wrong_device && case.devices.levels.contains(level));
-    if let Some((level, problem)) = wrong {
-        return Err(format!(
-            "{level} {}; correct the fence devices file",
-            problem.message
-        ));
+    let (name, case) = (turn.case.name.clone(), &mut turn.case);
+    for (level, problem) in &case.record.device_problems {
+        if problem.is_wrong_device && case.devices.levels.contains(level) {
+            let problem = &problem.message;
+            return Err(format!("{level} {problem}; correct the fence devices file"));
+        }
     }
     if case.devices.all_levels().next().is_none() {
-        return Err(format!("no fence device is configured for {}", case.name));
+        return Err(format!("no fence device is configured for {name}"));
     }
     for level in case.devices.all_levels() {
         if !case.record.is_verified(level, &case.host) {
@@ -300,9 +269,6 @@ fn confirm_identity(turn: &mut Turn<'_>, by: &str) -> Result<String, String> {
         Some(remark) => format!("{level} ({remark})"),
         None => level.clone(),
     };
-    Ok(format!(
-        "{} is confirmed to be controlled by {}",
-        case.name,
-        Vec::from_iter(case.devices.all_levels().map(describe)).join(" and ")
-    ))
+    let levels = Vec::from_iter(case.devices.all_levels().map(describe)).join(" and ");
+    Ok(format!("{name} is confirmed to be controlled by {levels}"))
 }

@@ -20,22 +20,21 @@
 //! - `releasing` → `failed`: it has failed again.
 //!
 //! `draining` describes the phases of a drain.
-//!
-//! Pure: no I/O and no clock.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::watchdog::UNFENCED_MAX;
 use super::{drill, failed, justification, recovering, releasing, watchdog};
-use crate::failover::core::data::timer::{backoff, seconds};
 use crate::failover::core::drain::draining;
 use crate::failover::core::fence::{fencing, storage_fence};
 use crate::failover::core::guests::{evacuating, ledger, reserves};
 use crate::failover::core::host::wanted;
 use crate::failover::core::judge::grace;
 use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Action, EventKind, Incident, Ledger, Mode, NeedCode, Phase, Verdict};
+use crate::failover::core::{
+    Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff, seconds,
+};
 use crate::model::UtcTime;
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
@@ -50,16 +49,14 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     }
     let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
     let incident = turn.new_incident(id, verdict.unwrap_or(Verdict::Unknown));
-    let message = format!("{}: {}", incident.verdict, turn.finding.evidence);
-    let message = match case.has_duplicates() {
-        true => format!("{message}; Nova has evacuated guests that may still run on the host"),
-        false => message,
-    };
+    let mut message = format!("{}: {}", incident.verdict, turn.finding.evidence);
+    if case.has_duplicates() {
+        message += "; Nova has evacuated guests that may still run on the host";
+    }
     let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
-    let message = match grace {
-        Some(seconds @ 1..) => format!("{message}; the grace period ends in {seconds} s"),
-        _ => message,
-    };
+    if let Some(seconds @ 1..) = grace {
+        message += &format!("; the grace period ends in {seconds} s");
+    }
     turn.log(EventKind::Opened, message);
     Some(incident)
 }
@@ -101,10 +98,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
     reserves::advance(turn, incident);
-    if !matches!(
-        incident.phase,
-        Phase::Failed | Phase::Evacuated | Phase::Degraded | Phase::Drained
-    ) {
+    use Phase::{Degraded, Drained, Evacuated, Failed};
+    if !matches!(incident.phase, Failed | Evacuated | Degraded | Drained) {
         turn.report_suspension();
         if let Some(cause) = turn.case.inability() {
             turn.waits = BTreeSet::from([cause.summary().to_owned()]);
@@ -125,24 +120,19 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             return;
         }
     } else if is_fenced && let Some(sign) = fencing::evidence_of_running(turn, incident) {
-        return fencing::repeat(
-            turn,
-            incident,
-            &format!("the fenced host is running: {sign}"),
-        );
+        let why = format!("the fenced host is running: {sign}");
+        return fencing::repeat(turn, incident, &why);
     }
     if phase == Phase::Releasing && turn.finding.verdict.is_failure() {
         return turn.fail_again(incident, "the host has failed again");
     }
     let is_as_wanted = wanted::reconcile(turn, incident);
     match incident.phase {
-        Phase::Failed => match incident
-            .drill
-            .clone()
-            .filter(|_| !turn.finding.verdict.is_failure())
-        {
-            Some(drill) => drill::prepare(turn, incident, &drill),
-            None => {
+        Phase::Failed => match incident.drill.clone() {
+            Some(drill) if !turn.finding.verdict.is_failure() => {
+                drill::prepare(turn, incident, &drill);
+            }
+            _ => {
                 // A real failure supersedes a drill.
                 incident.drill = None;
                 turn.refresh(Some(incident));
@@ -153,20 +143,16 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
             evacuating::take_answers(turn, incident);
             fence(turn, incident);
         }
+        Phase::Fenced if is_as_wanted => {
+            let why = "the Nova service is forced down";
+            turn.enter(incident, Phase::Evacuating, why);
+        }
         Phase::Fenced => {
-            if is_as_wanted {
-                turn.enter(
-                    incident,
-                    Phase::Evacuating,
-                    "the Nova service is forced down",
-                );
-            } else {
-                // Meanwhile, read what the first evacuation request needs.
-                let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
-                ledger::survey(turn, Some(incident), pace);
-                if let Some(level) = fencing::watched_level(turn, incident) {
-                    turn.poll_power(&level, pace);
-                }
+            // Meanwhile, read what the first evacuation request needs.
+            let pace = Pace::Urgent(backoff(turn.timer.age(incident.phase_since)));
+            ledger::survey(turn, Some(incident), pace);
+            if let Some(level) = fencing::watched_level(turn, incident) {
+                turn.poll_power(&level, pace);
             }
         }
         Phase::Evacuating => {
@@ -199,21 +185,13 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(level) = fencing::watched_level(turn, incident) {
         turn.poll_power(&level, Pace::Routine(backoff(waited).max(seconds(10))));
     }
-    let is_due = turn
-        .case
-        .policy
-        .auto_recover_after
-        .is_some_and(|after| waited >= after);
+    let is_due = (turn.case.policy.auto_recover_after).is_some_and(|after| waited >= after);
     if incident.drill.is_some() {
         // A blocklisted host must reboot, so it is powered off first if that is possible.
-        if incident.is_storage_fenced() && !turn.watch.round.has_failed {
-            return;
+        if !incident.is_storage_fenced() || turn.watch.round.has_failed {
+            let why = "the drill brings the host back";
+            turn.enter(incident, Phase::Recovering, why);
         }
-        turn.enter(
-            incident,
-            Phase::Recovering,
-            "the drill brings the host back",
-        );
     } else if is_due
         && turn.may_act()
         && turn.case.host.excuse.is_none()
@@ -238,30 +216,9 @@ impl Turn<'_> {
             verdict,
             failed_at: self.failed_at(),
             opened_at: now,
-            phase: Phase::Failed,
             phase_since: now,
-            needs: Vec::new(),
-            approval: None,
             boot_id: self.watch.boot_id.clone(),
-            ledger: Ledger::new(),
-            running: BTreeSet::new(),
-            needs_starts: false,
-            tried_return_at: None,
-            has_disabled: false,
-            has_forced_down: false,
-            would_fence_at: None,
-            returned_at: None,
-            fenced_at: None,
-            kdump_at: None,
-            levels_off: Vec::new(),
-            blocklist: None,
-            fence: None,
-            migration_floor: None,
-            instances: BTreeMap::new(),
-            drill: None,
-            drain: None,
-            reserves: Vec::new(),
-            closed: None,
+            ..Incident::default()
         }
     }
 
@@ -304,9 +261,7 @@ impl Turn<'_> {
     }
 
     pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
-        boot_id
-            .zip(self.case.host.boot_id.as_ref())
-            .is_some_and(|(then, now)| then != now)
+        (boot_id.zip(self.case.host.boot_id.as_ref())).is_some_and(|(then, now)| then != now)
     }
 
     /// Whether this is the decider's own host and another decider can take over.
@@ -325,16 +280,15 @@ impl Turn<'_> {
     }
 
     pub(crate) fn report_suspension(&mut self) {
-        if self.case.decider.is_stopped {
-            self.need(
-                NeedCode::Suspended,
-                "the stop file suspends all changes; remove it to continue",
-            );
-        } else if self.case.mode() == Mode::Observe {
-            self.need(
-                NeedCode::Suspended,
-                "observe mode suspends all changes; change the mode, or abandon the incident",
-            );
-        }
+        let message = match self.case.mode() {
+            _ if self.case.decider.is_stopped => {
+                "the stop file suspends all changes; remove it to continue"
+            }
+            Mode::Observe => {
+                "observe mode suspends all changes; change the mode, or abandon the incident"
+            }
+            Mode::Approve | Mode::Auto => return,
+        };
+        self.need(NeedCode::Suspended, message);
     }
 }

@@ -1,19 +1,16 @@
 //! The `recovering` phase: powers a fenced host on and waits until its storage has been stable for the probation
 //! period.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{backoff, seconds};
 use crate::failover::core::fence::{fencing, unblocking};
 use crate::failover::core::guests::{instance_needs, ledger, reconciler};
 use crate::failover::core::host::wanted;
 use crate::failover::core::survey::tenancy::Tenancy;
 use crate::failover::core::turn::{Pace, Turn};
 use crate::failover::core::{
-    FencedBy, Goal, Guest, Hold, Incident, Instance, InstanceState, Migration, NeedCode, Phase,
-    Storage,
+    FencedBy, Goal, Guest, Incident, Instance, InstanceState, Migration, NeedCode, Phase, Storage,
+    backoff, seconds,
 };
 
 /// How long a host may take to boot before an operator is notified.
@@ -40,23 +37,14 @@ pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
         && incident.tried_return_at.is_none()
         && turn.case.host.excuse.is_none()
         && turn.may_act();
-    let is_stranded = |one: &Instance| {
-        matches!(
-            one.state,
-            InstanceState::Ineligible | InstanceState::NoCapacity
-        ) || one.is_held_by(Some(Hold::NoTarget))
-    };
+    let is_stranded = |it: &Instance| it.state == InstanceState::Ineligible || it.lacks_room();
     let left = || incident.instances.values().filter(|one| !one.is_settled());
     let is_wanted = (incident.instances.iter())
         .any(|(id, one)| !one.is_settled() && incident.goal(id) == Some(Goal::Start));
     if !is_due || !is_wanted || !left().all(is_stranded) {
         return;
     }
-    let survey = turn.fresh_survey();
-    let tenancy = survey
-        .as_ref()
-        .and_then(|it| turn.tenancy(&incident.host, it));
-    if tenancy.is_some_and(|it| power_on_blocker(incident, it).is_none())
+    if (turn.fresh_tenancy()).is_some_and(|it| power_on_blocker(incident, it).is_none())
         && !would_start_copies(turn, incident)
     {
         incident.tried_return_at = Some(turn.timer.now);
@@ -68,15 +56,11 @@ pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Whether libvirt may start a guest on boot that has been evacuated. The decider then does not power the host on by
 /// itself. A blocklist keeps such a guest from writing.
 pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bool {
-    let has_left =
-        |id: &String| (incident.instances.get(id)).is_some_and(|it| it.destination.is_some());
-    let is_copy =
-        |it: &Guest| it.host == incident.host && it.starts_on_boot && has_left(&it.instance);
+    let is_copy = |it: &Guest| {
+        it.host == incident.host && it.starts_on_boot && incident.has_moved(&it.instance)
+    };
     let would_start = incident.blocklist.is_none()
-        && turn
-            .watch
-            .survey()
-            .is_none_or(|it| it.guests.iter().any(is_copy));
+        && (turn.watch.survey()).is_none_or(|it| it.guests.iter().any(is_copy));
     if would_start {
         turn.wait("the host stays off, since libvirt may start evacuated guests when it boots");
     }
@@ -85,9 +69,10 @@ pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bo
 
 /// Returns why the decider's own attempt to bring the host back should end, so that the evacuation continues.
 fn end_of_attempt(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
-    let (host, instances) = (&turn.case.host, || incident.instances.values());
+    let host = &turn.case.host;
     let has_new_target = (turn.watch.targets).is_some_and(|it| turn.case.nova.targets > it);
-    let can_move = instances().any(|it| it.is_held_by(None) || has_new_target && it.lacks_room());
+    let can_move =
+        incident.any_instance(|it| it.is_held_by(None) || has_new_target && it.lacks_room());
     if turn.timer.age(incident.phase_since) >= RETURN_TIMEOUT && !host.is_healthy() {
         Some("the host has not come back")
     } else {
@@ -100,22 +85,16 @@ fn end_of_attempt(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> 
 /// it believes were evacuated.
 pub(crate) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Option<String> {
     let instances = || incident.instances.values();
+    let describe = |row: &Migration| format!("migration {} of {}", row.id, row.instance);
     if let Some(row) = tenancy.open_evacuation() {
-        return Some(format!(
-            "migration {} of {} is {}",
-            row.id, row.instance, row.status
-        ));
+        return Some(format!("{} is {}", describe(row), row.status));
     }
-    if let Some(instance) = instances().find(|one| one.is_in_flight()) {
-        return Some(format!(
-            "the evacuation of {} is in progress",
-            instance.name
-        ));
+    if let Some(Instance { name, .. }) = instances().find(|one| one.is_in_flight()) {
+        return Some(format!("the evacuation of {name} is in progress"));
     }
-    if let Some(instance) = instances().find(|one| one.may_have_left_a_disk()) {
+    if let Some(Instance { name, .. }) = instances().find(|one| one.may_have_left_a_disk()) {
         return Some(format!(
-            "{} is not known to have kept its disks, and the host would delete the originals; see --accept-disks",
-            instance.name
+            "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
         ));
     }
     let floor = incident.migration_floor.unwrap_or(0);
@@ -130,12 +109,8 @@ pub(crate) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
             _ => row.id > floor,
         }
     };
-    tenancy.evacuations().find(may_have_copy).map(|row| {
-        format!(
-            "migration {} of {} failed, and a copy may run",
-            row.id, row.instance
-        )
-    })
+    let row = tenancy.evacuations().find(may_have_copy)?;
+    Some(format!("{} failed, and a copy may run", describe(row)))
 }
 
 /// Powers the host on and waits for its probation period to pass.
@@ -150,17 +125,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
     ledger::survey(turn, Some(incident), pace);
     reconciler::advance(turn, incident);
-    let (name, survey) = (turn.case.name.clone(), turn.fresh_survey());
-    let tenancy = survey
-        .as_ref()
-        .and_then(|survey| turn.tenancy(&name, survey));
-    match tenancy.map(|tenancy| power_on_blocker(incident, tenancy)) {
+    let tenancy = turn.fresh_tenancy();
+    let blocker = tenancy.map(|tenancy| power_on_blocker(incident, tenancy));
+    match &blocker {
         Some(Some(blocker)) if incident.fence.is_some() => {
-            return turn.enter(
-                incident,
-                Phase::Evacuating,
-                &format!("not powering on: {blocker}"),
-            );
+            let why = format!("not powering on: {blocker}");
+            return turn.enter(incident, Phase::Evacuating, &why);
         }
         Some(None) if turn.may_act() => wanted::power_on(turn, incident),
         _ => {}
@@ -170,7 +140,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
     let is_cleaned = tenancy.map(Tenancy::is_cleaned_up);
     let is_overdue = waited >= BOOT_TIMEOUT;
-    let are_over = tenancy.is_some_and(|tenancy| power_on_blocker(incident, tenancy).is_none());
+    let are_over = blocker == Some(None);
     if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, are_over) {
         return turn.need(NeedCode::RecoveryStalled, stall);
     }
@@ -178,11 +148,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         (true, true, Some(true)) if incident.blocklist.is_some() => return,
         (true, true, Some(true)) if incident.levels_off.is_empty() => {
             incident.fence = None;
-            return turn.enter(
-                incident,
-                Phase::Releasing,
-                "the host has booted and its storage is stable",
-            );
+            let why = "the host has booted and its storage is stable";
+            return turn.enter(incident, Phase::Releasing, why);
         }
         (true, false, _) => {
             "the host has not rebooted since it failed, so it may still run evacuated guests; reboot it"
@@ -191,12 +158,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
             "nova-compute has not cleaned up the evacuated guests; restart it"
         }
         _ if is_overdue => "the host is not back with stable storage; check its power and console",
-        _ if incident
-            .needs
-            .iter()
-            .any(|need| need.code == NeedCode::RecoveryStalled)
-            && is_stable =>
-        {
+        _ if incident.has_need(NeedCode::RecoveryStalled) && is_stable => {
             "Nova does not list the host's migrations; check Nova"
         }
         _ => return turn.wait("the host has to boot and pass its probation"),

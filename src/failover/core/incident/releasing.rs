@@ -1,14 +1,11 @@
 //! The `releasing` phase: ends the incident once the host is in its wanted state and no guest is left to start.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{backoff, between, seconds};
 use crate::failover::core::drain::{draining, migrating};
 use crate::failover::core::guests::{ledger, reconciler};
 use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Ending, Incident, NeedCode, Verdict};
+use crate::failover::core::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
 
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);
@@ -42,43 +39,29 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
     if incident.resumes_drain() {
         return draining::resume(turn, incident);
     }
-    let drain = incident.drain.as_ref();
     let drill = incident.drill.as_ref().map(|drill| &drill.failure);
-    let (ending, mut message) = match (drill, incident.fenced_at, incident.returned_at) {
-        _ if drain.is_some_and(|it| it.drained_at.is_some()) => (
-            Ending::Recovered,
-            "the drained host is back in service".to_owned(),
-        ),
-        _ if drain.is_some() => (
-            Ending::Cancelled,
-            "the drain has ended before the host was empty".to_owned(),
-        ),
-        (Some(Some(why)), None, _) => (Ending::Cancelled, format!("the drill failed: {why}")),
-        (Some(Some(why)), ..) => (
-            Ending::Recovered,
-            format!("the host is healthy again, but the drill failed: {why}"),
-        ),
-        (Some(None), ..) => (
-            Ending::Recovered,
-            "the drill has ended, and the host is healthy again".to_owned(),
-        ),
-        (None, None, _) if incident.verdict == Verdict::Rebooted => (
-            Ending::Cancelled,
-            "the host has rebooted, and no guest is left to start".to_owned(),
-        ),
-        (None, None, Some(returned_at)) => {
-            let outage = between(incident.failed_at, returned_at).as_secs();
-            (
-                Ending::Cancelled,
-                format!("the host came back by itself after {outage} s"),
-            )
+    let is_drained = incident.drain.as_ref().map(|it| it.drained_at.is_some());
+    let outage = incident
+        .returned_at
+        .map(|at| between(incident.failed_at, at).as_secs());
+    let is_fenced = incident.fenced_at.is_some();
+    let mut message = match (drill, outage) {
+        _ if is_drained == Some(true) => "the drained host is back in service".to_owned(),
+        _ if is_drained.is_some() => "the drain has ended before the host was empty".to_owned(),
+        (Some(Some(why)), _) if !is_fenced => format!("the drill failed: {why}"),
+        (Some(Some(why)), _) => format!("the host is healthy again, but the drill failed: {why}"),
+        (Some(None), _) => "the drill has ended, and the host is healthy again".to_owned(),
+        _ if !is_fenced && incident.verdict == Verdict::Rebooted => {
+            "the host has rebooted, and no guest is left to start".to_owned()
         }
-        _ => (Ending::Recovered, "the host is healthy again".to_owned()),
+        (_, Some(outage)) if !is_fenced => format!("the host came back by itself after {outage} s"),
+        _ => "the host is healthy again".to_owned(),
     };
-    if turn
-        .service()
-        .is_some_and(|service| !service.is_enabled || service.is_forced_down)
-    {
+    let ending = match is_drained.unwrap_or(is_fenced) {
+        true => Ending::Recovered,
+        false => Ending::Cancelled,
+    };
+    if (turn.service()).is_some_and(|it| !it.is_enabled || it.is_forced_down) {
         message += "; its Nova service stays disabled or forced down, as someone else left it";
     }
     turn.close(incident, ending, message);

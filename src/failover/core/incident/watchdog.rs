@@ -1,14 +1,11 @@
 //! Turns any lack of progress into a need, unless the incident already has one.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::recovering;
-use crate::failover::core::data::timer::{between, seconds};
 use crate::failover::core::drain::migrating;
 use crate::failover::core::turn::Turn;
-use crate::failover::core::{Incident, Instance, Mode, Need, NeedCode, Phase};
+use crate::failover::core::{Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
 
 /// An incident is escalated to an operator if its host has been down for this long without being fenced.
 pub(crate) const UNFENCED_MAX: Duration = seconds(300);
@@ -25,7 +22,8 @@ const RESUMED_WITHIN: Duration = seconds(120);
 
 pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     report_missing_fence(turn, incident);
-    let is_moving = incident.instances.values().any(Instance::is_in_flight);
+    let is_moving = incident.any_instance(Instance::is_in_flight);
+    let boot_time = recovering::BOOT_TIMEOUT + turn.case.policy.recovery_probation;
     let (code, limit) = match incident.phase {
         _ if turn.case.mode() == Mode::Observe || incident.closed.is_some() => return,
         Phase::Evacuated | Phase::Drained => return,
@@ -34,10 +32,7 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
         Phase::Failed if turn.watch.is_empty && !incident.owes_guests() => return,
         Phase::Failed | Phase::Fencing => (NeedCode::NotFenced, STALLED_AFTER),
         Phase::Fenced | Phase::Evacuating => (NeedCode::InstanceBlocked, STALLED_AFTER),
-        Phase::Recovering => (
-            NeedCode::RecoveryStalled,
-            recovering::BOOT_TIMEOUT + turn.case.policy.recovery_probation,
-        ),
+        Phase::Recovering => (NeedCode::RecoveryStalled, boot_time),
         Phase::Releasing => (NeedCode::RecoveryStalled, STALLED_AFTER),
         Phase::Draining if is_moving => (NeedCode::DrainStalled, migrating::MOVING_MAX),
         Phase::Degraded | Phase::Draining => (NeedCode::DrainStalled, STALLED_AFTER),
@@ -54,9 +49,8 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     if !turn.needs.is_empty() || incident.needs.iter().any(|it| *it != need) {
         turn.watch.needed_at = Some(timer.now);
     }
-    let changed_at = incident
-        .changed_at()
-        .max(incident.returned_at.unwrap_or(incident.opened_at));
+    let changed_at =
+        (incident.changed_at()).max(incident.returned_at.unwrap_or(incident.opened_at));
     let is_resuming = (turn.watch.needed_at).is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
     if between(changed_at, timer.now) >= limit && !is_resuming {
         turn.needs.push(need);
@@ -71,8 +65,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         return turn.need(NeedCode::NotFenced, message);
     }
     // Missing evidence does not show that the host has recovered. The decider may even have powered it off.
-    let host = &turn.case.host;
-    let is_down = turn.finding.verdict.is_failure() || !(host.is_alive() || host.answers_pings());
+    let is_down = turn.finding.verdict.is_failure() || !turn.case.host.responds();
     let is_unfenced = matches!(incident.phase, Phase::Failed | Phase::Fencing);
     if !is_down || !is_unfenced || !turn.needs.is_empty() || !turn.has_waited(UNFENCED_MAX) {
         return;
@@ -85,7 +78,7 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         _ if !turn.timer.has_passed(incident.phase_since, GRACE_SLACK) => true,
         _ => assessment.is_due() && assessment.closed_gates().next().is_none(),
     };
-    let was_reported = (incident.needs.iter()).any(|need| need.code == NeedCode::NotFenced);
+    let was_reported = incident.has_need(NeedCode::NotFenced);
     if !is_under_way && (was_reported || turn.has_waited(period + GRACE_SLACK)) {
         let message = format!(
             "the host is down, but has not been fenced; `compute-ha explain {}` shows why",

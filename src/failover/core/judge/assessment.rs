@@ -1,6 +1,4 @@
 //! Combines the verdict, the grace period and the gates.
-//!
-//! Pure: no I/O and no clock.
 
 use super::case::Case;
 use super::{gates, grace, verdict};
@@ -9,36 +7,24 @@ use crate::failover::core::{Assessment, GateReport};
 impl Case {
     /// Evaluates the verdict table and all gates.
     pub fn assess(&self) -> Assessment {
-        let verdict::Finding {
-            row,
-            verdict,
-            evidence,
-        } = verdict::find(self);
-        let sources = [
-            (
-                self.decider.has_nova,
-                "Nova's services and instances: no OpenStack credentials",
-            ),
-            (
-                !self.devices.levels.is_empty(),
-                "power state: no fence device",
-            ),
-            (
-                !self.host.probes.is_empty(),
-                "external probes: no observer probes this host",
-            ),
-        ];
-        let missing = sources
-            .into_iter()
-            .filter(|(is_available, _)| !is_available);
+        let (found, mut missing) = (verdict::find(self), Vec::new());
+        if !self.decider.has_nova {
+            missing.push("Nova's services and instances: no OpenStack credentials".to_owned());
+        }
+        if self.devices.levels.is_empty() {
+            missing.push("power state: no fence device".to_owned());
+        }
+        if self.host.probes.is_empty() {
+            missing.push("external probes: no observer probes this host".to_owned());
+        }
         Assessment {
             mode: self.mode(),
-            row,
-            verdict,
-            evidence,
-            grace: grace::grace(self, verdict),
-            gates: gates::check_all(self, verdict),
-            missing: missing.map(|(_, fact)| fact.to_owned()).collect(),
+            row: found.row,
+            verdict: found.verdict,
+            evidence: found.evidence,
+            grace: grace::grace(self, found.verdict),
+            gates: gates::check_all(self, found.verdict),
+            missing,
         }
     }
 }
@@ -46,9 +32,7 @@ impl Case {
 impl Assessment {
     /// Whether the host has failed and its grace period has ended.
     pub fn is_due(&self) -> bool {
-        self.grace
-            .as_ref()
-            .is_some_and(|grace| grace.remaining_seconds == 0)
+        (self.grace.as_ref()).is_some_and(|grace| grace.remaining_seconds == 0)
     }
 
     pub fn closed_gates(&self) -> impl Iterator<Item = &GateReport> {

@@ -1,16 +1,13 @@
 //! Defines `Case`, the data about one host that the verdict table and the gates evaluate.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::census::Peers;
-use crate::failover::core::data::timer::{Timer, between, seconds};
 use crate::failover::core::{
     Approval, Cause, Decider, Devices, Heartbeat, History, Host, HostCrash, HostRecord, Listing,
-    Mode, Policy, Power, ProbeResult, ServiceReport, Stakes, Storage,
+    Mode, Policy, Power, ProbeResult, ServiceReport, Stakes, Storage, Timer, between, seconds,
 };
 use crate::model::{UtcTime, is_same_host};
 
@@ -32,7 +29,6 @@ pub struct Case {
     /// The latest power state that the host's first verified fence level reported.
     pub power: Option<Power>,
     /// A crash that the host's verified BMC has recorded since its last check.
-    #[serde(default)]
     pub crash: Option<HostCrash>,
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
@@ -45,7 +41,7 @@ pub struct Case {
 }
 
 /// The host's state according to Nova's service list.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NovaView {
     pub listing: Option<Listing>,
     /// Why the latest listing or survey failed.
@@ -54,7 +50,6 @@ pub struct NovaView {
     /// The latest report of another host's service.
     pub other_report: Option<ServiceReport>,
     /// When Nova services resumed reporting after an outage that affected all services.
-    #[serde(default)]
     pub resumed_at: Option<UtcTime>,
     /// The number of other hosts that are up and enabled.
     pub targets: usize,
@@ -84,19 +79,24 @@ pub struct IncidentView {
     /// Whether the host is being returned to service while a previous leader's last request may still be in flight.
     pub is_unsettled: bool,
     /// The fence level that a drill tests.
-    #[serde(default)]
     pub drill_level: Option<String>,
+}
+
+impl NovaView {
+    /// The latest report of the host's service.
+    pub(crate) fn report(&self) -> Option<ServiceReport> {
+        self.history.as_ref()?.report
+    }
 }
 
 impl Case {
     /// Whether the host is silent but went on running after its agent's last report.
     pub(crate) fn has_outlived_its_agent(&self) -> bool {
-        let Heartbeat::Silent { since } = self.host.heartbeat else {
-            return false;
-        };
-        let report = self.nova.history.as_ref().and_then(|it| it.report);
-        self.host.is_agent_stopped
-            || report.is_some_and(|it| between(since, it.after.sent_at) > self.stale_period())
+        self.host.silent_since().is_some_and(|since| {
+            let is_late =
+                |it: ServiceReport| between(since, it.after.sent_at) > self.stale_period();
+            self.host.is_agent_stopped || self.nova.report().is_some_and(is_late)
+        })
     }
 
     pub(crate) fn timer(&self) -> Timer {
@@ -118,8 +118,8 @@ impl Case {
     /// `approve` mode. For a host that responds, it does so only once the second copy has been seen.
     pub(crate) fn approver(&self) -> Option<&str> {
         let approval = self.incident.as_ref()?.approval.as_ref();
-        let responds = self.host.is_alive() || self.host.answers_pings();
-        let is_evacuated = self.has_duplicates() && (!responds || self.has_second_copy());
+        let is_evacuated =
+            self.has_duplicates() && (!self.host.responds() || self.has_second_copy());
         match approval.filter(|it| it.at <= self.at && self.at < it.until) {
             Some(approval) => Some(&approval.by),
             None => {
@@ -180,32 +180,20 @@ impl Case {
 
     /// Returns the usable power levels in order: first the level that a drill tests, then the verified levels.
     pub(crate) fn levels(&self) -> impl Iterator<Item = &String> {
-        let drilled = self
-            .incident
-            .as_ref()
-            .and_then(|one| one.drill_level.as_ref());
-        let levels = self
-            .devices
-            .levels
-            .iter()
-            .filter(move |level| Some(*level) != drilled);
+        let drilled = (self.incident.as_ref()).and_then(|it| it.drill_level.as_ref());
+        let levels = (self.devices.levels.iter()).filter(move |it| Some(*it) != drilled);
         let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
-        drilled
-            .filter(|level| !self.record.is_wrong(level) && !self.devices.is_storage_level(level))
-            .into_iter()
-            .chain(verified)
+        let is_usable =
+            |it: &&String| !self.record.is_wrong(it) && !self.devices.is_storage_level(it);
+        drilled.filter(is_usable).into_iter().chain(verified)
     }
 
     /// Returns the time at which each observer first found the host unreachable, earliest first.
     pub(crate) fn unreachable_since(&self) -> Vec<UtcTime> {
-        let down = self
-            .host
-            .probes
-            .iter()
-            .filter_map(|probe| match probe.result {
-                ProbeResult::Down { since, .. } => Some(since),
-                ProbeResult::Answers | ProbeResult::Unknown => None,
-            });
+        let down = self.host.probes.iter().filter_map(|it| match it.result {
+            ProbeResult::Down { since, .. } => Some(since),
+            ProbeResult::Answers | ProbeResult::Unknown => None,
+        });
         let mut times = Vec::from_iter(down);
         times.sort();
         times
@@ -214,33 +202,23 @@ impl Case {
     /// Returns the times that restart a dead host's grace period. These are the host's last ping reply, its last report
     /// to Nova, and the times at which the first two observers found it unreachable.
     pub(crate) fn last_signs(&self) -> Vec<UtcTime> {
-        let history = self.nova.history.as_ref();
-        let reported = history.and_then(|history| Some(history.report?.after.sent_at));
+        let reported = self.nova.report().map(|it| it.after.sent_at);
         let unreachable = self.unreachable_since().into_iter().take(2);
-        unreachable
-            .chain(self.answered_at)
-            .chain(reported)
-            .collect()
+        Vec::from_iter(unreachable.chain(self.answered_at).chain(reported))
     }
 
     /// How long Nova's service listings have shown no new report from the host's service.
     pub(crate) fn service_still_for(&self) -> Option<Duration> {
         let (history, listing) = self.nova.history.as_ref().zip(self.nova.listing)?;
         let unseen = self.timer().age(listing.sent_at);
-        Some(
-            self.timer()
-                .held(history.still_since)
-                .saturating_sub(unseen),
-        )
+        let still_for = self.timer().held(history.still_since);
+        Some(still_for.saturating_sub(unseen))
     }
 
     /// Whether the host's Nova service has not reported for `period`, while another host's service keeps reporting.
     pub(crate) fn is_service_stale(&self, period: Duration) -> bool {
-        let (Some(history), Some(listing), Some(other)) = (
-            &self.nova.history,
-            self.nova.listing,
-            self.nova.other_report,
-        ) else {
+        let reports = self.nova.listing.zip(self.nova.other_report);
+        let (Some(history), Some((listing, other))) = (&self.nova.history, reports) else {
             return false;
         };
         // Services reconnect one by one after an outage of the message broker.

@@ -1,21 +1,18 @@
 //! Collects fleet-wide counts once per step. The assessment of each host uses them to learn the state of the other
 //! hosts.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::data::sorted::seek;
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::memory::notable::Notable;
 use crate::failover::core::memory::outages::has_companion;
 use crate::failover::core::memory::storage_loss::Losses;
 use crate::failover::core::memory::watch::Watch;
 use crate::failover::core::{
-    Facts, Gateway, Host, HostRecord, Incident, Phase, State, Storage, Verdict,
+    Facts, Gateway, Host, HostRecord, Incident, Phase, State, Storage, Timer, Verdict, seconds,
+    seek,
 };
 use crate::model::UtcTime;
 use crate::model::storage_probe::backend;
@@ -38,6 +35,7 @@ const WITNESS_CHOICES_MAX: usize = 32;
 
 /// The state of the other hosts, as far as it affects the assessment of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Peers {
     /// The number of compute hosts in the cluster. A host counts if Nova knows it and it is either in service or
     /// failed.
@@ -48,10 +46,8 @@ pub struct Peers {
     /// The host's failure domain with the most failed hosts, and their number.
     pub worst_domain: Option<(String, usize)>,
     /// Whether another host's outage began at about the same time as this host's.
-    #[serde(default)]
     pub has_companion: bool,
     /// When a host in the cluster last recovered from an outage, if that was recent.
-    #[serde(default)]
     pub returned_at: Option<UtcTime>,
     /// One of the host's roles, and another host with that role that is down.
     pub role_down: Option<(String, String)>,
@@ -59,14 +55,11 @@ pub struct Peers {
     pub witnesses_required: usize,
     pub observers_required: usize,
     /// The number of the host's observers that are unexpectedly silent.
-    #[serde(default)]
     pub observers_silent: usize,
     /// The lost storage backend to which `witnesses` refers. If several are lost, this is the backend with the
     /// strongest evidence that the fault is in the host.
-    #[serde(default)]
     pub lost_backend: Option<String>,
     /// When `lost_backend` was lost.
-    #[serde(default)]
     pub lost_since: Option<UtcTime>,
 }
 
@@ -124,9 +117,8 @@ impl<'a> Census<'a> {
             census.clusters.entry(*name).or_default().size = *size;
         }
         let marked = state.fenced_or_abandoned.iter();
-        let mut records = marked
-            .filter_map(|name| state.stored.hosts.get_key_value(name))
-            .peekable();
+        let records = marked.filter_map(|name| state.stored.hosts.get_key_value(name));
+        let mut records = records.peekable();
         let mut incidents = state.stored.incidents.iter().peekable();
         let mut watches = state.watches.iter().peekable();
         let unknown = &state.services.unknown_agents;
@@ -251,18 +243,13 @@ impl<'a> Census<'a> {
             return;
         };
         let candidates = losses.iter().map(|(name, since)| {
-            let lost = host
-                .lost_gateways()
-                .filter(|one| backend(&one.address) == name);
+            let lost = (host.lost_gateways()).filter(|one| backend(&one.address) == name);
             (name, since, cluster.witnesses(host, lost, since))
         });
         let best = candidates.min_by_key(|(_, since, (witnesses, required))| {
             let start = witnesses.iter().map(|one| one.since).fold(*since, Ord::max);
-            (
-                witnesses.len() < *required,
-                witnesses.len() < CONFIRMATIONS,
-                start,
-            )
+            let found = witnesses.len();
+            (found < *required, found < CONFIRMATIONS, start)
         });
         peers.witnesses_required = 1;
         if let Some((name, since, found)) = best {

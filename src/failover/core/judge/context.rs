@@ -1,19 +1,17 @@
 //! Assembles one host's case from the facts and the state.
-//!
-//! Pure: no I/O and no clock.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::case::{Case, NovaView};
 use super::census::Census;
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::memory::faulty_paths::FaultyPaths;
 use crate::failover::core::memory::outages::has_companion;
-use crate::failover::core::memory::targets;
+use crate::failover::core::memory::targets::matching_reserves;
 use crate::failover::core::memory::watch::Watch;
-use crate::failover::core::survey::tenancy::{Fences, Surroundings, Tenancy};
+use crate::failover::core::survey::tenancy::{Fences, Tenancy};
 use crate::failover::core::{
-    Decider, Excuse, Facts, Heartbeat, Host, Hosting, Incident, Phase, Policy, State, Storage,
+    Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer, seconds,
 };
 
 /// Margin added to the maximum wait for a previous leader, which is otherwise twice the duration of the longest effect.
@@ -38,23 +36,17 @@ impl Context<'_> {
         name: &str,
         incident: Option<&Incident>,
     ) -> (Watch, Case) {
-        let Context {
-            policy,
-            facts,
-            timer,
-            ..
-        } = *self;
-        let mut host = facts
-            .hosts
-            .get(name)
-            .cloned()
-            .unwrap_or_else(|| forgotten(incident, timer));
+        let (policy, facts, timer) = (self.policy, self.facts, self.timer);
+        let host = facts.hosts.get(name).cloned();
+        let mut host = host.unwrap_or_else(|| forgotten(incident, timer));
         if incident.is_some_and(|it| it.phase == Phase::Drained) {
             // The stored maintenance window may be an operator's, and expire.
             host.excuse = Some(Excuse::Maintenance);
         }
-        let watch = state.watches.remove(name);
-        let mut watch = watch.unwrap_or_else(|| Watch::new(timer.now, host.boot_id.clone()));
+        let mut watch = state.watches.remove(name).unwrap_or_else(|| Watch {
+            since: timer.now,
+            ..Watch::default()
+        });
         watch.observe(&host, timer.now);
         watch.losses.update(&host, timer.now);
         match policy.drain_mode {
@@ -75,37 +67,20 @@ impl Context<'_> {
         let devices = facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
-        let survey = history.zip(watch.survey());
-        let (preflight, targets) = (watch.preflight(), &state.services.targets);
-        let around = Surroundings {
-            preflight: preflight.as_deref(),
-            targets,
-            hosting: Some(&host.hosting),
-            fences: Some(Fences::of(&state.stored)),
-        };
-        let tenancy =
-            survey.and_then(|(it, survey)| Tenancy::new(name, &it.service.host, survey, around));
-        let stakes = tenancy.map(|it| it.stakes(policy, &host.lost_disks(), incident));
+        let (preflight, service) = (watch.preflight(), state.services.of(name));
+        let reads = (watch.survey().map(Arc::as_ref), preflight.as_deref());
+        let around = (policy, &state.services, Fences::of(&state.stored));
+        let tenancy = Tenancy::new((name, &host.hosting), reads, around);
+        let stakes = tenancy.map(|it| it.stakes(&host.lost_disks(), incident));
         watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
-        let survey_error = watch
-            .survey
-            .as_ref()
-            .and_then(|survey| survey.result.as_ref().err());
-        let level = devices
-            .levels
-            .iter()
-            .find(|level| record.is_verified(level, &host));
+        let survey_error = (watch.survey.as_ref()).and_then(|it| it.result.as_ref().err());
+        let error = state.nova_error().map(str::to_owned);
+        let level = (devices.levels.iter()).find(|level| record.is_verified(level, &host));
         let power = level.and_then(|level| watch.power.get(level));
-        let silent_since = match host.heartbeat {
-            Heartbeat::Silent { since } => Some(since),
-            _ => None,
-        };
-        let power =
-            power.filter(|reading| silent_since.is_some_and(|since| reading.sent_at >= since));
+        let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
         let mark = record.valid_log_mark(&host, &devices);
-        let crash = mark
-            .zip(watch.bmc_log.as_ref())
-            .and_then(|(mark, reading)| mark.crash(reading, timer));
+        let crash = (mark.zip(watch.bmc_log.as_ref())).and_then(|(mark, it)| mark.crash(it, timer));
+        let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, (&host, it));
         let case = Case {
             at: timer.now,
             policy: policy.clone(),
@@ -114,22 +89,12 @@ impl Context<'_> {
             peers,
             nova: NovaView {
                 listing: state.services.listing,
-                error: state
-                    .nova_error()
-                    .map(str::to_owned)
-                    .or(survey_error.map(ToString::to_string)),
+                error: error.or(survey_error.map(ToString::to_string)),
                 history: history.cloned(),
                 other_report: state.services.other_report(name),
                 resumed_at: state.services.resumed_at,
-                targets: targets.count(&host.hosting, history.map(|it| &it.service)),
-                reserves: history.map_or(0, |it| {
-                    targets::matching_reserves(
-                        state.services.reserves(),
-                        &facts.hosts,
-                        (&host, &it.service),
-                    )
-                    .len()
-                }),
+                targets: state.services.targets.count(&host.hosting, service),
+                reserves: service.map_or(0, |it| reserves(it).len()),
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             crash,
@@ -160,24 +125,11 @@ impl Context<'_> {
 fn forgotten(incident: Option<&Incident>, timer: Timer) -> Host {
     Host {
         read_at: timer.now,
-        cluster: incident
-            .map(|incident| incident.cluster.clone())
-            .unwrap_or_default(),
+        cluster: incident.map_or(String::new(), |it| it.cluster.clone()),
         is_compute: true,
-        domains: Vec::new(),
-        roles: Vec::new(),
         heartbeat: Heartbeat::Unusable {
             reason: "forgotten".to_owned(),
         },
-        excuse: None,
-        is_agent_stopped: false,
-        boot_id: None,
-        system_uuid: None,
-        addresses: Vec::new(),
-        storage: Storage::Unknown,
-        lost_storage: Vec::new(),
-        gateways: Vec::new(),
-        probes: Vec::new(),
-        hosting: Hosting::default(),
+        ..Host::default()
     }
 }

@@ -2,15 +2,14 @@
 //!
 //! The BMC's clock is never compared with ours, and can only reject an entry: it shows how long ago the entry was
 //! written.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::case::Case;
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::memory::requests::Finished;
-use crate::failover::core::{Action, BmcLog, CrashKind, HostCrash, LogEntry, LogMark};
+use crate::failover::core::{
+    Action, BmcLog, CrashKind, HostCrash, LogEntry, LogMark, Timer, seconds,
+};
 
 /// How much older than the last sign of its host a crash may appear. The signs reach the decider a few seconds late,
 /// and the log's timestamps have whole seconds.
@@ -40,9 +39,7 @@ impl LogMark {
 impl Case {
     /// Returns the recorded crash, unless a heartbeat, ping reply or Nova report is newer.
     pub(crate) fn proven_crash(&self) -> Option<CrashKind> {
-        let crash = self
-            .crash
-            .filter(|_| self.host.is_silent() && !self.host.answers_pings())?;
+        let crash = (self.crash).filter(|_| self.host.is_silent() && !self.host.answers_pings())?;
         let signs = self.last_signs().into_iter().chain(self.trouble_since());
         let quiet_for = signs.map(|at| self.timer().held(at)).min()?;
         (crash.age <= quiet_for + SIGN_DELAY).then_some(crash.kind)

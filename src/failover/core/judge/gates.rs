@@ -1,12 +1,11 @@
 //! The gates, all of which must be open before a failed host is fenced.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
-use crate::failover::core::data::timer::seconds;
-use crate::failover::core::{Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict};
+use crate::failover::core::{
+    Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict, seconds,
+};
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
 /// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
@@ -72,10 +71,7 @@ pub(crate) fn check_all(case: &Case, verdict: Verdict) -> Vec<GateReport> {
 fn remedy(case: &Case, cause: Cause) -> (Opener, String) {
     match (cause.remedy(), &case.incident) {
         (Some((opener, how)), _) => (opener, how.replace("HOST", &case.name)),
-        (None, Some(incident)) => (
-            Opener::Approval,
-            format!("compute-ha approve {}", incident.id),
-        ),
+        (None, Some(it)) => (Opener::Approval, format!("compute-ha approve {}", it.id)),
         (None, None) => (Opener::Approval, "an operator's approval".to_owned()),
     }
 }
@@ -147,17 +143,10 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     }
     let problems = case.record.device_problems.iter();
     let problems = problems.map(|(level, problem)| format!("; {level}: {}", problem.message));
-    let detail = format!(
-        "{verified} of {all} fence levels verified{}",
-        String::from_iter(problems)
-    );
+    let problems = String::from_iter(problems);
+    let detail = format!("{verified} of {all} fence levels verified{problems}");
     if verified == 0 {
-        return match levels
-            .iter()
-            .filter(|level| case.record.is_wrong(level))
-            .count()
-            == all
-        {
+        return match levels.iter().filter(|it| case.record.is_wrong(it)).count() == all {
             true => closed_with(Cause::WrongFenceDevice, detail),
             false => closed_with(Cause::IdentityUnverified, detail),
         };

@@ -1,12 +1,9 @@
 //! Computes the grace period, which is the time that a failed host is given to recover before it is fenced.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::case::{Case, KdumpWait};
-use crate::failover::core::data::timer::seconds;
-use crate::failover::core::{Grace, KDUMP_WAIT, Verdict};
+use crate::failover::core::{Grace, KDUMP_WAIT, Verdict, seconds};
 
 /// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
 /// iSCSI clients can wait a minute or more between retries.
@@ -24,11 +21,9 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
             (witnesses.iter().map(|one| one.since).collect(), single)
         }
         Verdict::FailedDead => {
-            let is_single = case.unreachable_since().len() == 1;
-            (
-                case.last_signs(),
-                is_single.then_some("doubled for a single observer"),
-            )
+            let single =
+                (case.unreachable_since().len() == 1).then_some("doubled for a single observer");
+            (case.last_signs(), single)
         }
         Verdict::Hung => (Vec::new(), None),
         _ => return None,
@@ -39,11 +34,7 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     if let Some(why) = shared_cause(case, verdict).filter(|_| case.approver().is_none()) {
         period = period.max(case.policy.domain_grace);
         notes = vec![format!("extended because {why}")];
-        if let Some(at) = case
-            .peers
-            .returned_at
-            .filter(|at| Some(*at) > case.trouble_since())
-        {
+        if let Some(at) = (case.peers.returned_at).filter(|at| Some(*at) > case.trouble_since()) {
             starts.push(at);
             notes.push("restarted when another host returned".to_owned());
         }
@@ -93,10 +84,7 @@ fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'s
             (held < case.policy.kdump_max).then_some((wait, "waiting for a kdump notice"))
         }
         KdumpWait::Dumping(since) => {
-            let wait = case
-                .policy
-                .kdump_max
-                .saturating_sub(case.timer().held(since));
+            let wait = (case.policy.kdump_max).saturating_sub(case.timer().held(since));
             (!wait.is_zero()).then_some((wait, "the host is writing a crash dump"))
         }
     }

@@ -1,13 +1,10 @@
 //! Checks fence devices while their host is healthy, and records which devices are known to control that host.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::{
     DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
-    Verification,
+    Timer, Verification, seconds,
 };
 use crate::model::UtcTime;
 
@@ -46,11 +43,8 @@ impl DeviceProblem {
 
 impl HostRecord {
     pub(crate) fn is_verified(&self, level: &str, host: &Host) -> bool {
-        self.verified.get(level).is_some_and(|verification| {
-            let uuids = verification
-                .system_uuid
-                .as_ref()
-                .zip(host.system_uuid.as_ref());
+        self.verified.get(level).is_some_and(|it| {
+            let uuids = it.system_uuid.as_ref().zip(host.system_uuid.as_ref());
             uuids.is_none_or(|(then, now)| then == now)
         })
     }
@@ -65,9 +59,7 @@ impl HostRecord {
     }
 
     pub(crate) fn is_wrong(&self, level: &str) -> bool {
-        self.device_problems
-            .get(level)
-            .is_some_and(|problem| problem.is_wrong_device)
+        (self.device_problems.get(level)).is_some_and(|problem| problem.is_wrong_device)
     }
 
     pub(crate) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
@@ -77,12 +69,9 @@ impl HostRecord {
             _ if problems.any(|it| it.reports_off && !it.is_wrong_device) => RECHECK_OFF_AFTER,
             _ => RECHECK_PROBLEM_EVERY,
         };
-        self.checked_at.is_none_or(|at| timer.age(at) >= period)
+        timer.is_due(self.checked_at, period)
             || !self.checked.iter().eq(subject(host, devices))
-            || self
-                .log_mark
-                .as_ref()
-                .is_some_and(|it| it.boot_id != host.boot_id)
+            || (self.log_mark.as_ref()).is_some_and(|it| it.boot_id != host.boot_id)
     }
 
     /// Records the result of checking a running host's fence devices. Returns a description of each change.
@@ -105,10 +94,7 @@ impl HostRecord {
         let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
         let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
         let mut changes = Vec::new();
-        for check in checks
-            .iter()
-            .filter(|one| devices.levels.contains(&one.level))
-        {
+        for check in (checks.iter()).filter(|it| devices.levels.contains(&it.level)) {
             let level = &check.level;
             let owner = other_owner(check, host, facts);
             let problem = self.problem(check, owner);
@@ -180,19 +166,13 @@ impl HostRecord {
             self.unrelated_uuids.remove(level);
             return None;
         }
-        if self
-            .unrelated_uuids
-            .insert(level.clone(), device_uuid.clone())
-            .as_ref()
-            == Some(device_uuid)
-        {
+        let known = (self.unrelated_uuids).insert(level.clone(), device_uuid.clone());
+        if known.as_ref() == Some(device_uuid) {
             return None;
         }
         self.verified.remove(level);
-        Some(format!(
-            "{level} needs confirm-identity: {}",
-            self.uuid_remark(level)?
-        ))
+        let remark = self.uuid_remark(level)?;
+        Some(format!("{level} needs confirm-identity: {remark}"))
     }
 
     /// Returns a warning for the operator who confirms a level whose UUID matches no host.
@@ -237,9 +217,7 @@ impl HostRecord {
         if problem.is_wrong_device {
             self.verified.remove(level);
         }
-        let old = self
-            .device_problems
-            .insert(level.to_owned(), problem.clone());
+        let old = (self.device_problems).insert(level.to_owned(), problem.clone());
         // Report only the first failure of an outage, because the error text may differ on every check.
         let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
         is_new.then(|| format!("{level} failed its check: {}", problem.message))
@@ -247,14 +225,12 @@ impl HostRecord {
 
     pub(crate) fn verify(&mut self, level: &str, host: &Host, by: Option<&str>, at: UtcTime) {
         let (by, system_uuid) = (by.map(str::to_owned), host.system_uuid.clone());
-        self.verified.insert(
-            level.to_owned(),
-            Verification {
-                at,
-                by,
-                system_uuid,
-            },
-        );
+        let verification = Verification {
+            at,
+            by,
+            system_uuid,
+        };
+        self.verified.insert(level.to_owned(), verification);
     }
 }
 
@@ -279,11 +255,8 @@ fn other_owner<'a>(check: &LevelCheck, host: &Host, facts: &'a Facts) -> Option<
         let uuid = other.system_uuid.as_deref().and_then(bytes);
         uuid.is_some_and(|uuid| device_uuid.contains(&uuid))
     };
-    facts
-        .hosts
-        .iter()
-        .find(|(_, other)| has_uuid(other))
-        .map(|(name, _)| name)
+    let (name, _) = facts.hosts.iter().find(|(_, other)| has_uuid(other))?;
+    Some(name)
 }
 
 /// Whether the device and the host report the same system UUID; None unless both report one.
@@ -299,24 +272,15 @@ pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
 /// Returns the UUID in all four byte orders that a BMC may use. BMCs send the first three fields in either byte order,
 /// and IPMI reverses all 16 bytes.
 fn byte_orders(uuid: &str) -> Option<[[u8; 16]; 4]> {
-    let (given, reversed) = bytes(uuid).map(|it| (it, reversed(it)))?;
-    Some([
-        given,
-        fields_swapped(given),
-        reversed,
-        fields_swapped(reversed),
-    ])
+    let given = bytes(uuid)?;
+    let back = u128::from_be_bytes(given).to_le_bytes();
+    Some([given, fields_swapped(given), back, fields_swapped(back)])
 }
 
 fn bytes(uuid: &str) -> Option<[u8; 16]> {
     let digits = uuid.replace('-', "");
     let number = u128::from_str_radix(&digits, 16).ok();
     number.filter(|_| digits.len() == 32).map(u128::to_be_bytes)
-}
-
-fn reversed(mut uuid: [u8; 16]) -> [u8; 16] {
-    uuid.reverse();
-    uuid
 }
 
 fn fields_swapped(mut uuid: [u8; 16]) -> [u8; 16] {

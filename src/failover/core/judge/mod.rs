@@ -1,6 +1,4 @@
 //! Decides whether a host has failed, and whether it may be fenced.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod assessment;
 pub(super) mod case;

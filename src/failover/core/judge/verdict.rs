@@ -1,15 +1,12 @@
 //! The verdict table: the first matching row wins.
 //!
 //! The table is not configurable, because the simulation results are valid only for this exact table.
-//!
-//! Pure: no I/O and no clock.
 
 use std::time::Duration;
 
 use super::case::Case;
 use super::census::LOST_ROUNDS;
-use crate::failover::core::data::timer::{between, seconds};
-use crate::failover::core::{Excuse, Heartbeat, Power, Storage, Verdict};
+use crate::failover::core::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
 use crate::model::UtcTime;
 use crate::model::storage_probe::backend;
 
@@ -43,7 +40,8 @@ pub(crate) struct Finding {
 pub(crate) fn find(case: &Case) -> Finding {
     let mut rows = (1..).zip(ROWS);
     let matched = rows.find_map(|(number, row)| Some((number, row(case)?)));
-    let (row, (verdict, evidence)) = matched.unwrap_or_else(|| (10, unknown(case)));
+    let unknown = || (10, (Verdict::Unknown, silence(case)));
+    let (row, (verdict, evidence)) = matched.unwrap_or_else(unknown);
     Finding {
         row,
         verdict,
@@ -98,10 +96,7 @@ fn loss(case: &Case, since: UtcTime) -> String {
         let names = names.filter(|name| case.peers.lost_backend.as_deref() == Some(backend(name)));
         details.extend(names.map(str::to_owned));
     }
-    let paused = case
-        .stakes
-        .map(|stakes| stakes.io_errors)
-        .filter(|count| *count > 0);
+    let paused = case.stakes.map(|it| it.io_errors).filter(|it| *it > 0);
     details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
     match details.is_empty() {
         true => format!("storage lost for {seconds} s"),
@@ -168,18 +163,9 @@ fn agent_down(case: &Case) -> Option<(Verdict, String)> {
     is_service_alive(case).then(|| (Verdict::AgentDown, silence(case)))
 }
 
-fn unknown(case: &Case) -> (Verdict, String) {
-    (Verdict::Unknown, silence(case))
-}
-
 /// Whether the host's Nova service has reported since its agent fell silent, and still reports.
 fn is_service_alive(case: &Case) -> bool {
-    let report = case
-        .nova
-        .history
-        .as_ref()
-        .and_then(|history| history.report);
-    report.is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
+    (case.nova.report()).is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
         && case.service_still_for() < Some(case.stale_period())
 }
 
@@ -188,33 +174,27 @@ fn silence(case: &Case) -> String {
     let since = case.trouble_since().unwrap_or(case.at);
     let seconds = between(since, case.at).as_secs();
     let mut parts = vec![format!("silent for {seconds} s")];
-    parts.push(
-        match (case.unreachable_since().len(), case.host.probes.len()) {
-            _ if case.host.answers_pings() => "answers pings".to_owned(),
-            (_, 0) => "no observer probes it".to_owned(),
-            (down, all) => format!("unreachable from {down} of {all} observers"),
-        },
-    );
-    parts.extend(
-        case.power
-            .map(|power| format!("its fence device reports power {power}")),
-    );
+    let (down, all) = (case.unreachable_since().len(), case.host.probes.len());
+    parts.push(match all {
+        _ if case.host.answers_pings() => "answers pings".to_owned(),
+        0 => "no observer probes it".to_owned(),
+        _ => format!("unreachable from {down} of {all} observers"),
+    });
+    parts.extend((case.power).map(|it| format!("its fence device reports power {it}")));
     parts.extend(case.proven_crash().map(|kind| kind.describe().to_owned()));
-    let is_significant =
-        |still: &_| is_service_alive(case) || *still > case.policy.nova_report_interval;
-    parts.extend(
-        case.service_still_for()
-            .filter(is_significant)
-            .map(|still| {
-                let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
-                if is_service_alive(case) {
-                    format!("its Nova service reported about {seconds} s ago")
-                } else if is_stale && !case.is_service_stale(case.stale_period()) {
-                    format!("no report to Nova for {seconds} s, but none from other hosts either")
-                } else {
-                    format!("no report to Nova for {seconds} s")
-                }
-            }),
-    );
+    parts.extend(service_evidence(case));
     parts.join("; ")
+}
+
+fn service_evidence(case: &Case) -> Option<String> {
+    let still = case.service_still_for()?;
+    let (seconds, is_stale) = (still.as_secs(), still >= case.stale_period());
+    let silence = format!("no report to Nova for {seconds} s");
+    if is_service_alive(case) {
+        Some(format!("its Nova service reported about {seconds} s ago"))
+    } else if is_stale && !case.is_service_stale(case.stale_period()) {
+        Some(format!("{silence}, but none from other hosts either"))
+    } else {
+        (still > case.policy.nova_report_interval).then_some(silence)
+    }
 }

@@ -2,57 +2,33 @@
 //!
 //! Each becomes the current time, so a wait starts again once instead of lasting for the length of the jump. An approval
 //! from the future stays invalid, and past fences and restarts keep counting against their limits.
-//!
-//! Pure: no I/O and no clock.
 
 use crate::failover::core::{Incident, Ledger};
 use crate::model::UtcTime;
 
 pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
-    let Incident {
-        failed_at,
-        opened_at,
-        phase_since,
-        tried_return_at,
-        would_fence_at,
-        returned_at,
-        fenced_at,
-        kdump_at,
-        fence,
-        instances,
-        ledger,
-        drain,
-        reserves,
-        ..
-    } = incident;
-    let mut times = vec![failed_at, opened_at, phase_since];
-    let mut optional = vec![
-        tried_return_at,
-        would_fence_at,
-        returned_at,
-        fenced_at,
-        kdump_at,
-    ];
-    times.extend(fence.as_mut().map(|it| &mut it.at));
-    for one in instances.values_mut() {
-        times.push(&mut one.since);
-        optional.extend([&mut one.requested_at, &mut one.running_at]);
+    let clamp = |time: &mut UtcTime| *time = now.min(*time);
+    let it = incident;
+    let mut optional = vec![&mut it.tried_return_at, &mut it.would_fence_at];
+    optional.extend([&mut it.returned_at, &mut it.fenced_at, &mut it.kdump_at]);
+    for time in [&mut it.failed_at, &mut it.opened_at, &mut it.phase_since] {
+        clamp(time);
     }
-    for one in reserves {
-        times.push(&mut one.requested_at);
-        optional.push(&mut one.enabled_at);
+    it.fence.iter_mut().for_each(|it| clamp(&mut it.at));
+    for it in it.instances.values_mut() {
+        clamp(&mut it.since);
+        optional.extend([&mut it.requested_at, &mut it.running_at]);
     }
-    if let Some(it) = drain {
-        optional.extend([
-            &mut it.would_start_at,
-            &mut it.started_at,
-            &mut it.drained_at,
-        ]);
+    for it in &mut it.reserves {
+        clamp(&mut it.requested_at);
+        optional.push(&mut it.enabled_at);
     }
-    for time in times.into_iter().chain(optional.into_iter().flatten()) {
-        *time = now.min(*time);
+    if let Some(it) = &mut it.drain {
+        optional.extend([&mut it.would_start_at, &mut it.started_at]);
+        optional.push(&mut it.drained_at);
     }
-    clamp_ledger(ledger, now);
+    optional.into_iter().flatten().for_each(clamp);
+    clamp_ledger(&mut it.ledger, now);
 }
 
 pub(crate) fn clamp_ledger(ledger: &mut Ledger, now: UtcTime) {

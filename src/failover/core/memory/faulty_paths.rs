@@ -1,12 +1,9 @@
 //! Tracks which of a host's storage paths are lost or lossy, and since when.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{Timer, seconds};
-use crate::failover::core::{Gateway, Host};
+use crate::failover::core::{Gateway, Host, Timer, seconds};
 use crate::model::UtcTime;
 
 /// A path counts as working again once it has had no loss for this long.
@@ -34,9 +31,8 @@ impl FaultyPaths {
 
     /// The paths that are lost now, and have been lost or lossy for `period`.
     pub(crate) fn lasting(&self, period: Duration, timer: Timer) -> impl Iterator<Item = &String> {
-        let lasting = self
-            .0
-            .iter()
+        let paths = self.0.iter();
+        let lasting = paths
             .filter(move |(_, (first, last))| *last == timer.now && timer.held(*first) >= period);
         lasting.map(|(address, _)| address)
     }

@@ -1,6 +1,4 @@
 //! What the leader remembers between steps. A new leader rebuilds it from the stored records and new reads.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod clock_jump;
 pub(super) mod faulty_paths;

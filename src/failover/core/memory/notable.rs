@@ -1,7 +1,5 @@
 //! Finds the hosts that a step must process. A scan of a large fleet takes milliseconds, so this is a step's only full
 //! scan.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,5 @@
 //! Finds hosts that failed at the same time, for example because a switch rebooted. This works without failure domain
 //! tags.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

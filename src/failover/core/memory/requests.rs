@@ -1,14 +1,12 @@
 //! Numbers requests, matches replies to them, and times out those that get none.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{Timer, seconds};
 use crate::failover::core::{
-    Action, CELL_WAIT, Failure, FailureKind, KDUMP_WAIT, Outcome, Policy, Reply, Request,
+    Action, CELL_WAIT, Failure, FailureKind, KDUMP_WAIT, Outcome, Policy, Reply, Request, Timer,
+    seconds,
 };
 use crate::model::UtcTime;
 
@@ -37,12 +35,7 @@ impl Requests {
         self.last_id
     }
 
-    pub(crate) fn send(
-        &mut self,
-        (host, incident): (&str, Option<u64>),
-        action: Action,
-        now: UtcTime,
-    ) -> Request {
+    pub(crate) fn send(&mut self, host: &str, incident: Option<u64>, action: Action, now: UtcTime) {
         self.last_id += 1;
         let request = Request {
             id: self.last_id,
@@ -50,8 +43,20 @@ impl Requests {
             incident,
             action,
         };
-        self.pending.insert(request.id, (request.clone(), now));
-        request
+        self.pending.insert(request.id, (request, now));
+    }
+
+    /// Sends an action that concerns no particular host, unless it is pending.
+    pub(crate) fn send_once(&mut self, action: Action, now: UtcTime) {
+        if self.like(&action).next().is_none() {
+            self.send("", None, action, now);
+        }
+    }
+
+    /// The pending requests that were sent after [`Self::mark`] returned `mark`.
+    pub(crate) fn since(&self, mark: u64) -> Vec<Request> {
+        let sent = self.pending.range(mark + 1..);
+        sent.map(|(_, (request, _))| request.clone()).collect()
     }
 
     /// The pending requests with the same kind of action.
@@ -88,16 +93,13 @@ impl Requests {
         }
         let finished = results.into_iter().filter_map(|(id, result)| {
             let (request, sent_at) = self.pending.remove(&id)?;
-            let at = timer.now;
-            Some((
-                request,
-                Finished {
-                    id,
-                    sent_at,
-                    at,
-                    result,
-                },
-            ))
+            let finished = Finished {
+                id,
+                sent_at,
+                at: timer.now,
+                result,
+            };
+            Some((request, finished))
         });
         finished.collect()
     }

@@ -1,6 +1,4 @@
 //! Tracks Nova's service list to determine which compute services still report.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,9 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::requests::Finished;
 use super::targets::Targets;
-use crate::failover::core::data::sorted::seek;
-use crate::failover::core::data::timer::{Timer, between};
-use crate::failover::core::{Host, Service};
+use crate::failover::core::{Host, Service, Timer, between, seek};
 use crate::model::UtcTime;
 
 /// The prefix of the `disabled_reason` that nova-compute sets when it disables itself after losing its libvirt
@@ -62,7 +58,6 @@ pub struct History {
     /// The service's latest report, if one was seen.
     pub report: Option<ServiceReport>,
     /// If the service is disabled, an upper bound for the time at which it was disabled.
-    #[serde(default)]
     pub disabled_no_later: Option<UtcTime>,
 }
 
@@ -91,12 +86,8 @@ impl Services {
         hosts: &BTreeMap<String, Host>,
         report_interval: Duration,
     ) {
-        let Finished {
-            id,
-            sent_at,
-            at,
-            result,
-        } = finished;
+        let (id, sent_at, at, result) =
+            (finished.id, finished.sent_at, finished.at, finished.result);
         let error = result.as_ref().err().map(ToString::to_string);
         let attempted_at = self.attempt.replace((at, error)).map_or(at, |(at, _)| at);
         let quiet_for = between(*self.reported_at.get_or_insert(at), attempted_at);
@@ -105,16 +96,14 @@ impl Services {
         // A new leader cannot tell whether the services reported while Nova did not answer it. It assumes an outage of
         // theirs only if none reports within one interval from now.
         if previous.is_none() {
-            self.reported_at = self
-                .reported_at
-                .max(Some(at.before(report_interval.as_secs_f64())));
+            let assumed_at = at.before(report_interval.as_secs_f64());
+            self.reported_at = self.reported_at.max(Some(assumed_at));
         }
         if previous.is_none() || !self.by_host.keys().eq(services.keys()) {
             self.by_host.retain(|host, _| services.contains_key(host));
             for (host, service) in services {
-                self.by_host
-                    .entry(host.clone())
-                    .or_insert_with(|| History::new(service, at));
+                let history = self.by_host.entry(host.clone());
+                history.or_insert_with(|| History::new(service, at));
             }
             self.match_agents(hosts);
         }
@@ -131,8 +120,7 @@ impl Services {
         let reserved = services.iter().filter(|(_, it)| it.is_reserved());
         self.reserved = reserved.map(|(name, _)| name.clone()).collect();
         let has_target = services.values().any(Service::is_target);
-        let down = services
-            .iter()
+        let down = (services.iter())
             .filter(|(name, it)| has_target && !it.is_up && hosts.contains_key(*name));
         self.evacuable = down.map(|(name, _)| name.clone()).collect();
         for (name, report) in reporters.into_iter().rev().flatten() {
@@ -177,13 +165,16 @@ impl Services {
         self.agents = hosts.len();
     }
 
+    pub(crate) fn of(&self, host: &str) -> Option<&Service> {
+        self.by_host.get(host).map(|history| &history.service)
+    }
+
     pub(crate) fn is_evacuable(&self, host: &String) -> bool {
         self.evacuable.binary_search(host).is_ok()
     }
 
     pub(crate) fn reserves(&self) -> impl Iterator<Item = (&String, &Service)> {
-        let listed = |name| Some((name, &self.by_host.get(name)?.service));
-        self.reserved.iter().filter_map(listed)
+        (self.reserved.iter()).filter_map(|name| Some((name, self.of(name)?)))
     }
 
     /// The latest report of any other host's service.
@@ -194,13 +185,12 @@ impl Services {
 
     /// Whether the latest listing was requested after the decider's latest change had completed.
     pub(crate) fn shows_own_changes(&self) -> bool {
-        self.listing
-            .is_some_and(|listing| listing.id > self.changed)
+        self.listing.is_some_and(|it| it.id > self.changed)
     }
 }
 
 impl History {
-    fn new(service: &Service, now: UtcTime) -> History {
+    pub(crate) fn new(service: &Service, now: UtcTime) -> History {
         History {
             service: service.clone(),
             still_since: now,
@@ -220,10 +210,8 @@ impl History {
             && !is_edited(&self.service, service)
         {
             self.still_since = now;
-            self.report = Some(ServiceReport {
-                after,
-                seen_at: now,
-            });
+            let seen_at = now;
+            self.report = Some(ServiceReport { after, seen_at });
         }
         // Disabling the service also updated `updated_at`.
         let changed_at = service.updated_at.map_or(now, |at| at.min(now));

@@ -1,6 +1,4 @@
 //! Defines the state that one step hands to the next.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,13 +61,8 @@ impl State {
     /// Returns the listed crashes that have not been handled yet.
     pub(crate) fn new_crashes(&self) -> impl Iterator<Item = &Crash> {
         let crashes = self.crashes.iter().flat_map(|(_, crashes)| crashes);
-        crashes.filter(|crash| {
-            !self
-                .stored
-                .hosts
-                .get(&crash.host)
-                .is_some_and(|record| record.has_handled(crash))
-        })
+        let record = |crash: &Crash| self.stored.hosts.get(&crash.host);
+        crashes.filter(move |crash| !record(crash).is_some_and(|it| it.has_handled(crash)))
     }
 
     /// Why the latest attempt to list Nova's services failed.

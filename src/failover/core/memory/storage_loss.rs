@@ -1,8 +1,6 @@
 //! Determines which of a host's storage backends are lost, since when, and which disks depend on them.
 //!
 //! The agent applies `storage_quorum`, so a failed service counts only if `lost_storage` names its backend.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,10 +63,8 @@ impl Host {
     /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
     /// them.
     pub(crate) fn ping_veto(&self) -> Option<&Gateway> {
-        let mut responding = self
-            .gateways
-            .iter()
-            .filter(|one| one.up_since.is_some() && !one.is_local());
+        let mut responding =
+            (self.gateways.iter()).filter(|one| one.up_since.is_some() && !one.is_local());
         responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
     }
 
@@ -96,7 +92,7 @@ impl Host {
             // A failed path probe can also produce the entry `*`.
             None if kind == ProbeKind::Tcp => {
                 entries.any(|entry| entry == ANY_STORAGE)
-                    && !(self.has_lost_path() && self.responds(kind))
+                    && !(self.has_lost_path() && self.has_response(kind))
             }
             None => !self.lost_storage.is_empty(),
         }
@@ -106,7 +102,7 @@ impl Host {
         (self.gateways.iter()).any(|one| one.is_lost && one.kind() == ProbeKind::Path)
     }
 
-    fn responds(&self, kind: ProbeKind) -> bool {
+    fn has_response(&self, kind: ProbeKind) -> bool {
         (self.gateways.iter())
             .any(|one| one.up_since.is_some() && !one.is_local() && one.kind() == kind)
     }
@@ -128,7 +124,7 @@ impl Host {
                 (self.gateways.iter()).any(|one| one.is_lost && is_ping(&one.address));
             if is_ping_lost || self.lost_gateways().any(|one| one.kind() == ProbeKind::Tcp) {
                 let services = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi].into_iter();
-                let unproven = services.filter(|kind| !self.responds(*kind));
+                let unproven = services.filter(|kind| !self.has_response(*kind));
                 unproven.for_each(|kind| entries.extend(kind.disk_prefix()));
             }
         }

@@ -1,12 +1,9 @@
 //! Tracks the hosts that could receive instances, and which of them have an instance's storage.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::failover::core::data::sorted::seek;
-use crate::failover::core::{Guest, Host, Hosting, Service};
+use crate::failover::core::{Guest, Host, Hosting, Service, seek};
 
 /// The hosts that are up and enabled, grouped by cell and storage. The group with the key None holds the hosts that
 /// have no agent.
@@ -191,13 +188,9 @@ pub(crate) fn matching_reserves<'a>(
             && hosts.get(*name).is_some_and(is_usable)
     }));
     found.sort_by_key(|(name, service)| {
-        let is_other_cluster = hosts
-            .get(*name)
-            .is_none_or(|it| it.cluster != failed.cluster);
-        (
-            is_other_cluster,
-            Reverse(service.shared_aggregates(failed_service)),
-        )
+        let is_other_cluster = (hosts.get(*name)).is_none_or(|it| it.cluster != failed.cluster);
+        let shared = service.shared_aggregates(failed_service);
+        (is_other_cluster, Reverse(shared))
     });
     found
 }

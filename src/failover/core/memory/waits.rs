@@ -1,6 +1,4 @@
 //! Decides when to journal the reason why an incident waits: once per phase, if the wait persists.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -1,6 +1,4 @@
 //! Holds the volatile state of a host that is not healthy. A new leader rebuilds it by repeating the reads.
-//!
-//! Pure: no I/O and no clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,15 +8,14 @@ use super::faulty_paths::FaultyPaths;
 use super::requests::Finished;
 use super::storage_loss::Losses;
 use super::waits::Waits;
-use crate::failover::core::data::timer::{POWER_AGE_MAX, between};
 use crate::failover::core::{
-    Action, BmcLog, CephCluster, Gate, GuestList, Outcome, Power, Preflight, Resources, Survey,
-    Verdict,
+    Action, BmcLog, CephCluster, Gate, GuestList, Outcome, POWER_AGE_MAX, Power, Preflight,
+    Resources, Survey, Verdict, between,
 };
 use crate::model::UtcTime;
 
 /// The volatile state of one host.
-#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Watch {
     pub(crate) since: UtcTime,
     /// The host's boot ID when the failure began.
@@ -55,7 +52,7 @@ pub(crate) struct Watch {
     pub(crate) bmc_log: Option<Finished<BmcLog>>,
     pub(crate) ceph: Option<Finished<CephCluster>>,
     pub(crate) blocked: Option<Finished<BTreeSet<IpAddr>>>,
-    pub(crate) survey: Option<Finished<Survey>>,
+    pub(crate) survey: Option<Finished<Arc<Survey>>>,
     /// The additional instances that were requested in `survey`.
     pub(crate) surveyed: Vec<String>,
     pub(crate) guests: Option<Finished<GuestList>>,
@@ -92,8 +89,8 @@ pub(crate) enum Attempt {
 /// One pass through a host's fence levels.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct FenceRound {
-    /// The levels that failed in this round, with the reason.
-    pub(crate) failed: Vec<(String, String)>,
+    /// The levels that failed in this round.
+    pub(crate) failed: Vec<String>,
     /// When the current level first reported off after its `off`. Unlike `Watch::off_since`, this dates a contradiction.
     pub(crate) off_at: Option<UtcTime>,
     /// When the last remaining level of this round failed.
@@ -109,115 +106,38 @@ pub(crate) struct FenceRound {
 }
 
 impl Watch {
-    pub(crate) fn new(now: UtcTime, boot_id: Option<String>) -> Watch {
-        Watch {
-            since: now,
-            boot_id,
-            down_since: None,
-            may_have_rebooted: false,
-            service_down_at: None,
-            needed_at: None,
-            is_empty: false,
-            booted_at: None,
-            confirmed_at: None,
-            waits: Waits::default(),
-            verdict: None,
-            logged: Verdict::Healthy,
-            held_by: Vec::new(),
-            healthy_since: None,
-            answered_at: None,
-            losses: Losses::default(),
-            faulty_paths: FaultyPaths::default(),
-            power: BTreeMap::new(),
-            off_since: BTreeMap::new(),
-            bmc_log: None,
-            ceph: None,
-            blocked: None,
-            survey: None,
-            surveyed: Vec::new(),
-            guests: None,
-            kdump: None,
-            attempts: BTreeMap::new(),
-            phase_mark: 0,
-            read_mark: 0,
-            round: FenceRound::default(),
-            settled_survey: None,
-            targets: None,
-            explaining_since: None,
-            planning_since: None,
-            room: None,
-            drill_since: None,
-            rights: None,
-        }
-    }
-
     /// Stores the result of an action on this host. `mark` is the last request ID so far.
     pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>, mark: u64) {
         match action {
             Action::Survey { instances, .. } => {
                 self.surveyed = instances;
-                self.survey = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Survey(survey) => Some(survey),
-                    _ => None,
-                }));
+                self.survey = Some(finished.narrow(|it| it.try_as_survey().map(Arc::new)));
             }
-            Action::ListGuests => {
-                self.guests = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Guests(list) => Some(list),
-                    _ => None,
-                }));
-            }
+            Action::ListGuests => self.guests = Some(finished.narrow(Outcome::try_as_guests)),
             Action::PowerStatus { level } => {
-                let reading = finished.narrow(|outcome| match outcome {
-                    Outcome::Power(power) => Some(power),
-                    _ => None,
-                });
-                if reading.result == Ok(Power::Off) {
-                    self.confirmed_at = Some(reading.at);
-                }
+                let reading = finished.narrow(Outcome::try_as_power);
                 let previous = self.power.get(&level);
                 let is_continued =
                     previous.is_some_and(|it| between(it.at, reading.sent_at) <= POWER_AGE_MAX);
                 let since = self.off_since.remove(&level).filter(|_| is_continued);
                 if reading.result == Ok(Power::Off) {
-                    self.off_since
-                        .insert(level.clone(), since.unwrap_or(reading.at));
+                    self.confirmed_at = Some(reading.at);
+                    (self.off_since).insert(level.clone(), since.unwrap_or(reading.at));
                 }
                 self.power.insert(level, reading);
             }
             Action::ReadBmcLog { .. } => {
-                self.bmc_log = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::BmcLog(log) => Some(log),
-                    _ => None,
-                }));
+                self.bmc_log = Some(finished.narrow(Outcome::try_as_bmc_log));
             }
-            Action::InspectCeph { .. } => {
-                self.ceph = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Ceph(cluster) => Some(cluster),
-                    _ => None,
-                }));
-            }
+            Action::InspectCeph { .. } => self.ceph = Some(finished.narrow(Outcome::try_as_ceph)),
             Action::ReadBlocklist { .. } => {
-                self.blocked = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Blocked(addresses) => Some(addresses),
-                    _ => None,
-                }));
+                self.blocked = Some(finished.narrow(Outcome::try_as_blocked));
             }
-            Action::AwaitKdump => {
-                self.kdump = Some(finished.narrow(|outcome| Some(outcome == Outcome::Kdump(true))));
-            }
+            Action::AwaitKdump => self.kdump = Some(finished.narrow(Outcome::try_as_kdump)),
             Action::CheckRights { .. } => {
-                self.rights = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Preflight(preflight) => Some(Arc::new(preflight)),
-                    _ => None,
-                }));
+                self.rights = Some(finished.narrow(|it| it.try_as_preflight().map(Arc::new)));
             }
-            Action::MeasureRoom => {
-                self.room = Some(finished.narrow(|outcome| match outcome {
-                    Outcome::Room(free) => Some(free),
-                    _ => None,
-                }));
-            }
+            Action::MeasureRoom => self.room = Some(finished.narrow(Outcome::try_as_room)),
             effect => {
                 if let Some(attempt) = self.attempts.get_mut(&effect) {
                     *attempt = Attempt::Ended(finished.narrow(|_| Some(())), mark);
@@ -235,7 +155,7 @@ impl Watch {
     }
 
     /// The latest survey, if it succeeded.
-    pub(crate) fn survey(&self) -> Option<&Survey> {
+    pub(crate) fn survey(&self) -> Option<&Arc<Survey>> {
         self.survey.as_ref()?.result.as_ref().ok()
     }
 }

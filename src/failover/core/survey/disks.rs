@@ -2,8 +2,6 @@
 //!
 //! Nova reattaches Cinder volumes regardless of their transport. Any other disk is preserved only if the new host finds
 //! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
-//!
-//! Pure: no I/O and no clock.
 
 use super::obstacle::Obstacle;
 use crate::failover::core::{Guest, Policy, Server};
@@ -84,12 +82,7 @@ pub(crate) fn compare(old: Option<&Guest>, new: Option<&Guest>, policy: &Policy)
 /// but their monitors differ.
 fn lost_cluster<'a>(old: &'a Guest, new: &Guest) -> Option<&'a String> {
     let hosts = |list: &String| {
-        let host = |monitor: &str| {
-            monitor
-                .rsplit_once(':')
-                .map_or(monitor, |it| it.0)
-                .to_owned()
-        };
+        let host = |it: &str| it.rsplit_once(':').map_or(it, |it| it.0).to_owned();
         Vec::from_iter(list.split(',').map(host))
     };
     let now = Vec::from_iter(new.rbd_monitors.iter().flat_map(hosts));

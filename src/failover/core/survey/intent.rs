@@ -1,10 +1,9 @@
 //! Infers from Nova and the agents whether an instance's owner wants it to run.
-//!
-//! Pure: no I/O and no clock.
 
 use super::tenancy::Tenancy;
-use crate::failover::core::data::timer::between;
-use crate::failover::core::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server};
+use crate::failover::core::{
+    Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between,
+};
 use crate::model::{UtcTime, is_same_host};
 
 /// The states in which Nova expects no guest.
@@ -46,7 +45,7 @@ impl<'a> Tenancy<'a> {
 
     /// Whether another incident still has to get the guest running.
     fn is_owed_elsewhere(self, server: &Server) -> bool {
-        let mut incidents = self.fences.iter().flat_map(|it| it.incidents.values());
+        let mut incidents = self.fences.incidents.values();
         incidents.any(|it| it.ledger.get(&server.id).is_some_and(Entry::should_run))
     }
 
@@ -69,12 +68,12 @@ impl Guest {
 
 impl Server {
     pub(crate) fn is_stopped_or_stopping(&self) -> bool {
-        self.vm_state == "stopped" || self.task_state.as_deref() == Some("powering-off")
+        self.vm_state == "stopped" || self.task() == "powering-off"
     }
 
     /// Whether a user has ordered a start or a reboot that Nova has not completed.
     pub(crate) fn is_starting(&self) -> bool {
-        (self.task_state.as_ref()).is_some_and(|it| it == "powering-on" || it.starts_with("reboot"))
+        self.task() == "powering-on" || self.task().starts_with("reboot")
     }
 
     /// Whether a user has stopped the instance or put it aside. Nova also stops an instance when its guest is down, and

@@ -3,11 +3,9 @@
 //! If nova-conductor fails before it has chosen a host, the record stays `accepted`. The next evacuation then updates
 //! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
 //! state is consistent with it.
-//!
-//! Pure: no I/O and no clock.
 
 use super::tenancy::Tenancy;
-use crate::failover::core::{Guest, GuestState, Migration, Server};
+use crate::failover::core::{Guest, Migration, Server};
 use crate::model::UtcTime;
 
 /// The statuses of a migration that took effect.
@@ -67,10 +65,7 @@ impl<'a> Tenancy<'a> {
     /// instance is on another host.
     pub(crate) fn open_evacuation(self) -> Option<&'a Migration> {
         self.evacuations().find(|row| {
-            let is_here = self
-                .server(&row.instance)
-                .is_some_and(|it| self.is_here(it));
-            row.is_open() && (is_here || !row.is_unclaimed())
+            row.is_open() && (self.resident(&row.instance).is_some() || !row.is_unclaimed())
         })
     }
 
@@ -81,18 +76,14 @@ impl<'a> Tenancy<'a> {
 
     /// Whether the agent last reported this guest as active although Nova has evacuated it or is evacuating it.
     pub(crate) fn is_duplicated(self, guest: &Guest) -> bool {
-        let server = self.server(&guest.instance);
-        let is_under_way = |row: &Migration| match server.filter(|it| self.is_here(it)) {
+        let is_under_way = |row: &Migration| match self.resident(&guest.instance) {
             Some(server) => server.is_rebuilding() && (row.is_open() || row.status == "done"),
             // Ignore an unclaimed record: it may date from an earlier time when the instance was on this host.
             None => row.is_open() && !row.is_unclaimed() || row.status == "done",
         };
         // Nova can leave a record `done` or `accepted` although the instance has since come back, or is on its way.
         let is_superseded = |row: &Migration| {
-            let mut later = self
-                .migrations
-                .iter()
-                .filter(|it| it.instance == row.instance && it.id > row.id);
+            let mut later = (self.migrations_of(&row.instance)).filter(|it| it.id > row.id);
             later.any(|it| self.is_host(it.destination.as_deref()) && !it.has_failed())
         };
         let mut rows = self.evacuations_of(&guest.instance);
@@ -108,39 +99,37 @@ impl<'a> Tenancy<'a> {
     }
 
     pub(crate) fn is_fenced_off(self, nova_host: &str) -> bool {
-        let incident = self.fences.and_then(|it| it.incident_on(nova_host));
+        let incident = self.fences.incident_on(nova_host);
         incident.is_some_and(|it| it.fence.is_some() && !it.is_storage_fenced())
     }
 
     /// The live migrations to the host that are open or may have left a guest on it, and whose source has an incident.
     pub(crate) fn incoming_migrations(self) -> impl Iterator<Item = &'a Migration> {
         self.migrations.iter().filter(move |row| {
-            let source = self.fences.zip(row.source.as_deref());
-            let has_guest = || {
-                self.own_guest(&row.instance)
-                    .is_some_and(|it| it.state != GuestState::Stopped)
-            };
+            let has_guest = || self.own_guest(&row.instance).is_some_and(Guest::is_active);
             row.is_live()
                 && self.is_host(row.destination.as_deref())
                 && (row.is_open() || row.has_failed() && has_guest())
-                && source.is_some_and(|(fences, host)| fences.incident_on(host).is_some())
+                && (row.source.iter()).any(|host| self.fences.incident_on(host).is_some())
         })
     }
 
+    fn migrations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
+        self.migrations.iter().filter(move |row| row.instance == id)
+    }
+
     pub(crate) fn last_migration_of(self, id: &str) -> Option<&'a Migration> {
-        let rows = self.migrations.iter().filter(|row| row.instance == id);
-        rows.max_by_key(|row| row.id)
+        self.migrations_of(id).max_by_key(|row| row.id)
     }
 
     /// Whether a migration of the instance has succeeded, not counting evacuations.
     pub(crate) fn was_migrated(self, id: &str) -> bool {
-        let mut rows = self.migrations.iter().filter(|row| row.instance == id);
-        rows.any(|row| row.has_succeeded() && !row.is_evacuation())
+        (self.migrations_of(id)).any(|row| row.has_succeeded() && !row.is_evacuation())
     }
 
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.
     pub(crate) fn unsuccessful_live_migration(self, id: &str) -> Option<&'a Migration> {
-        let rows = self.migrations.iter().filter(|row| row.instance == id);
+        let rows = self.migrations_of(id);
         let relevant = rows.filter(|row| row.is_live() || row.has_succeeded());
         let last = relevant.max_by_key(|row| row.id);
         last.filter(|row| !row.has_succeeded())
@@ -164,11 +153,7 @@ impl<'a> Tenancy<'a> {
         server: &Server,
         given_up: u64,
     ) -> impl Iterator<Item = &'a String> {
-        let rows = move || {
-            self.migrations
-                .iter()
-                .filter(|row| row.instance == server.id)
-        };
+        let rows = move || self.migrations_of(&server.id);
         let last_success = rows().filter(|it| it.has_succeeded()).map(|it| it.id).max();
         let unsuccessful = rows().filter(move |row| {
             let has_begun = row.is_evacuation() && row.status == "failed" && row.id > given_up;
@@ -200,11 +185,7 @@ impl<'a> Tenancy<'a> {
 
     /// The migrations that Nova may still be working on.
     pub(crate) fn open_migrations(self, server: &Server) -> impl Iterator<Item = &'a Migration> {
-        let rows = move || {
-            self.migrations
-                .iter()
-                .filter(|row| row.instance == server.id)
-        };
+        let rows = move || self.migrations_of(&server.id);
         rows().filter(move |row| {
             let has_left = server.task_state.is_none() && row.source != server.host;
             let is_stale = server.is_idle_in_error()
@@ -254,6 +235,8 @@ mod tests {
 
     use super::*;
     use crate::failover::core::memory::targets::Targets;
+    use crate::failover::core::survey::tenancy::Fences;
+    use crate::failover::core::{Policy, Stored};
 
     #[test]
     fn an_instance_has_moved_only_when_migration_host_and_task_agree() {
@@ -280,9 +263,11 @@ mod tests {
                 source: Some("source".to_owned()),
                 destination: Some("target".to_owned()),
             };
+            let stored = Stored::default();
             let tenancy = Tenancy {
                 host: "source",
                 nova_host: "source",
+                policy: &Policy::default(),
                 servers: &[],
                 migrations: std::slice::from_ref(&row),
                 guests: &[],
@@ -290,7 +275,7 @@ mod tests {
                 preflight: None,
                 targets: &Targets::default(),
                 hosting: None,
-                fences: None,
+                fences: Fences::of(&stored),
             };
             let actual = tenancy.has_moved(&server, Some(&row));
             assert_eq!(actual, expected, "{status} {host} {task:?}");

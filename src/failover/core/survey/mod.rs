@@ -1,6 +1,4 @@
 //! Interprets one survey: a host's instances in Nova, their migrations, and the agents' reports of their guests.
-//!
-//! Pure: no I/O and no clock.
 
 pub(super) mod disks;
 pub(super) mod intent;

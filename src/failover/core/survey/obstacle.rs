@@ -1,6 +1,4 @@
 //! Defines the obstacles that prevent an instance's evacuation, and the remedy for each.
-//!
-//! Pure: no I/O and no clock.
 
 use crate::failover::core::{Access, Right};
 

@@ -1,6 +1,4 @@
 //! Decides which permissions an evacuation needs, and on which instances they are tested.
-//!
-//! Pure: no I/O and no clock.
 
 use super::disks;
 use crate::failover::core::{Guest, Policy, Right, Sample, Samples, Server};
@@ -25,9 +23,7 @@ pub(crate) fn needed(
         (Right::Images, server.image.is_some() && is_rebuilt),
         (Right::Keys, !server.volumes.is_empty() && is_encrypted),
     ];
-    rights
-        .into_iter()
-        .filter_map(|(right, is)| is.then_some(right))
+    (rights.into_iter()).filter_map(|(right, is)| is.then_some(right))
 }
 
 /// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
@@ -42,11 +38,8 @@ pub(crate) fn samples<'a>(
     let mut samples = Samples::new();
     for (server, guest) in instances {
         let is_active = server.vm_state == "active" && server.task_state.is_none();
-        let optional = is_active
-            .then_some(Right::Start)
-            .into_iter()
-            .chain([Right::Actions]);
-        let rights = needed(server, guest, policy).chain(optional);
+        let rights = needed(server, guest, policy).chain(is_active.then_some(Right::Start));
+        let rights = rights.chain([Right::Actions]);
         for right in rights.filter(|right| is_thorough || right.is_always_tested()) {
             add(samples.entry(right).or_default(), server);
         }
@@ -56,11 +49,8 @@ pub(crate) fn samples<'a>(
 
 /// Chooses instances for each right that can be tested without the agents' reports of their disks.
 pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
-    let mut samples = samples(
-        servers.clone().map(|it| (it, None)),
-        &Policy::default(),
-        true,
-    );
+    let instances = servers.clone().map(|it| (it, None));
+    let mut samples = samples(instances, &Policy::default(), true);
     servers.for_each(|it| add(samples.entry(Right::Migrate).or_default(), it));
     samples
 }
@@ -71,11 +61,8 @@ pub(crate) fn drain_samples<'a>(
     policy: &Policy,
 ) -> Samples {
     let mut migrated = Vec::new();
-    let mut samples = samples(
-        instances.inspect(|(it, _)| add(&mut migrated, it)),
-        policy,
-        false,
-    );
+    let instances = instances.inspect(|(it, _)| add(&mut migrated, it));
+    let mut samples = samples(instances, policy, false);
     if !migrated.is_empty() {
         samples.extend([Right::Migrate, Right::CleanUp].map(|it| (it, migrated.clone())));
     }
@@ -88,10 +75,7 @@ fn add(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
         let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
         let is_new = count(&server.project) == 0;
-        match samples
-            .iter()
-            .rposition(|it| is_new && count(&it.project) > 1)
-        {
+        match (samples.iter()).rposition(|it| is_new && count(&it.project) > 1) {
             Some(index) => drop(samples.remove(index)),
             None => return,
         }
@@ -116,11 +100,8 @@ mod tests {
             has_ports: true,
             ..Server::default()
         }));
-        let samples = samples(
-            servers.iter().map(|it| (it, None)),
-            &Policy::default(),
-            false,
-        );
+        let instances = servers.iter().map(|it| (it, None));
+        let samples = samples(instances, &Policy::default(), false);
         let chosen = Vec::from_iter(samples[&Right::Ports].iter().map(|it| &*it.project));
         assert_eq!(chosen, ["big", "big", "big", "a", "b"]);
         assert!(!samples.contains_key(&Right::Volumes));

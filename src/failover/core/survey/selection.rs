@@ -1,6 +1,4 @@
 //! Decides which instances are selected for evacuation. An exclusion from any source overrides all inclusions.
-//!
-//! Pure: no I/O and no clock.
 
 use crate::failover::core::{MarkSource, Policy, Server};
 
@@ -34,11 +32,9 @@ impl Server {
         let is_listed = policy.included_projects.contains(&self.project);
         let own = METADATA_KEYS.iter().flat_map(|key| self.values(key));
         let own = own.filter_map(boolean).min();
-        let marks = self.marks.iter();
-        let mark = marks
-            .filter_map(|(source, it)| Some((boolean(it.trim())?, *source)))
-            .min();
-        match (own, mark) {
+        let marks =
+            (self.marks.iter()).filter_map(|(source, it)| Some((boolean(it.trim())?, *source)));
+        match (own, marks.min()) {
             _ if policy.excluded_projects.contains(&self.project) => Some(OptOut::ExcludedProject),
             _ if !is_listed && !policy.included_projects.is_empty() => Some(OptOut::OtherProject),
             (Some(false), _) => Some(OptOut::Metadata),
@@ -58,10 +54,7 @@ impl Server {
     }
 
     pub(crate) fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        let entries = self
-            .metadata
-            .iter()
-            .filter(|(name, _)| name.eq_ignore_ascii_case(key));
+        let entries = (self.metadata.iter()).filter(|(name, _)| name.eq_ignore_ascii_case(key));
         entries.map(|(_, value)| value.trim())
     }
 }

@@ -1,6 +1,4 @@
 //! Decides which instances may be evacuated, and computes the benefit and cost of fencing their host.
-//!
-//! Pure: no I/O and no clock.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::obstacle::Obstacle;
 use super::selection::{OptOut, boolean};
 use super::{disks, sampling};
+use crate::failover::core::memory::services::Services;
 use crate::failover::core::memory::storage_loss::LostDisks;
 use crate::failover::core::memory::targets::{Candidates, Fit, Targets};
 use crate::failover::core::{
@@ -29,6 +28,7 @@ const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 
 /// The benefit and cost of fencing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Stakes {
     pub instances: usize,
     pub recoverable: usize,
@@ -39,45 +39,29 @@ pub struct Stakes {
     pub never_stop: usize,
     /// The number of recoverable instances that do not use the lost storage, and so would not benefit from an
     /// evacuation.
-    #[serde(default)]
     pub independent: usize,
     /// The number of guests with I/O errors. They count as affected regardless of their disks.
-    #[serde(default)]
     pub io_errors: usize,
     /// The number of instances that would be recoverable if a permission were not missing or unverified.
-    #[serde(default)]
     pub without_rights: usize,
     /// Whether a recoverable instance needs a permission that has not been tested yet.
-    #[serde(default)]
     pub is_unchecked: bool,
     /// The number of recoverable instances that were not running.
-    #[serde(default)]
     pub stopped: usize,
     /// The number of guests that may still be running although Nova has evacuated them.
-    #[serde(default)]
     pub duplicates: usize,
     /// The number of `duplicates` that another host reports as active.
-    #[serde(default)]
     pub second_copies: usize,
     /// The number of unfinished live migrations to the host, from hosts that have an incident.
-    #[serde(default)]
     pub incoming: usize,
 }
 
 /// Why an instance is not evacuated.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
 pub(crate) enum Exclusion {
     OptedOut(OptOut),
     Ineligible(Obstacle),
-}
-
-/// The inputs to a host's evacuation decisions other than its survey.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Surroundings<'a> {
-    pub(crate) preflight: Option<&'a Preflight>,
-    pub(crate) targets: &'a Targets,
-    pub(crate) hosting: Option<&'a Hosting>,
-    pub(crate) fences: Option<Fences<'a>>,
 }
 
 /// The stored records of other hosts' fences.
@@ -106,14 +90,10 @@ impl<'a> Fences<'a> {
         let fence = incident.and_then(|it| it.fence.as_ref());
         match incident.zip(fence.map(|it| &it.by)) {
             // A storage fence counts only for the guests that were evacuated while it was in place.
-            Some((incident, FencedBy::Storage(_))) => (incident.instances.get(&guest.instance))
-                .is_some_and(|one| one.destination.is_some()),
+            Some((incident, FencedBy::Storage(_))) => incident.has_moved(&guest.instance),
             Some(_) => true,
             None => {
-                let last = self
-                    .records
-                    .get(&guest.host)
-                    .and_then(|it| it.fences.last());
+                let last = (self.records.get(&guest.host)).and_then(|it| it.fences.last());
                 last.is_some_and(|fence| fence.at >= guest.since)
             }
         }
@@ -126,6 +106,7 @@ pub(crate) struct Tenancy<'a> {
     /// The agent's name.
     pub(crate) host: &'a str,
     pub(crate) nova_host: &'a str,
+    pub(crate) policy: &'a Policy,
     pub(crate) servers: &'a [Server],
     pub(crate) migrations: &'a [Migration],
     pub(crate) guests: &'a [Guest],
@@ -135,29 +116,29 @@ pub(crate) struct Tenancy<'a> {
     pub(crate) targets: &'a Targets,
     /// The host's cell and storage; None if the host has no agent.
     pub(crate) hosting: Option<&'a Hosting>,
-    pub(crate) fences: Option<Fences<'a>>,
+    pub(crate) fences: Fences<'a>,
 }
 
 impl<'a> Tenancy<'a> {
-    /// Returns None if the survey did not query Nova.
+    /// Returns None if Nova does not list the host's service, or the survey did not query Nova.
     pub(crate) fn new(
-        host: &'a str,
-        nova_host: &'a str,
-        survey: &'a Survey,
-        around: Surroundings<'a>,
+        (host, hosting): (&'a str, &'a Hosting),
+        (survey, preflight): (Option<&'a Survey>, Option<&'a Preflight>),
+        (policy, services, fences): (&'a Policy, &'a Services, Fences<'a>),
     ) -> Option<Self> {
-        let nova = survey.nova.as_ref()?;
+        let (survey, nova) = (survey?, survey?.nova.as_ref()?);
         Some(Tenancy {
             host,
-            nova_host,
+            nova_host: &services.of(host)?.host,
+            policy,
             servers: &nova.servers,
             migrations: &nova.migrations,
             guests: &survey.guests,
             polled_at: &survey.polled_at,
-            preflight: around.preflight,
-            targets: around.targets,
-            hosting: around.hosting,
-            fences: around.fences,
+            preflight,
+            targets: &services.targets,
+            hosting: Some(hosting),
+            fences,
         })
     }
 
@@ -173,18 +154,19 @@ impl<'a> Tenancy<'a> {
         name.is_some_and(|name| name.eq_ignore_ascii_case(self.nova_host))
     }
 
+    /// The instance, if Nova has it on the host.
+    pub(crate) fn resident(self, id: &str) -> Option<&'a Server> {
+        self.server(id).filter(|it| self.is_here(it))
+    }
+
     /// The instances that Nova has on the host.
     pub(crate) fn residents(self) -> impl Iterator<Item = &'a Server> {
-        self.servers
-            .iter()
-            .filter(move |server| self.is_here(server))
+        self.servers.iter().filter(move |it| self.is_here(it))
     }
 
     /// The guests that the host's agent last reported.
     pub(crate) fn own_guests(self) -> impl Iterator<Item = &'a Guest> {
-        self.guests
-            .iter()
-            .filter(move |guest| guest.host == self.host)
+        self.guests.iter().filter(move |it| it.host == self.host)
     }
 
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
@@ -197,8 +179,8 @@ impl<'a> Tenancy<'a> {
         self.guests.iter().filter(move |guest| {
             guest.instance == id
                 && guest.host != self.host
-                && guest.state != GuestState::Stopped
-                && (guest.is_current || !self.fences.is_some_and(|it| it.have_ended(guest)))
+                && guest.is_active()
+                && (guest.is_current || !self.fences.have_ended(guest))
         })
     }
 
@@ -211,30 +193,24 @@ impl<'a> Tenancy<'a> {
     }
 
     /// The permissions needed to evacuate an instance.
-    pub(crate) fn rights(
-        self,
-        server: &Server,
-        policy: &Policy,
-    ) -> impl Iterator<Item = Right> + use<> {
-        sampling::needed(server, self.own_guest(&server.id), policy)
+    pub(crate) fn rights(self, server: &Server) -> impl Iterator<Item = Right> + use<> {
+        sampling::needed(server, self.own_guest(&server.id), self.policy)
     }
 
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
-    pub(crate) fn is_checked(self, server: &Server, policy: &Policy) -> bool {
-        let mut rights = self
-            .rights(server, policy)
-            .filter(|it| it.is_always_tested());
+    pub(crate) fn is_checked(self, server: &Server) -> bool {
+        let mut rights = self.rights(server).filter(|it| it.is_always_tested());
         (self.preflight).is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
     }
 
-    pub(crate) fn samples(self, policy: &Policy, is_thorough: bool) -> Samples {
+    pub(crate) fn samples(self, is_thorough: bool) -> Samples {
         let residents = self.residents().map(|it| (it, self.own_guest(&it.id)));
-        sampling::samples(residents, policy, is_thorough)
+        sampling::samples(residents, self.policy, is_thorough)
     }
 
-    pub(crate) fn exclusion(self, server: &Server, policy: &Policy) -> Option<Exclusion> {
-        match server.opt_out(policy) {
-            None => self.obstacle(server, policy).map(Exclusion::Ineligible),
+    pub(crate) fn exclusion(self, server: &Server) -> Option<Exclusion> {
+        match server.opt_out(self.policy) {
+            None => self.obstacle(server).map(Exclusion::Ineligible),
             Some(OptOut::Unmarked) if server.has_unread_marks => {
                 Some(Exclusion::Ineligible(Obstacle::UnreadMarks))
             }
@@ -243,7 +219,7 @@ impl<'a> Tenancy<'a> {
     }
 
     /// Returns why the instance cannot be evacuated. The most permanent causes are checked first.
-    fn obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+    fn obstacle(self, server: &Server) -> Option<Obstacle> {
         let guest = self.own_guest(&server.id);
         if server.has_vtpm == Some(true) || guest.is_some_and(|guest| guest.devices.has_tpm) {
             return Some(Obstacle::Vtpm);
@@ -251,19 +227,19 @@ impl<'a> Tenancy<'a> {
         if !EVACUABLE_STATES.contains(&server.vm_state.as_str()) {
             return Some(Obstacle::State(server.vm_state.clone()));
         }
-        let disk = disks::obstacle(server, guest).filter(|_| !policy.evacuate_local_disks);
-        disk.or_else(|| self.placement_obstacle(server, policy))
+        let disk = disks::obstacle(server, guest).filter(|_| !self.policy.evacuate_local_disks);
+        disk.or_else(|| self.placement_obstacle(server))
     }
 
     /// Returns why Nova could not place the instance on another host, by any kind of move.
-    pub(crate) fn placement_obstacle(self, server: &Server, policy: &Policy) -> Option<Obstacle> {
+    pub(crate) fn placement_obstacle(self, server: &Server) -> Option<Obstacle> {
         let guest = self.own_guest(&server.id);
         guest.and_then(|it| self.missing_storage(it)).or_else(|| {
             let preflight = self.preflight?;
             if let Some(group) = preflight.group(&server.id).filter(|it| it.is_affine) {
                 return Some(Obstacle::Affinity(group.id.clone()));
             }
-            let mut rights = self.rights(server, policy);
+            let mut rights = self.rights(server);
             rights.find_map(|it| Some(Obstacle::Right(it, preflight.objection(it)?.clone())))
         })
     }
@@ -282,16 +258,9 @@ impl<'a> Tenancy<'a> {
     }
 
     /// Computes the benefit and cost of a fence.
-    pub(crate) fn stakes(
-        self,
-        policy: &Policy,
-        lost: &LostDisks<'_>,
-        incident: Option<&Incident>,
-    ) -> Stakes {
+    pub(crate) fn stakes(self, lost: &LostDisks<'_>, incident: Option<&Incident>) -> Stakes {
         // Also count the agent's guests, since an empty Nova listing does not prove that the host is empty.
-        let active = self
-            .own_guests()
-            .filter(|guest| guest.state != GuestState::Stopped);
+        let active = self.own_guests().filter(|it| it.is_active());
         let mut stakes = Stakes {
             instances: self.residents().count().max(active.count()),
             incoming: self.incoming_migrations().count(),
@@ -300,10 +269,10 @@ impl<'a> Tenancy<'a> {
         // The recoverable instances that were running and may need the lost storage, with their projects.
         let mut rescued = BTreeMap::new();
         for server in self.residents() {
-            match self.exclusion(server, policy) {
+            match self.exclusion(server) {
                 None => {
                     stakes.recoverable += 1;
-                    stakes.is_unchecked |= !self.is_checked(server, policy);
+                    stakes.is_unchecked |= !self.is_checked(server);
                     let entry = incident.and_then(|it| it.ledger.get(&server.id));
                     let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
                     if entry.map_or_else(|| self.is_in_use(server), is_owed) {
@@ -329,31 +298,24 @@ impl<'a> Tenancy<'a> {
                 stakes.independent += usize::from(rescued.remove(&guest.instance).is_some());
                 if guest.state == GuestState::Running {
                     stakes.unaffected += 1;
-                    marked.extend(
-                        self.server(&guest.instance)
-                            .filter(|it| it.must_never_stop()),
-                    );
+                    let server = self.server(&guest.instance);
+                    marked.extend(server.filter(|it| it.must_never_stop()));
                 }
             }
         }
         marked.retain(|it| {
-            policy.trusted_projects.contains(&it.project)
+            self.policy.trusted_projects.contains(&it.project)
                 || rescued.values().all(|project| **project == it.project)
         });
         stakes.never_stop = marked.len();
         stakes
     }
 
-    pub(crate) fn prospects(self, policy: &Policy) -> Vec<Prospect> {
+    pub(crate) fn prospects(self) -> Vec<Prospect> {
         let prospect = |server: &Server| Prospect {
             id: server.id.clone(),
             name: server.name.clone(),
-            exclusion: self
-                .exclusion(server, policy)
-                .map(|exclusion| match exclusion {
-                    Exclusion::OptedOut(why) => why.to_string(),
-                    Exclusion::Ineligible(reason) => reason.to_string(),
-                }),
+            exclusion: self.exclusion(server).map(|it| it.to_string()),
         };
         self.residents().map(prospect).collect()
     }
@@ -405,16 +367,22 @@ impl Server {
         counted(self) > counted(other)
     }
 
+    /// The task state; empty without one.
+    pub(crate) fn task(&self) -> &str {
+        self.task_state.as_deref().unwrap_or_default()
+    }
+
+    /// Names the instance in the journal.
+    pub(crate) fn label(&self) -> String {
+        format!("{} ({})", self.name, self.id)
+    }
+
     pub(crate) fn is_rebuilding(&self) -> bool {
-        self.task_state
-            .as_ref()
-            .is_some_and(|task| task.starts_with("rebuild"))
+        self.task().starts_with("rebuild")
     }
 
     pub(crate) fn is_deleting(&self) -> bool {
-        self.task_state
-            .as_ref()
-            .is_some_and(|task| task.ends_with("deleting"))
+        self.task().ends_with("deleting")
     }
 
     /// Whether the instance is marked `ha_never_stop`. Any value except a recognised "false" counts as set.

@@ -14,12 +14,15 @@ use crate::app::{ConfigArgs, DaemonError};
 use crate::config::Settings;
 use crate::failover::core::coverage::{
     Counts, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME,
-    Latest, Protection, Reason, Summary, UNCHECKED, add_incidents, outcomes,
+    Latest, Protection, Reason, Summary, add_incidents, outcomes,
 };
 use crate::failover::core::{Access, Order, Response};
 use crate::failover::journal::Journal;
 use crate::model::UtcTime;
 use crate::operator::cli::maintenance::operator;
+use crate::operator::coverage_text::{
+    UNCHECKED, describe_headroom, describe_outcome, failure_name,
+};
 use crate::status::i18n::some_of;
 use crate::support::clock;
 use crate::support::text::{columns, counted, pad_right, printable, sanitize};
@@ -202,7 +205,7 @@ impl Report {
             page.field("Allowed to", &granted.join(", "));
         }
         if !self.summary.absorbable_failures.is_empty() {
-            let counts = self.summary.describe_headroom();
+            let counts = describe_headroom(&self.summary);
             page.field(
                 "Headroom",
                 &format!("host failures that the others have room for: {counts}"),
@@ -210,8 +213,8 @@ impl Report {
         }
         page.field("Not checked", &self.unchecked.join("; "));
         for outcome in &self.failures {
-            let label = format!("After a {}", outcome.failure.name());
-            page.item(&label, 26, &outcome.describe());
+            let label = format!("After a {}", failure_name(outcome.failure));
+            page.item(&label, 26, &describe_outcome(outcome));
         }
         let instances = self.hosts.iter().flat_map(|row| &row.instances);
         let counts = Counts::from_iter(instances.map(|one| one.protection));

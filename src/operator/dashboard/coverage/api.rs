@@ -10,8 +10,9 @@ use utoipa::ToSchema;
 
 use super::filter::{CoverageFilter, Match};
 use crate::failover::core::coverage::{
-    Counts, FailureOutcome, Finding, InstanceRow, Summary, UNCHECKED, outcomes,
+    Counts, FailureOutcome, Finding, InstanceRow, Summary, outcomes,
 };
+use crate::operator::coverage_text::UNCHECKED;
 use crate::operator::dashboard::api_response::{ApiError, Pagination, json};
 use crate::operator::dashboard::failover::api::Time;
 use crate::operator::dashboard::snapshot::SnapshotCache;

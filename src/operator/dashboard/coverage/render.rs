@@ -9,8 +9,9 @@ use maud::{Markup, html};
 
 use super::filter::{CoverageFilter, Match};
 use crate::failover::core::coverage::{
-    Counts, Finding, HostRow, Protection, Reason, Summary, UNCHECKED, outcomes,
+    Counts, Finding, HostRow, Protection, Reason, Summary, outcomes,
 };
+use crate::operator::coverage_text::{UNCHECKED, describe_headroom};
 use crate::operator::dashboard::context::Context;
 use crate::operator::dashboard::coverage_cache::Report;
 use crate::operator::dashboard::failover::decider_status;
@@ -36,7 +37,7 @@ pub(super) fn page(
         @if let Some(summary) = report.summary() {
             p { (cx.text("coverage-age")) " " (live_duration(failover.now, Some(failover.now.seconds_since(summary.at)))) }
             (counts(cx, summary.instances))
-            @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = summary.describe_headroom())) } }
+            @if !summary.absorbable_failures.is_empty() { p { (tr!(cx.language, "coverage-headroom", counts = describe_headroom(summary))) } }
             (failures(cx, &report.hosts))
             (gaps(cx, &report.hosts))
             (form(cx, filter))

@@ -10,6 +10,7 @@ use crate::failover::core::coverage::{
     Blocker, HostRow, Latest, Protection, Reason, Summary, blockers, outcomes,
 };
 use crate::model::UtcTime;
+use crate::operator::coverage_text::failure_name;
 use crate::operator::doctor::code::Severity;
 use crate::operator::doctor::{Check, Code, Diagnosis, some_of};
 use crate::support::text::counted;
@@ -139,7 +140,7 @@ fn failures(hosts: &[HostRow]) -> Vec<Diagnosis> {
             let names = Vec::from_iter(affected.map(|it| it.host.clone()));
             let found = format!(
                 "after a {}, {} on {} would wait for a person ({reason})",
-                outcome.failure.name(),
+                failure_name(outcome.failure),
                 counted(*count, "instance"),
                 some_of(&names, NAMED)
             );
