@@ -1,0 +1,254 @@
+//! Tests `justification::holds`.
+
+use super::super::incident::justification;
+use super::super::memory::watch::Attempt;
+use super::*;
+
+#[derive(Debug, PartialEq)]
+enum Check {
+    Proceeds,
+    Waits,
+    Enters(Phase),
+}
+use Check::{Enters, Proceeds, Waits};
+
+const REJUDGES: Check = Enters(Phase::Failed);
+const RELEASES: Check = Enters(Phase::Releasing);
+const RECOVERS: Check = Enters(Phase::Recovering);
+
+#[track_caller]
+fn assert_checks(base: (Change, Check), changes: &[(&str, Change, Check)]) {
+    let outcome = |situation: Situation| {
+        situation.turn(|turn, incident| {
+            match (justification::holds(turn, incident), incident.phase) {
+                (true, Phase::Fencing) => Proceeds,
+                (false, Phase::Fencing) => Waits,
+                (false, phase) => Enters(phase),
+                (true, phase) => panic!("the fence proceeds in the phase {phase}"),
+            }
+        })
+    };
+    assert_outcomes(outcome, base, changes);
+}
+
+fn become_healthy(it: &mut Situation) {
+    it.case.host.heartbeat = Heartbeat::Alive;
+    it.case.host.storage = Storage::Reachable { since: NOW };
+    it.case.power = None;
+}
+
+/// No level is left in this round, so nothing is sent even if the check passes.
+fn exhaust_levels(it: &mut Situation) {
+    it.watch.round.failed.push("bmc".to_owned());
+}
+
+fn probe(it: &mut Situation, result: ProbeResult) {
+    it.case.host.probes.push(Probe {
+        observer: "c2".to_owned(),
+        result,
+        answers_on_storage: false,
+    });
+}
+
+/// The host was fenced, `vm` was evacuated, and the host is running again. Its service is still forced down.
+fn return_after_evacuation(it: &mut Situation) {
+    become_healthy(it);
+    it.incident.fenced_at = Some(NOW.before(90.0));
+    it.service("n1").is_forced_down = true;
+    it.server().host = Some("n2".to_owned());
+    it.migrates("evacuation", "completed", "n2");
+    it.instance().state = InstanceState::Recovered;
+    it.instance().destination = Some("n2".to_owned());
+}
+
+fn clear_forced_down(it: &mut Situation) {
+    it.service("n1").is_forced_down = false;
+}
+
+#[test]
+fn an_unconfirmed_fence_waits_for_gates_that_open_by_themselves() {
+    let lose_nova: Change = |it| it.case.nova.error = Some("connection refused".to_owned());
+    // Without a survey, the case's own stakes apply.
+    assert_checks(
+        (|it| it.server = None, Proceeds),
+        &[
+            ("Nova unavailable", lose_nova, Waits),
+            ("stop file", |it| it.case.decider.is_stopped = true, Waits),
+            ("mass failure", |it| it.case.peers.failed = 6, REJUDGES),
+        ],
+    );
+}
+
+#[test]
+fn gates_apply_while_any_level_is_left() {
+    let base: Change = |it| {
+        it.case.peers.failed = 6;
+        exhaust_levels(it);
+    };
+    let add_storage_level: Change = |it| {
+        it.case.devices.storage = Some(StorageLevel::new("ceph", [].into(), [].into()));
+    };
+    assert_checks(
+        (base, Proceeds),
+        &[("storage level", add_storage_level, REJUDGES)],
+    );
+}
+
+#[test]
+fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
+    let send: Change = |it| {
+        let level = "bmc".to_owned();
+        (it.watch.attempts).insert(Action::PowerOff { level }, Attempt::Pending);
+    };
+    let drill: Change = |it| {
+        it.incident.drill = Some(Drill {
+            by: "ana".to_owned(),
+            level: "bmc".to_owned(),
+            instances: BTreeSet::new(),
+            failure: None,
+        });
+    };
+    assert_checks(
+        (become_healthy, REJUDGES),
+        &[("sent", send, Proceeds), ("drill", drill, Proceeds)],
+    );
+}
+
+#[test]
+fn a_silent_host_without_a_verdict_stays_in_the_fencing_phase() {
+    let die_just_now: Change = |it| {
+        let (since, on_storage) = (NOW.before(1.0), true);
+        probe(it, ProbeResult::Down { since, on_storage });
+        it.case.decider.has_nova = false;
+        assert_eq!(it.case.assess().verdict, Verdict::FailedDead);
+    };
+    let excuse: Change = |it| it.case.host.excuse = Some(Excuse::Maintenance);
+    let revive: Change = |it| it.case.host.heartbeat = Heartbeat::Alive;
+    assert_checks(
+        (|it| it.case.power = None, Waits),
+        &[
+            ("no level left", exhaust_levels, Proceeds),
+            ("in its grace period", die_just_now, Waits),
+            ("in maintenance", excuse, REJUDGES),
+            ("heartbeats", revive, REJUDGES),
+            ("pings", |it| probe(it, ProbeResult::Answers), REJUDGES),
+        ],
+    );
+}
+
+#[test]
+fn a_returned_host_is_fenced_again_only_if_it_may_run_an_evacuated_guest() {
+    let confirm: Change = |it| it.watch.confirmed_at = Some(NOW);
+    let skip_cleanup: Change = |it| it.migrations[0].status = "done".to_owned();
+    let request: Change = |it| it.instance().state = InstanceState::Requested;
+    let lose_reply: Change = |it| it.instance().state = InstanceState::Unanswered;
+    assert_checks(
+        (return_after_evacuation, RELEASES),
+        &[
+            ("no level left", exhaust_levels, Proceeds),
+            ("just confirmed off", confirm, Proceeds),
+            ("not cleaned up", skip_cleanup, Proceeds),
+            ("evacuation requested", request, Proceeds),
+            ("evacuation unanswered", lose_reply, Proceeds),
+        ],
+    );
+}
+
+#[test]
+fn a_guest_on_a_returned_host_counts_only_if_it_is_an_active_old_copy() {
+    let base: Change = |it| {
+        return_after_evacuation(it);
+        it.runs_on("n1");
+    };
+    let move_back: Change = |it| it.server().host = Some("n1".to_owned());
+    let stop: Change = |it| it.guests[0].state = GuestState::Stopped;
+    assert_checks(
+        (base, Proceeds),
+        &[
+            ("returned to service", clear_forced_down, RELEASES),
+            ("moved back", move_back, RELEASES),
+            ("old report", |it| it.guests[0].is_current = false, RELEASES),
+            ("stopped", stop, RELEASES),
+            ("not moved", |it| it.instance().destination = None, RELEASES),
+        ],
+    );
+}
+
+#[test]
+fn a_host_that_the_decider_powered_on_in_vain_is_fenced_again() {
+    let base: Change = |it| {
+        return_after_evacuation(it);
+        it.incident.tried_return_at = Some(NOW.before(60.0));
+        it.case.host.storage = Storage::Unknown;
+    };
+    let forget: Change = |it| it.incident.tried_return_at = None;
+    assert_checks(
+        (base, Proceeds),
+        &[
+            ("powered on by someone else", forget, RELEASES),
+            ("returned to service", clear_forced_down, RELEASES),
+            ("healthy", become_healthy, RELEASES),
+        ],
+    );
+}
+
+#[test]
+fn a_blocklisted_host_is_fenced_until_it_reboots_or_is_returned() {
+    let base: Change = |it| {
+        return_after_evacuation(it);
+        it.incident.blocklist = Some(Blocklist {
+            boot_id: Some("first".to_owned()),
+            ..Blocklist::default()
+        });
+    };
+    let reboot: Change = |it| it.case.host.boot_id = Some("second".to_owned());
+    let before_force_down: Change = |it| {
+        clear_forced_down(it);
+        it.incident.instances.clear();
+    };
+    assert_checks(
+        (base, Proceeds),
+        &[
+            ("unconfirmed", |it| it.incident.fenced_at = None, Proceeds),
+            ("rebooted", reboot, RECOVERS),
+            ("returned to service", clear_forced_down, RECOVERS),
+            ("not forced down yet", before_force_down, Proceeds),
+        ],
+    );
+}
+
+#[test]
+fn without_nova_only_the_agents_list_justifies_another_fence() {
+    fn list(it: &mut Situation) -> &mut GuestList {
+        it.watch.guests.as_mut().unwrap().result.as_mut().unwrap()
+    }
+    let base: Change = |it| {
+        return_after_evacuation(it);
+        it.runs_on("n1");
+        it.server = None;
+        it.case.nova.error = Some("connection refused".to_owned());
+        it.watch.guests = Some(answer(GuestList {
+            guests: it.guests.clone(),
+            is_complete: true,
+            interrupted: BTreeSet::new(),
+        }));
+    };
+    let hide_service: Change = |it| {
+        it.case.nova.error = None;
+        it.services.by_host.remove("n1");
+    };
+    let request: Change = |it| {
+        it.instance().destination = None;
+        it.instance().state = InstanceState::Requested;
+    };
+    assert_checks(
+        (base, Proceeds),
+        &[
+            ("Nova will answer", |it| it.case.nova.error = None, Waits),
+            ("its cell is down", hide_service, Proceeds),
+            ("evacuation requested", request, Proceeds),
+            ("incomplete list", |it| list(it).is_complete = false, Waits),
+            ("no guest", |it| list(it).guests.clear(), Waits),
+        ],
+    );
+}
