@@ -201,6 +201,37 @@ fn a_drain_needs_its_right_and_survives_a_restart_of_the_deciders() {
 }
 
 #[test]
+fn a_broken_live_migration_leaves_only_one_instance_in_error() {
+    let lab = Lab::up(&[]);
+    lab.run(&["credential", "restricted", "service"]);
+    let guests = lab.boot(["web:node-1:port,boot-volume", "db:node-1:port,data-volume"]);
+    lab.wait_until_protected("node-1");
+    // The target writes a test file there. If that fails, nova-conductor puts the instance into error.
+    for node in ["node-2", "node-3"] {
+        shell(&lab, node, "mv /var/lib/nova/instances /var/lib/nova/moved");
+    }
+    shell(
+        &lab,
+        "ctl-1",
+        "compute-ha drain node-1 > /var/log/drain.log 2>&1 &",
+    );
+    let incident = lab.wait_for_state("drain_stalled");
+    lab.verify(&["web", "db"]);
+
+    let is_in_error = |id: &&String| lab.server(id)["status"] == "ERROR";
+    let failed = Vec::from_iter(guests.iter().filter(is_in_error));
+    assert_eq!(failed.len(), 1, "{incident:#}");
+    let reset = format!("openstack server set --state active {}", failed[0]);
+    assert!(
+        incident["needs"].to_string().contains(&reset),
+        "{incident:#}"
+    );
+    let listed = lab.api("GET compute /os-migrations", &Json::Null);
+    assert_eq!(items(&listed["migrations"]).count(), 1, "{listed:#}");
+    println!("{:#}", incident["needs"]);
+}
+
+#[test]
 fn a_guest_runs_once_after_the_source_of_its_migration_loses_power() {
     let lab = Lab::up(&[]);
     lab.run(&["credential", "restricted", "service"]);
