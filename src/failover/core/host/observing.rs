@@ -21,7 +21,7 @@ const KDUMP_PAUSE: Duration = seconds(5);
 /// How often a healthy host is surveyed while Nova would evacuate it.
 const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
 
-/// How long that continues after its service is up again, since an evacuation may have been accepted just before.
+/// How long that continues after its service is up or its excuse has ended, since it may have been evacuated before.
 const SERVICE_DOWN_SLACK: Duration = seconds(90);
 
 impl Watch {
@@ -99,7 +99,7 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         Verdict::Suspect => watch.healthy_since,
         _ => None,
     };
-    match turn.services.is_evacuable(&turn.case.name) {
+    match turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some() {
         true => watch.service_down_at = Some(now),
         false => _ = (watch.service_down_at).take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK),
     }

@@ -24,7 +24,7 @@ pub(crate) struct Watch {
     pub(crate) down_since: Option<UtcTime>,
     /// Whether the host has been unreachable or has announced a reboot since its agent last reported.
     pub(crate) may_have_rebooted: bool,
-    /// When Nova last showed the host's service as down, if that was recent.
+    /// When the host's service was last down, or the host was excused and so not surveyed, if that was recent.
     pub(crate) service_down_at: Option<UtcTime>,
     /// When the incident last had a need other than the watchdog's.
     pub(crate) needed_at: Option<UtcTime>,
