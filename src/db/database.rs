@@ -49,7 +49,7 @@ pub struct Database {
     pub(super) target: DbTarget,
     writer: Option<Mutex<Writer>>,
     pub(crate) reader: Mutex<ManagedConnection>,
-    /// The connection that checks a collector's heartbeats, and when it must be opened anew.
+    /// The connection that checks a collector's heartbeats, and when it must be reopened.
     pub(super) recent_reader: Mutex<(ManagedConnection, Instant)>,
     history: Shared<HistorySettings>,
     is_history_sparse: Shared<bool>,

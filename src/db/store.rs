@@ -15,7 +15,7 @@ use crate::model::{NovaNotification, Received};
 use crate::support::clock;
 use crate::transport::wire::RepeatedFrame;
 
-/// How often the connection that checks the collector's heartbeats is opened anew. An older one could lead to a server
+/// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
 /// that readers no longer reach, and opening one for each heartbeat would double their cost.
 const RECONNECT_EVERY: Duration = Duration::from_secs(5);
 
