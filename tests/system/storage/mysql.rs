@@ -448,12 +448,9 @@ async fn conditional_upserts_keep_the_newer_reading() {
     };
     let moving = text(
         "INSERT INTO ha_state",
-        "epoch = GREATEST(VALUES(epoch), epoch)",
+        "epoch=GREATEST(VALUES(epoch),epoch)",
     );
-    let path = text(
-        "INSERT INTO ha_path",
-        "epoch = GREATEST(VALUES(epoch), epoch)",
-    );
+    let path = text("INSERT INTO ha_path", "epoch=GREATEST(VALUES(epoch),epoch)");
 
     let mut conn = raw(&server).await;
     let places = [(1, 1), (1, 2), (2, 1), (2, 2), (2, 3), (3, 1), (3, 2)];
