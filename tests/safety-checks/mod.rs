@@ -138,7 +138,7 @@ impl Situation {
             finding: verdict::find(&self.case),
             timer: self.case.timer(),
             case: self.case,
-            watch: self.watch,
+            watch: Box::new(self.watch),
             facts: &facts,
             services: &self.services,
             surveyed: Tenancy::new(("n1", &hosting), (survey.as_ref(), None), around),

@@ -116,8 +116,9 @@ pub(super) fn run(
     } else if is_known && case.record.has_work() {
         state.unfinished.push(name.to_owned());
     }
-    store(state, report, &case, (before, incident.as_ref()));
-    journal(report, case, incident.map(|one| one.id), events);
+    let id = incident.as_ref().map(|one| one.id);
+    store(state, report, &case, (before, incident));
+    journal(report, case, id, events);
 }
 
 /// Adds the host to the report. Returns whether the host's `Watch` must be kept for the next step.
@@ -252,7 +253,7 @@ fn store(
     state: &mut State,
     report: &mut Report,
     case: &Case,
-    (before, incident): (Option<Incident>, Option<&Incident>),
+    (before, incident): (Option<Incident>, Option<Incident>),
 ) {
     let record = state.stored.hosts.get(&case.name);
     if *record.unwrap_or(&HostRecord::default()) != case.record {
@@ -269,10 +270,9 @@ fn store(
             report.downtimes.extend(incident.downtime(instance));
         }
     }
-    let write = Write::Incident(Box::new(incident.clone()));
-    if before.as_ref() != Some(incident) {
-        report.writes.push(write.clone());
-    }
+    let has_changed = before.as_ref() != Some(&incident);
+    let write = Write::Incident(Box::new(incident));
+    report.writes.extend(has_changed.then(|| write.clone()));
     state.stored.apply(write);
 }
 

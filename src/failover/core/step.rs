@@ -20,7 +20,6 @@ use super::judge::context::Context;
 use super::memory::notable::Notable;
 use super::memory::requests::Finished;
 use super::memory::state::State;
-use super::memory::watch::Watch;
 use super::report::{Event, EventKind, Report};
 use crate::model::UtcTime;
 
@@ -207,7 +206,8 @@ fn agenda<'a>(
     let names = (names.chain(state.watches.keys())).chain(state.stored.incidents.keys());
     let names = (names.chain(&state.services.evacuable)).chain(&state.unfinished);
     let names = names.chain(state.new_crashes().map(|crash| &crash.host));
-    let mut agenda = BTreeMap::from_iter(names.map(|name| (name.clone(), Vec::new())));
+    let names = BTreeSet::from_iter(names).into_iter().cloned();
+    let mut agenda = BTreeMap::from_iter(names.map(|name| (name, Vec::new())));
     for command in &facts.commands {
         match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
@@ -246,7 +246,7 @@ fn defer_surplus(
         let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
         if is_urgent || index / TURNS_MAX == state.rotation {
             kept.push((name, commands));
-        } else if let Some(verdict) = seek(&mut watches, &name).and_then(Watch::verdict) {
+        } else if let Some(verdict) = seek(&mut watches, &name).and_then(|it| it.verdict()) {
             report.verdicts.push((name, verdict));
         }
     }

@@ -66,7 +66,7 @@ pub(super) struct Turn<'a> {
     pub(super) case: Case,
     pub(super) finding: Finding,
     pub(super) timer: Timer,
-    pub(super) watch: Watch,
+    pub(super) watch: Box<Watch>,
     /// The facts about the whole fleet. A storage fence searches them for addresses that another host also uses.
     pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
@@ -218,8 +218,8 @@ impl<'a> Turn<'a> {
                 matches!(action, Action::PowerStatus { .. }) && request.action != action;
             request.host == self.case.name && !is_other_level
         };
-        let pending = || self.requests.like(&action);
-        if pending().count() < limit && !pending().any(is_pending) {
+        let blocks = |(count, request)| count >= limit || is_pending(request);
+        if !(1..).zip(self.requests.like(&action)).any(blocks) {
             self.send(action);
         }
     }

@@ -125,7 +125,7 @@ impl<'a> Census<'a> {
         for (name, host) in exceptions(facts, notable, state) {
             let record = seek(&mut records, name);
             let incident = seek(&mut incidents, name);
-            let watch = seek(&mut watches, name);
+            let watch = seek(&mut watches, name).map(Box::as_ref);
             let verdict = watch.and_then(Watch::verdict);
             let is_absent = host.excuse.is_some()
                 || record.is_some_and(|record| record.is_abandoned)

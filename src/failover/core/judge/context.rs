@@ -35,7 +35,7 @@ impl Context<'_> {
         state: &mut State,
         name: &str,
         incident: Option<&Incident>,
-    ) -> (Watch, Case) {
+    ) -> (Box<Watch>, Case) {
         let (policy, facts, timer) = (self.policy, self.facts, self.timer);
         let host = facts.hosts.get(name).cloned();
         let mut host = host.unwrap_or_else(|| forgotten(incident, timer));
@@ -43,10 +43,10 @@ impl Context<'_> {
             // The stored maintenance window may be an operator's, and expire.
             host.excuse = Some(Excuse::Maintenance);
         }
-        let mut watch = state.watches.remove(name).unwrap_or_else(|| Watch {
-            since: timer.now,
-            ..Watch::default()
-        });
+        let known = state.watches.remove(name);
+        let since = known.as_ref().map_or(timer.now, |it| it.since);
+        let mut watch = known.unwrap_or_default();
+        watch.since = since;
         watch.observe(&host, timer.now);
         watch.losses.update(&host, timer.now);
         match policy.drain_mode {

@@ -17,7 +17,8 @@ const REPLY_SLACK: Duration = seconds(10);
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Requests {
     last_id: u64,
-    pending: BTreeMap<u64, (Request, UtcTime)>,
+    /// The requests with the time at which each was sent, sorted by ID.
+    pending: Vec<(Request, UtcTime)>,
 }
 
 /// The result of a request. Requests are ordered by ID, because timestamps are unreliable after a clock jump.
@@ -43,7 +44,7 @@ impl Requests {
             incident,
             action,
         };
-        self.pending.insert(request.id, (request, now));
+        self.pending.push((request, now));
     }
 
     /// Sends an action that concerns no particular host, unless it is pending.
@@ -55,20 +56,20 @@ impl Requests {
 
     /// The pending requests that were sent after [`Self::mark`] returned `mark`.
     pub(crate) fn since(&self, mark: u64) -> Vec<Request> {
-        let sent = self.pending.range(mark + 1..);
-        sent.map(|(_, (request, _))| request.clone()).collect()
+        let sent = self.pending.iter().map(|(request, _)| request);
+        sent.filter(|it| it.id > mark).cloned().collect()
     }
 
     /// The pending requests with the same kind of action.
     pub(crate) fn like<'a>(&'a self, action: &Action) -> impl Iterator<Item = &'a Request> + 'a {
         let kind = discriminant(action);
-        let pending = self.pending.values().map(|(request, _)| request);
+        let pending = self.pending.iter().map(|(request, _)| request);
         pending.filter(move |request| discriminant(&request.action) == kind)
     }
 
     /// Whether an effect on this host awaits its reply.
     pub(crate) fn has_effect(&self, host: &str) -> bool {
-        let mut pending = self.pending.values();
+        let mut pending = self.pending.iter();
         pending.any(|(request, _)| request.host == host && request.action.is_effect())
     }
 
@@ -80,26 +81,23 @@ impl Requests {
         policy: &Policy,
         timer: Timer,
     ) -> Vec<(Request, Finished<&'a Outcome>)> {
-        let mut results = BTreeMap::new();
-        for (id, (request, sent_at)) in &self.pending {
-            if timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK {
-                let kind = FailureKind::Unknown;
-                let message = "no reply".to_owned();
-                results.insert(*id, Err(Failure { kind, message }));
-            }
-        }
-        for reply in replies {
-            results.insert(reply.id, reply.result.as_ref().map_err(Failure::clone));
-        }
-        let finished = results.into_iter().filter_map(|(id, result)| {
-            let (request, sent_at) = self.pending.remove(&id)?;
+        let results = BTreeMap::from_iter(replies.iter().map(|it| (it.id, &it.result)));
+        let ended = self.pending.extract_if(.., |(request, sent_at)| {
+            results.contains_key(&request.id)
+                || timer.held(*sent_at) > timeout(&request.action, policy) + REPLY_SLACK
+        });
+        let finished = ended.map(|(request, sent_at)| {
+            let result = match results.get(&request.id) {
+                Some(result) => result.as_ref().map_err(Failure::clone),
+                None => Err(unknown("no reply")),
+            };
             let finished = Finished {
-                id,
+                id: request.id,
                 sent_at,
                 at: timer.now,
                 result,
             };
-            Some((request, finished))
+            (request, finished)
         });
         finished.collect()
     }
@@ -108,10 +106,7 @@ impl Requests {
 impl<O> Finished<O> {
     /// Extracts the expected kind of outcome. Any other kind is a failure.
     pub(crate) fn narrow<T>(self, extract: impl FnOnce(O) -> Option<T>) -> Finished<T> {
-        let unexpected = || Failure {
-            kind: FailureKind::Unknown,
-            message: "unexpected reply".to_owned(),
-        };
+        let unexpected = || unknown("unexpected reply");
         let result = self.result;
         Finished {
             id: self.id,
@@ -140,4 +135,9 @@ fn timeout(action: &Action, policy: &Policy) -> Duration {
         Action::MeasureRoom => 2 * policy.api_timeout,
         _ => policy.api_timeout,
     }
+}
+
+fn unknown(message: &str) -> Failure {
+    let (kind, message) = (FailureKind::Unknown, message.to_owned());
+    Failure { kind, message }
 }

@@ -22,7 +22,7 @@ pub struct State {
     pub(crate) read_at: Option<UtcTime>,
     pub(crate) requests: Requests,
     pub(crate) services: Services,
-    pub(crate) watches: BTreeMap<String, Watch>,
+    pub(crate) watches: BTreeMap<String, Box<Watch>>,
     /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
     pub(crate) fenced_or_abandoned: BTreeSet<String>,
     /// The hosts on which an earlier leader or a closed incident has left work. The next step takes them.

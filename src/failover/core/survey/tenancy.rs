@@ -170,7 +170,7 @@ impl<'a> Tenancy<'a> {
     }
 
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
-        self.own_guests().find(|guest| guest.instance == id)
+        (self.guests.iter()).find(|it| it.instance == id && it.host == self.host)
     }
 
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until the reporting
