@@ -175,7 +175,7 @@ pub(crate) fn is_conflict(error: &StoreError) -> bool {
         return false;
     };
     let mysql = refused.try_downcast_ref::<MySqlDatabaseError>();
-    mysql.is_some_and(|mysql| mysql.number() == MYSQL_CONFLICT)
+    mysql.is_some_and(|mysql| MYSQL_CONFLICTS.contains(&mysql.number()))
 }
 
 /// Whether an error from SQLite is `SQLITE_BUSY`: another connection holds a lock.
@@ -190,11 +190,12 @@ const SQLITE_TRANSIENT: [u32; 7] = [5, 6, 7, 9, 10, 13, 14];
 /// SQLite's result codes for invalid row values: TOOBIG, CONSTRAINT, MISMATCH, RANGE.
 const SQLITE_DATA: [u32; 4] = [18, 19, 20, 25];
 
-/// `ER_LOCK_DEADLOCK`, with which Galera also reports a certification conflict.
-pub(super) const MYSQL_CONFLICT: u16 = 1213;
+/// `ER_LOCK_DEADLOCK`, with which Galera also reports a certification conflict, and `ER_SP_DOES_NOT_EXIST` for the
+/// savepoint of a transaction that Galera has rolled back without an error.
+pub(super) const MYSQL_CONFLICTS: [u16; 2] = [1213, 1305];
 
 /// MySQL and MariaDB errors after which a retry, possibly on another server, may succeed.
-const MYSQL_TRANSIENT: [u16; 24] = [
+const MYSQL_TRANSIENT: [u16; 25] = [
     3,    // file write failed
     1021, // disk full
     1030, // storage engine error, such as a full disk
@@ -211,6 +212,7 @@ const MYSQL_TRANSIENT: [u16; 24] = [
     1213, // deadlock, or Galera's certification failed
     1226, // per-user resource limit exceeded
     1290, // read-only server, such as a replica
+    1305, // Galera has rolled the transaction back, with its savepoint
     1317, // interrupted
     1792, // the transaction is read-only
     1836, // running in read-only mode

@@ -194,7 +194,10 @@ impl DbSession {
     ) -> Result<(), StoreError> {
         let begun = match self {
             DbSession::Sqlite(session) => session.begin_journal_write().await,
-            DbSession::Mysql(session) => session.run_all(&session.start_transaction()).await,
+            DbSession::Mysql(session) => {
+                let start = session.start_transaction();
+                session.run_all(&start).await
+            }
         };
         begun.map_err(during(operation))
     }

@@ -13,6 +13,28 @@ async fn migrated(cluster: &Cluster) -> [Secret; 3] {
     urls
 }
 
+/// Each commit uses a new connection, on which Galera may roll back without an error while a statement is prepared.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn conflicting_commits_are_stored_exactly_if_they_succeed() {
+    let cluster = Cluster::start();
+    let [first, second, third] = migrated(&cluster).await;
+    let leader = leader(&first).await;
+    let commit_often = async |url: &Secret| {
+        let mut succeeded = 0;
+        for _ in 0..300 {
+            let journal = leader.sibling(url).unwrap();
+            match journal.commit(1, &entry("decision")).await {
+                Ok(_) => succeeded += 1,
+                Err(error) => assert!(error.is_transient(), "{error:?}"),
+            }
+        }
+        succeeded
+    };
+    let (one, two) = tokio::join!(commit_often(&first), commit_often(&second));
+    assert!(one > 0 && two > 0, "{one}, {two}");
+    assert_eq!(journal(&third).timeline(1).await.unwrap().len(), one + two);
+}
+
 /// The test performs the takeover with direct SQL. This simulates a decider that takes over early because the clock of
 /// its database node is ahead.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

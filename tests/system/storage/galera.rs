@@ -32,12 +32,15 @@ fn wait_for_samples(cluster: &Cluster, node: usize, samples: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn collectors_on_two_nodes_store_each_reading_once() {
+    const ROUNDS: u64 = 200;
     let cluster = Cluster::start();
     let urls = [[0, 1, 2], [1, 2, 0]].map(|nodes| Secret::new(cluster.url(&nodes)));
     Database::dbsync(&urls[0]).await.unwrap();
-    let feed = |db: Database| async move {
+    let feed = |url: Secret| async move {
         let mut failures = 0;
-        for round in 1..=40 {
+        for round in 1..=ROUNDS {
+            // A new connection prepares its statements again. Galera may then roll back without an error.
+            let db = Database::open(&url).await.unwrap();
             let hosts = (0..10).map(|host| reading_of(&format!("node-{host}"), EPOCH, round));
             failures += store(&db, &hosts.collect::<Vec<Received>>()).await;
         }
@@ -45,14 +48,12 @@ async fn collectors_on_two_nodes_store_each_reading_once() {
     };
     // Opening a reader waits until its node has replicated the tables.
     Database::open_read_only(&urls[1]).await.unwrap();
-    let one = Database::open(&urls[0]).await.unwrap();
-    let two = Database::open(&urls[1]).await.unwrap();
     // Each host reports to both collectors.
-    let (one, two) = (tokio::spawn(feed(one)), tokio::spawn(feed(two)));
+    let [one, two] = urls.map(|url| tokio::spawn(feed(url)));
     let conflicts = one.await.unwrap() + two.await.unwrap();
     assert!(conflicts > 0, "the collectors never conflicted");
     for node in 0..3 {
-        wait_for_samples(&cluster, node, 400);
+        wait_for_samples(&cluster, node, 10 * ROUNDS);
         assert_eq!(
             cluster.nodes[node].number("SELECT count(*) FROM resource"),
             10
@@ -60,7 +61,7 @@ async fn collectors_on_two_nodes_store_each_reading_once() {
         let url = Secret::new(cluster.url(&[node]));
         let reader = Database::open_read_only(&url).await.unwrap();
         let states = reader.fleet().await.unwrap().states;
-        assert!(states.len() == 10 && states.iter().all(|state| state.seq == 40));
+        assert!(states.len() == 10 && states.iter().all(|state| state.seq == ROUNDS));
     }
 }
 

@@ -6,6 +6,7 @@
 //! transaction has written something else.
 
 mod migration_lock;
+mod transaction;
 
 use std::future::Future;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
@@ -25,10 +26,11 @@ use sqlx::{
 };
 
 use self::migration_lock::MigrationLock;
+use self::transaction::WriteTransaction;
 use super::writer_log::{self, OtherWriters};
 use super::{Access, SqlDone, SqlValue, arguments};
 use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
-use crate::db::error::{MYSQL_CONFLICT, StoreError, StoreErrorKind};
+use crate::db::error::{MYSQL_CONFLICTS, StoreError, StoreErrorKind};
 use crate::model::Secret;
 use crate::support::clock;
 
@@ -170,6 +172,8 @@ impl MysqlServers {
             conn,
             access,
             is_mariadb,
+            is_on_galera: cluster == ClusterNode::Ready,
+            transaction: None,
             is_broken: false,
             name: format!("{:016x}{:016x}", name(), name()),
             turn: u32::try_from(name() >> 32).unwrap_or_default(),
@@ -336,6 +340,10 @@ fn number(error: &sqlx::Error) -> Option<u16> {
     Some(refused.number())
 }
 
+fn is_conflict(error: &sqlx::Error) -> bool {
+    number(error).is_some_and(|number| MYSQL_CONFLICTS.contains(&number))
+}
+
 /// The collation that [`COLLATION`] stands for. Sessions use it too, so that parameters compare like the `ha_*`
 /// columns.
 fn collation(is_mariadb: bool) -> &'static str {
@@ -352,6 +360,9 @@ pub(crate) struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
     is_mariadb: bool,
+    is_on_galera: bool,
+    /// The open write transaction.
+    transaction: Option<WriteTransaction>,
     /// Whether the connection is unusable.
     is_broken: bool,
     /// The session's name in `ha_writer`.
@@ -407,7 +418,9 @@ impl MysqlSession {
             let update = format!("UPDATE ha_writer SET writer = '{text}' WHERE id = 1");
             self.run_text(AssertSqlSafe(update)).await?;
         }
-        self.end_transaction("COMMIT").await?;
+        let commit = self.transaction.map(WriteTransaction::commit);
+        self.end_transaction(commit.unwrap_or_else(|| "COMMIT".to_owned()))
+            .await?;
         (self.written, self.writing) = (text.or(before), None);
         Ok(())
     }
@@ -417,7 +430,9 @@ impl MysqlSession {
             return Err(sqlx::Error::WorkerCrashed);
         }
         self.writing = None;
-        self.end_transaction("ROLLBACK").await
+        let rollback = self.transaction.map(WriteTransaction::rollback);
+        self.end_transaction(rollback.unwrap_or_else(|| "ROLLBACK".to_owned()))
+            .await
     }
 
     pub(super) async fn run(
@@ -429,7 +444,16 @@ impl MysqlSession {
         let query = sqlx::query_with(text, arguments::<MySql>(values)?);
         let limit = self.limit();
         let result = within(limit, query.execute(&mut self.conn)).await;
-        let done = self.record_result(result)?;
+        let result = self.record_result(result);
+        // After a rollback without an error, a write can clash with the other node's rows. The cause is the conflict.
+        if let Err(error) = &result
+            && !self.is_broken
+            && !is_conflict(error)
+            && let Some(check) = self.transaction.and_then(WriteTransaction::check)
+        {
+            self.run_text(check).await?;
+        }
+        let done = result?;
         Ok(SqlDone {
             changed: done.rows_affected(),
             last_id: i64::try_from(done.last_insert_id()).unwrap_or(i64::MAX),
@@ -491,7 +515,7 @@ impl MysqlSession {
             }
             // A conflict despite the lock on `ha_writer` shows that another collector writes to another Galera node.
             // They meet again on the first server that works.
-            if number(error) == Some(MYSQL_CONFLICT) && self.writing.is_some() && self.index > 0 {
+            if is_conflict(error) && self.writing.is_some() && self.index > 0 {
                 self.is_broken |= self.servers.rewind(self.used_at);
             }
         }
@@ -524,22 +548,18 @@ impl MysqlSession {
     }
 
     /// The statements that start a write transaction, which the server ends if it stays idle.
-    pub(super) fn start_transaction(&self) -> String {
-        // MySQL has no idle_transaction_timeout, so wait_timeout is used instead. It would also close a connection that
-        // is idle between transactions, so it is lowered only while a transaction is open.
-        let idle_limit = match self.is_mariadb {
-            true => String::new(),
-            false => format!("SET SESSION wait_timeout = {IDLE_SECONDS_MAX}; "),
+    pub(super) fn start_transaction(&mut self) -> String {
+        let transaction = WriteTransaction {
+            lowers_wait_timeout: !self.is_mariadb,
+            is_on_galera: self.is_on_galera,
         };
-        format!("{idle_limit}START TRANSACTION")
+        self.transaction.insert(transaction).start()
     }
 
-    /// Commits or rolls back, and lifts the idle limit that [`Self::start_transaction`] set on MySQL.
-    async fn end_transaction(&mut self, statement: &'static str) -> Result<(), sqlx::Error> {
-        if self.is_mariadb {
-            return self.run_text(statement).await;
-        }
-        let texts = format!("{statement}; SET SESSION wait_timeout = DEFAULT");
-        self.run_text(AssertSqlSafe(texts)).await
+    /// After an error, the transaction stays recorded, so that the rollback restores the session's settings.
+    async fn end_transaction(&mut self, texts: String) -> Result<(), sqlx::Error> {
+        self.run_text(AssertSqlSafe(texts)).await?;
+        self.transaction = None;
+        Ok(())
     }
 }
