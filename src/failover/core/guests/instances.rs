@@ -163,7 +163,7 @@ impl Instance {
         let (candidates, tried) = (tenancy.candidates(), self.errors as usize);
         match tenancy.own_guest(id).filter(|it| candidates.are_mixed(it)) {
             Some(guest) => candidates.that(Fit::Has, guest).nth(tried).is_some(),
-            // The first request named a target only to avoid another.
+            // The request named a target only to avoid another.
             None => tried == 1 && self.target.is_some(),
         }
     }

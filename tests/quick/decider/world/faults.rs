@@ -85,6 +85,8 @@ faults! {
         NotRead = "not-read",
         /// The scheduler places no instance on this host.
         Full = "full",
+        /// Every evacuation to this host fails before it starts a guest, as with a dead network agent.
+        FailsEvacuations = "fails-evacuations",
         /// The agent cannot determine where Nova keeps disks.
         StorageUnreported = "nova-storage-unreported",
         GuestsStartOnBoot = "guests-start-on-boot",

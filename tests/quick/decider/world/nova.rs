@@ -290,6 +290,7 @@ impl Nova {
             || is_group_member_building
             || *has_leftovers
             || faults.has(InstanceFault::FailsEarly)
+            || machine.faults.has(HostFault::FailsEvacuations)
         {
             return end_in_error(migration, "failed");
         }
