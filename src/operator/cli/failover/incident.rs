@@ -182,5 +182,32 @@ pub(super) fn instances(page: &mut Page, incident: &Incident) {
         if !instance.detail.is_empty() {
             page.item("", INDENT, &instance.detail);
         }
+        if instance.state == InstanceState::Failed && instance.awaits_retry {
+            page.item(
+                "",
+                INDENT,
+                "it will be retried once the target's agent reports no copy",
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_instance_shows_whether_it_will_be_retried() {
+        for awaits_retry in [true, false] {
+            let instance = Instance {
+                state: InstanceState::Failed,
+                awaits_retry,
+                ..Instance::default()
+            };
+            let (mut incident, mut page) = (Incident::default(), Page::new(100));
+            incident.instances.insert("vm1".to_owned(), instance);
+            instances(&mut page, &incident);
+            assert_eq!(page.finish().contains("will be retried"), awaits_retry);
+        }
     }
 }
