@@ -7,9 +7,10 @@ use crate::support::text::printable;
 
 /// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
 /// recovery or make it unsafe.
-pub(super) const UNCHECKED: [&str; 4] = [
+pub(super) const UNCHECKED: [&str; 5] = [
     "guests that libvirt-guests or Nova starts at boot",
     "whether every API server has the same policy",
+    "the targets' network agents",
     "Manila shares and accelerator ports",
     "scheduler constraints such as zones, anti-affinity, NUMA and PCI devices",
 ];
