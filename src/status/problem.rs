@@ -48,7 +48,7 @@ kinds! {
          (docs/guide/troubleshooting.md)",
     /// A host neither reports nor replies to external probes, and is neither in maintenance nor rebooting.
     HostDead =>
-        "check the host's power and console; remove a decommissioned host with `compute-ha forget HOST`",
+        "unless `compute-ha incidents` shows that it was fenced, check the host's power and console; remove a decommissioned host with `compute-ha forget HOST`",
     /// A host has stopped reporting.
     HostSilent =>
         "run `ceilometer-polling-ha --check` on the host; remove a decommissioned host with \

@@ -119,7 +119,7 @@ impl Reason {
     fn consequence(self) -> (Protection, &'static str) {
         use Protection::{NeedsApproval, Protected, Unprotected, Unverified};
         match self {
-            Reason::StopFile => (Unprotected, "remove the file named by [decider] stop_file"),
+            Reason::StopFile => (Unprotected, "remove [decider] stop_file, by default /etc/ceilometer/decider/stop"),
             Reason::NoAgent => (Unprotected, "run ceilometer-polling-ha on the host, under the host name that Nova uses"),
             Reason::NoNovaService => (Unprotected, "use the same host name in the agent and in Nova, and check that Nova's cells are up"),
             Reason::AgentUntrusted => (Unprotected, "run compute-ha doctor and fix what it finds"),

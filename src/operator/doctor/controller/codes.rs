@@ -175,9 +175,9 @@ catalogue! { FAILOVER:
     }
     Host "stop file" {
         /// The leader's stop file exists.
-        leader_stopped: Blocks, "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
+        leader_stopped: Blocks, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
         /// The stop file of a standby, or of this host, exists.
-        stop_file_present: Warn, "to resume, remove `[decider] stop_file` there, and let the decider's user search its directory";
+        stop_file_present: Warn, "to resume, remove `[decider] stop_file` there, by default /etc/ceilometer/decider/stop; if it does not exist, let the decider's user search its directory";
     }
     Host "incidents" {
         /// No open incident needs an operator.
