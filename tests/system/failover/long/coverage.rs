@@ -18,7 +18,10 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     let report = region.compute_ha(&["coverage"]);
     let summary = &report["summary"];
     assert_eq!(summary["instances"]["protected"], 2, "{report:#}");
-    assert_eq!(summary["findings"][0]["reason"], "capacity_unknown");
+    assert!(
+        findings(&report).contains(&"capacity_unknown"),
+        "{report:#}"
+    );
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
@@ -36,9 +39,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
         }
     });
     // Glance lists no images for the role `evacuator`.
-    let findings = report["summary"]["findings"].as_array().unwrap();
-    let found = Vec::from_iter(findings.iter().map(|it| &it["reason"]));
-    assert_eq!(found, ["marks_unread"]);
+    assert_eq!(findings(&report), ["marks_unread", "nobody_told"]);
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
     assert_eq!(
         of_hosts, ["ping_only"; 3],
@@ -70,6 +71,14 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
         assert_eq!(has_moved, instance["protection"] == "protected");
     }
     region.assert_evacuated("node-1", &region.instances);
+}
+
+/// Returns the reasons of the findings about the whole cloud, sorted.
+fn findings(report: &Json) -> Vec<&str> {
+    let findings = report["summary"]["findings"].as_array().unwrap();
+    let mut reasons = Vec::from_iter(findings.iter().map(|it| it["reason"].as_str().unwrap()));
+    reasons.sort_unstable();
+    reasons
 }
 
 /// Makes four instances on `node-1` unprotected, each for a different reason, and disables `node-3`. Returns the
