@@ -42,3 +42,25 @@ fn an_owners_stop_is_honoured_and_a_guest_killed_after_its_evacuation_runs_again
     assert_eq!(lab.server(&web)["status"], "ACTIVE");
     assert_eq!(lab.server(&db)["status"], "SHUTOFF");
 }
+
+#[test]
+fn a_guest_is_recovered_although_the_emptiest_target_has_no_network_agent() {
+    let lab = Lab::up(&[]);
+    let agent = "neutron-openvswitch-agent";
+    lab.run(&["on", "node-3", "pkill", "--signal", "STOP", "--full", agent]);
+    let [web, _] = lab.boot(["web:node-1:port,boot-volume", "other:node-2"]);
+    lab.wait_until_protected("node-1");
+    wait_for("Neutron to miss the agent", || {
+        let listed = lab.api("GET network /v2.0/agents?host=node-3", &Json::Null);
+        let is_dead = items(&listed["agents"]).any(|it| it["alive"] == false);
+        is_dead.then_some(()).ok_or(listed.to_string())
+    });
+
+    lab.run(&["fault", "power-loss", "node-1"]);
+    lab.wait_for_state("evacuated");
+    let timeline = lab.query("incidents 1")["timeline"].to_string();
+    let failures = [1, 2].map(|id| timeline.contains(&format!("migration {id} to node-3 failed")));
+    assert_eq!(failures, [true, false], "{timeline}");
+    assert_eq!(wait_until_moved(&lab, &web, "ACTIVE"), "node-2");
+    lab.verify(&["web"]);
+}
