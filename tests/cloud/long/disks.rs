@@ -84,6 +84,6 @@ fn recovery_is_blocked_after_an_evacuation_replaced_a_disk() {
     lab.run(&["reset-product"]);
     lab.wait_for_coverage(&id, "unprotected", &["local_disk"]);
     lab.configure_deciders("evacuate_local_disks = true");
-    lab.wait_for_coverage(&id, "protected", &["disk_rebuilt"]);
+    lab.wait_for_coverage(&id, "protected", &["disk_outside_ceph", "disk_rebuilt"]);
     assert_each_missing_rule_is_reported(&lab, "glance");
 }
