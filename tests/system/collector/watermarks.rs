@@ -143,7 +143,10 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
         assert!(scans.is_empty(), "{view}: {plan:#?}");
     }
     let plan = server.sql("EXPLAIN SELECT * FROM ha_host");
-    let has_key = |step: &String| step.contains("\t<derived") && step.contains("key0");
+    // MariaDB builds an index on the probes, and MySQL a hash table.
+    let has_key = |step: &String| {
+        step.contains("\t<derived") && (step.contains("key0") || step.contains("(hash join)"))
+    };
     assert!(
         plan.iter().any(has_key),
         "the probes have no index: {plan:#?}"
