@@ -232,23 +232,13 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
         })
 }
 
-/// The hosts that an evacuation should not go to: the destination of an interrupted migration, hosts in maintenance,
-/// whose reboot would leave the guest down, and those on which it has failed. A host that can start no guest stays the
-/// emptiest, so the scheduler would choose it for every retry.
+/// The candidates to avoid: failed destinations, and hosts in maintenance, whose reboot would leave the guest down.
 fn avoided_hosts<'a>(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'a>) -> Vec<&'a String> {
-    let is_excused =
-        |it: &&Target| (turn.facts.hosts.get(&it.agent)).is_some_and(|host| host.excuse.is_some());
-    let excused = tenancy.candidates().all().filter(is_excused);
-    let interrupted = tenancy.interrupted_destination(id);
-    let failed = tenancy
-        .evacuations_of(id)
-        .filter(|row| row.status == "failed");
-    let failed = failed.filter_map(|row| row.destination.as_ref());
-    excused
-        .map(|it| &it.host)
-        .chain(interrupted)
-        .chain(failed)
-        .collect()
+    let (failed, hosts) = (tenancy.failed_destinations(id), &turn.facts.hosts);
+    let is_excused = |it: &Target| hosts.get(&it.agent).is_some_and(|it| it.excuse.is_some());
+    let is_avoided = |it: &&Target| is_excused(it) || failed.contains(&&it.host);
+    let avoided = tenancy.candidates().all().filter(is_avoided);
+    avoided.map(|it| &it.host).collect()
 }
 
 /// Returns None if the scheduler may choose the target. A target is named if some host lacks the guest's storage, or if

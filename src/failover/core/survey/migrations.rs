@@ -135,15 +135,16 @@ impl<'a> Tenancy<'a> {
         last.filter(|row| !row.has_succeeded())
     }
 
-    /// Returns the destination of a live migration that was never rolled back, if the scheduler could choose it again.
+    /// Returns the destinations of failed evacuations, and of a live migration that was never rolled back.
     ///
-    /// The instance's ports are still plugged there. Neutron may then report them before an evacuation to that host
-    /// starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
-    pub(crate) fn interrupted_destination(self, id: &str) -> Option<&'a String> {
-        let row = self.unsuccessful_live_migration(id)?;
-        let host = row.destination.as_ref().filter(|_| row.is_open())?;
-        let mut candidates = self.candidates().all();
-        candidates.any(|it| it.host == *host).then_some(host)
+    /// A host that can start no guest stays the emptiest, so the scheduler would choose it again. After the live
+    /// migration, the instance's ports are still plugged there. Neutron may then report them before an evacuation to
+    /// that host starts waiting for the event, and Nova waits until `vif_plugging_timeout`.
+    pub(crate) fn failed_destinations(self, id: &str) -> Vec<&'a String> {
+        let live = self.unsuccessful_live_migration(id);
+        let failed = self.evacuations_of(id).filter(|row| row.status == "failed");
+        let rows = failed.chain(live.filter(|row| row.is_open()));
+        rows.filter_map(|row| row.destination.as_ref()).collect()
     }
 
     /// Returns the hosts on which the migrations since the last successful one may have left a guest. Evacuations with
