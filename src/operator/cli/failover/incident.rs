@@ -182,7 +182,7 @@ pub(super) fn instances(page: &mut Page, incident: &Incident) {
         if !instance.detail.is_empty() {
             page.item("", INDENT, &instance.detail);
         }
-        if instance.state == InstanceState::Failed && instance.awaits_retry {
+        if instance.will_be_retried() {
             page.item(
                 "",
                 INDENT,
