@@ -103,6 +103,9 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         (None, Phase::Evacuating) if total == 0 => "situation-listing",
         (None, Phase::Evacuating) => "situation-evacuating",
         (None, Phase::Evacuated) => "situation-evacuated",
+        (None, Phase::Recovering) if incident.fence.is_none() && incident.levels_off.is_empty() => {
+            "situation-probation"
+        }
         (None, Phase::Recovering) => "situation-recovering",
         (None, Phase::Releasing) => "situation-releasing",
         (None, Phase::Degraded) => "situation-degraded",
@@ -110,4 +113,23 @@ pub(crate) fn situation(language: Language, incident: &Incident) -> String {
         (None, Phase::Drained) => "situation-drained",
     };
     tr!(language, key, count = count, total = total)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_returning_host_is_described_as_on_probation_once_every_level_is_on() {
+        let mut incident = Incident {
+            phase: Phase::Recovering,
+            ..Incident::default()
+        };
+        assert!(situation(Language::English, &incident).contains("probation"));
+        incident.levels_off.push("bmc".to_owned());
+        assert_eq!(
+            situation(Language::English, &incident),
+            "Powering the host on"
+        );
+    }
 }
