@@ -99,7 +99,7 @@ pub(super) fn stop_file() -> Blocker {
         code: Reason::StopFile.to_string(),
         is_of_cloud: false,
         message: "the stop file suspends all actions".to_owned(),
-        remedy: "remove [decider] stop_file, by default /etc/ceilometer/decider/stop".to_owned(),
+        remedy: Reason::StopFile.remedy().to_owned(),
     }
 }
 
