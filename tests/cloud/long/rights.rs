@@ -26,18 +26,21 @@ fn rules(text: &str) -> Vec<String> {
     rules.map(|lines| lines.join("\n") + "\n").collect()
 }
 
-/// Glance lists no images for the role, whatever its policy.
-fn is_about_image_marks(finding: &Json) -> bool {
-    finding.to_string().contains("cannot be read from images")
+/// Whether a finding appears with all rights too: the lab has no notification channel, a local disk cannot be fenced
+/// through Ceph, and Glance lists no images for the role whatever its policy.
+fn is_unrelated(finding: &Json) -> bool {
+    finding["reason"] == "nobody_told"
+        || finding["code"] == "failure_uncovered"
+        || finding.to_string().contains("cannot be read from images")
 }
 
-/// Whether `coverage` and `doctor` each show a problem with the decider's rights.
-fn reports_problems(lab: &Lab) -> [bool; 2] {
+/// Returns the problems with the decider's rights that `coverage` and `doctor` each show.
+fn problems(lab: &Lab) -> [Vec<Json>; 2] {
     let report = lab.query("coverage");
     let summary = &report["summary"];
-    let is_clean = report["warning"].is_null()
-        && items(&summary["findings"]).all(is_about_image_marks)
-        && summary["instances"]["protected"] == 1;
+    let findings = items(&summary["findings"]).filter(|it| !is_unrelated(it));
+    let warning = Some(&report["warning"]).filter(|it| !it.is_null());
+    let gap = Some(&report["hosts"]).filter(|_| summary["instances"]["protected"] != 1);
     let subjects = [
         "rights",
         "coverage",
@@ -45,15 +48,22 @@ fn reports_problems(lab: &Lab) -> [bool; 2] {
         "flavors_hidden",
         "marks_unread",
     ];
-    let is_problem = |it: &Json| {
+    let is_problem = |it: &&Json| {
         subjects.iter().any(|one| it["subject"] == *one)
             && it["verdict"] != "pass"
-            && !is_about_image_marks(it)
+            && !is_unrelated(it)
     };
+    let diagnosis = lab.query("doctor");
     [
-        !is_clean,
-        items(&lab.query("doctor")["findings"]).any(is_problem),
+        findings.chain(warning).chain(gap).cloned().collect(),
+        Vec::from_iter(items(&diagnosis["findings"]).filter(is_problem).cloned()),
     ]
+}
+
+#[track_caller]
+fn assert_no_problems(lab: &Lab, service: &str) {
+    let found = problems(lab).concat();
+    assert!(found.is_empty(), "{service} with all rules: {found:#?}");
 }
 
 /// Whether the plan of a drain quotes a refusal by Nova's policy.
@@ -80,6 +90,7 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
             });
         }
     };
+    assert_no_problems(lab, service);
     let is_grant = |rule: &&String| !RESTRICTIONS.contains(&rule.split('"').nth(1).unwrap());
     for rule in rules
         .iter()
@@ -91,11 +102,13 @@ pub(super) fn assert_each_missing_rule_is_reported(lab: &Lab, service: &str) {
         if FOR_DRAINS.iter().any(|name| rule.contains(name)) {
             assert!(drain_names_a_rule(lab), "{service} without {rule}");
         } else {
-            assert_eq!(reports_problems(lab), [true; 2], "{service} without {rule}");
+            let found = problems(lab);
+            let is_reported = found.iter().all(|it| !it.is_empty());
+            assert!(is_reported, "{service} without {rule}: {found:#?}");
         }
     }
     install(text);
-    assert_eq!(reports_problems(lab), [false; 2], "{service}");
+    assert_no_problems(lab, service);
 }
 
 #[test]
