@@ -145,7 +145,8 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
     let plan = server.sql("EXPLAIN SELECT * FROM ha_host");
     // MariaDB builds an index on the probes, and MySQL a hash table.
     let has_key = |step: &String| {
-        step.contains("\t<derived") && (step.contains("key0") || step.contains("(hash join)"))
+        let is_hashed = server.is_mysql() && step.contains("(hash join)");
+        step.contains("\t<derived") && (step.contains("key0") || is_hashed)
     };
     assert!(
         plan.iter().any(has_key),

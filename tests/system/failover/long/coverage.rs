@@ -18,10 +18,7 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     let report = region.compute_ha(&["coverage"]);
     let summary = &report["summary"];
     assert_eq!(summary["instances"]["protected"], 2, "{report:#}");
-    assert!(
-        findings(&report).contains(&"capacity_unknown"),
-        "{report:#}"
-    );
+    assert_eq!(findings(&report), ["capacity_unknown", "nobody_told"]);
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
