@@ -171,3 +171,13 @@ class Checks(unittest.TestCase):
             findings = [{"check": check, "subject": subject, "verdict": "fail", "found": "", "advice": ""}
                         for check, subject in failed.items()]
             self.assertEqual(len(node_failures({"findings": findings}, ["[2001:db8::11]"], all_are_up)), count, failed)
+
+    def test_an_unready_agent_is_excused_although_the_stopped_collector_did_not_refuse_the_test(self):
+        for destination, all_are_up, count in [
+                ("udp://192.0.2.12:4953", False, 0),
+                ("udp://192.0.2.12:4953", True, 1),
+                ("udp://192.0.2.11:4953", False, 1),
+                ("notifier://?topic=ha", False, 1)]:
+            findings = [{"check": "publisher", "subject": destination, "verdict": "pass"},
+                        {"check": "agent", "subject": "", "verdict": "fail", "found": "", "advice": ""}]
+            self.assertEqual(len(node_failures({"findings": findings}, ["192.0.2.11"], all_are_up)), count, destination)

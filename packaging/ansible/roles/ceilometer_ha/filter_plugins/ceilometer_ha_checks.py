@@ -32,16 +32,19 @@ def node_failures(report: Record, running: Sequence[str], all_are_up: bool) -> l
 
     `running` are the addresses of the controllers that were reached.
     """
-    def is_excused(finding: Record) -> bool:
+    def is_explained(finding: Record) -> bool:
         if finding["check"] == "publisher":
             return urlsplit(finding["subject"]).hostname not in [it.strip("[]") for it in running]
         # A storage server can run on a host that is off. The check `storage` fails if too few remain.
         return bool(finding["check"] == "gateway")
 
+    explained = [it for it in report["findings"] if not all_are_up and is_explained(it)]
     failed = [it for it in report["findings"] if it["verdict"] == "fail"]
-    excused = [it for it in failed if not all_are_up and is_excused(it)]
-    # An agent is not ready while any collector is unreachable. The last play checks that its readings arrive.
-    excused += [it for it in failed if it["check"] == "agent" and excused]
+    excused = [it for it in failed if it in explained]
+    # An agent is not ready while any collector is unreachable. The last play checks that its readings arrive. The test
+    # of such a collector can pass, because the agent's own datagrams use up the ICMP errors that a kernel allows.
+    if excused or any(it["subject"].startswith("udp:") for it in explained):
+        excused += [it for it in failed if it["check"] == "agent"]
     return [f"{it['check']} {it['subject']}: {it['found']}; {it['advice']}" for it in failed if it not in excused]
 
 
