@@ -89,7 +89,7 @@ fn kernel_panic_is_logged_once_the_advice_of_the_check_is_followed() {
     assert!(advice.contains(parameter), "{advice}");
     machine.inside(&format!("echo event >{parameter}"));
     let result = machine.inside(CHECK);
-    assert!(result.contains("is set to log a panic"), "{result}");
+    assert!(result.contains("[panic_event_on]"), "{result}");
 
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("devices.yaml");
