@@ -22,6 +22,9 @@ pub const WATCHDOG_SECONDS: u64 = 5;
 pub const STORAGE: &str = "10.0.3.2";
 pub const MANAGEMENT: &str = "10.0.2.2";
 
+/// An emulated boot takes over 30 s on busy cores.
+const BOOT_LIMIT: Duration = Duration::from_secs(120);
+
 /// The init script, which configures the networks and then executes commands from the second serial port.
 const INIT: &str = "#!/bin/busybox sh
 /bin/busybox --install -s /bin
@@ -161,7 +164,7 @@ impl Machine {
         // Read QMP's greeting and negotiate capabilities, which QMP requires before any other command.
         machine.read_qmp();
         machine.send_qmp(&json!({"execute": "qmp_capabilities"}));
-        machine.outcome();
+        machine.outcome(BOOT_LIMIT);
         machine
     }
 
@@ -180,7 +183,7 @@ impl Machine {
             .get_mut()
             .write_all(order.as_bytes())
             .expect("send a command");
-        self.outcome()
+        self.outcome(super::LIMIT)
     }
 
     /// Repeats a shell command in the machine until its output contains `wanted`.
@@ -221,7 +224,7 @@ impl Machine {
     pub fn complete_reset(&mut self) {
         self.send_qmp(&json!({"execute": "system_reset"}));
         self.send_qmp(&json!({"execute": "cont"}));
-        self.outcome();
+        self.outcome(BOOT_LIMIT);
     }
 
     fn send_qmp(&mut self, command: &Value) {
@@ -244,10 +247,9 @@ impl Machine {
     }
 
     /// Reads a shell command's output and exit status.
-    fn outcome(&mut self) -> (String, String) {
+    fn outcome(&mut self, limit: Duration) -> (String, String) {
         let stream = self.shell.get_ref();
-        let limit = Some(super::LIMIT);
-        stream.set_read_timeout(limit).expect("set a limit");
+        stream.set_read_timeout(Some(limit)).expect("set a limit");
         let mut text = String::new();
         loop {
             self.shell
