@@ -30,9 +30,11 @@ impl Instance {
         self.state == State::NoCapacity || self.is_held_by(Some(Hold::NoTarget))
     }
 
-    /// Whether an evacuation is running or about to be requested.
+    /// Whether an evacuation is running or will be requested. A blocked instance counts, because an incident enables
+    /// each reserved host only once.
     fn is_being_placed(&self) -> bool {
-        self.is_in_flight() || self.is_held_by(None) || self.will_be_retried()
+        let is_waiting = self.state == State::Planned && !self.lacks_room();
+        is_waiting || self.is_in_flight() || self.will_be_retried()
     }
 }
 
