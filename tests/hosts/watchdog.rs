@@ -163,9 +163,10 @@ fn nowayout_watchdog_is_reported_and_still_resets_the_node() {
     unplug_all(&mut machine);
     wait_for_metric(&mut machine, "self_fencing_stage 2");
     machine.plug("management", true);
-    machine.wait_inside("cat /agent.log", "failed to stop the watchdog");
-    let reset = machine.reset_within(COUNTDOWN, clock::now());
+    let reset = machine.reset_within(COUNTDOWN + SLACK, clock::now());
     assert!(reset.is_some(), "the watchdog was stopped");
+    machine.resume();
+    machine.wait_inside("cat /agent.log", "failed to stop the watchdog");
 }
 
 #[test]

@@ -220,10 +220,15 @@ impl Machine {
         }
     }
 
+    /// Resumes a machine that the watchdog has paused, so that its state can be read.
+    pub fn resume(&mut self) {
+        self.send_qmp(&json!({"execute": "cont"}));
+    }
+
     /// Completes the reset: the watchdog only paused the machine, so reset and resume it.
     pub fn complete_reset(&mut self) {
         self.send_qmp(&json!({"execute": "system_reset"}));
-        self.send_qmp(&json!({"execute": "cont"}));
+        self.resume();
         self.outcome(BOOT_LIMIT);
     }
 
