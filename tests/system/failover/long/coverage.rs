@@ -18,7 +18,9 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
     let report = region.compute_ha(&["coverage"]);
     let summary = &report["summary"];
     assert_eq!(summary["instances"]["protected"], 2, "{report:#}");
-    assert_eq!(findings(&report), ["capacity_unknown", "nobody_told"]);
+    // Glance lists no images for the role `evacuator`.
+    let expected = ["capacity_unknown", "marks_unread", "nobody_told"];
+    assert_eq!(findings(&report), expected);
     let policy = include_str!("../../../../packaging/placement-policy.yaml");
     fs::write(lab.path("etc/policy.yaml"), policy).unwrap();
 
@@ -35,7 +37,6 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
             false => Err(format!("{report:#}")),
         }
     });
-    // Glance lists no images for the role `evacuator`.
     assert_eq!(findings(&report), ["marks_unread", "nobody_told"]);
     let of_hosts = ["node-1", "node-2", "node-3"].map(|name| reasons(host(&report, name)));
     assert_eq!(
