@@ -40,7 +40,7 @@ fi
 %%license %{_datadir}/licenses/%1
 
 Name:           ceilometer-ha
-Version:        0.5.0
+Version:        0.6.0
 Release:        1%{?dist}
 Summary:        Compute-node health monitoring for OpenStack/KVM high availability
 # Each program's package lists its statically linked crates and their licenses.
@@ -250,6 +250,9 @@ END
 %doc %{_datadir}/doc/compute-ha-decider
 
 %changelog
+* Thu Dec 31 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.6.0-1
+- New upstream release.
+
 * Wed Dec 30 2026 ceilometer-ha maintainers <maintainers@ceilometer-ha.invalid> - 0.5.0-1
 - New upstream release.
 
