@@ -7,7 +7,7 @@ use ceilometer_ha::model::{Received, UtcTime};
 use ceilometer_ha::support::clock;
 use ceilometer_ha::support::log::Chain;
 
-use super::{INCIDENT_DUMP, dump_name, restore, restore_sqlite};
+use super::{INCIDENT_DUMP, dump_name, has_quiet_layout, layout, restore, restore_sqlite};
 use crate::support::releases::{fixture, releases_with};
 use crate::support::store::{Scratch, on_each_engine, reading, reading_of};
 
@@ -193,10 +193,17 @@ pub(super) async fn interrupt_migration(release: &str, isolated: bool) {
 on_each_engine! {
     async fn migration_yields_the_current_schema_and_preserves_rows_and_query_results(scratch: Scratch) {
         let mut scratch = scratch;
-        let fresh = fresh_schema(&scratch).await;
+        let plain = fresh_schema(&scratch).await;
+        // Unlike `Database::dbsync`, the command also switches the layout.
+        layout::dbsync(&scratch, &[]);
+        let quiet = schema(&scratch).await;
         for release in &releases_with(dump_name(&scratch)) {
+            let (fresh, observers) = match has_quiet_layout(release) {
+                true => (&quiet, "ha_observer_stored"),
+                false => (&plain, "ha_observer"),
+            };
             restore(&mut scratch, release).await;
-            scratch.run(MORE_ROWS).await;
+            scratch.run(&MORE_ROWS.replace("ha_observer", observers)).await;
             let content = Content::read(&scratch).await;
             let before = answers(&scratch, release).await;
 
@@ -205,7 +212,7 @@ on_each_engine! {
                 scratch.run("DELETE FROM ha_migration WHERE version >= 4").await;
             }
             Database::dbsync(&scratch.url).await.unwrap();
-            assert_same_lines(&schema(&scratch).await, &fresh, release);
+            assert_same_lines(&schema(&scratch).await, fresh, release);
             content.assert_kept(&scratch, release).await;
             assert_same_lines(&answers(&scratch, release).await, &before, release);
             assert_up_to_date(&scratch).await;

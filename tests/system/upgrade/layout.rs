@@ -5,7 +5,7 @@ use std::process::{Command, Output};
 use ceilometer_ha::db::Database;
 
 use super::databases::{Content, answers, assert_same_lines, schema};
-use super::{connection, dump_name, restore, wait_for_rows};
+use super::{connection, dump_name, has_quiet_layout, restore, wait_for_rows};
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::releases::releases_with;
 use crate::support::site::Site;
@@ -26,7 +26,7 @@ fn try_dbsync(scratch: &Scratch, options: &[&str]) -> Output {
 }
 
 #[track_caller]
-fn dbsync(scratch: &Scratch, options: &[&str]) -> String {
+pub(super) fn dbsync(scratch: &Scratch, options: &[&str]) -> String {
     let output = try_dbsync(scratch, options);
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()
@@ -51,6 +51,9 @@ on_each_engine! {
         let mut scratch = scratch;
         for release in &releases_with(dump_name(&scratch)) {
             migrated(&mut scratch, release).await;
+            if has_quiet_layout(release) {
+                assert!(dbsync(&scratch, &["--for-downgrade"]).contains("restored"), "{release}");
+            }
             let (plain, stored) = (Content::read(&scratch).await, content(&scratch).await);
             let before = answers(&scratch, release).await;
 
