@@ -305,6 +305,10 @@ mod tests {
                 include_str!("../../tests/fixtures/releases/6d70bce8/agent.json"),
                 "routes",
             ),
+            (
+                include_str!("../../tests/fixtures/releases/c1d358ea/agent.json"),
+                "routes",
+            ),
         ] {
             let old: serde_json::Value = serde_json::from_str(text).unwrap();
             let new = upgraded(text);

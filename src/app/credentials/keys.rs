@@ -202,7 +202,7 @@ mod tests {
     fn released_key_files_keep_their_keys_and_gain_only_a_comment() {
         let header = "# ceilometer-ha key file, format 1\n";
         let with_header = |text: &str| format!("{header}{}", text.trim_start_matches(header));
-        for commit in ["3bc7489", "f54a2a6", "6d70bce8"] {
+        for commit in ["3bc7489", "f54a2a6", "6d70bce8", "c1d358ea"] {
             let (ring_text, key_text) = (
                 released(commit, "host_keys"),
                 released(commit, "node-1.key"),
