@@ -371,6 +371,10 @@ impl Auditor {
     }
 
     pub(crate) fn cloud(&mut self, cloud: &Cloud) {
+        let damaged = &cloud.nova.damaged;
+        self.require(damaged.is_empty(), Rule::Harm, || {
+            format!("a former host has damaged the disks of {damaged:?}")
+        });
         let mut seen = BTreeSet::new();
         for (host, machine) in &cloud.machines {
             let mut running = machine.guests.keys().filter(|id| cloud.may_write(host, id));

@@ -13,6 +13,7 @@ pub(crate) mod invariants;
 pub(crate) mod machine;
 mod migration;
 pub(crate) mod nova;
+mod queue;
 pub(crate) mod script;
 mod storage_probes;
 pub(crate) mod tenant;
@@ -193,7 +194,10 @@ impl World {
         }
         self.advance_calls();
         self.cloud.collect();
-        let may_overlap = !self.cloud.nova.is_idle() || self.cloud.has_blocklisted;
+        let may_overlap = std::mem::take(&mut self.cloud.nova.has_launched_late)
+            || !self.cloud.nova.is_idle()
+            || !self.cloud.nova.damaged.is_empty()
+            || self.cloud.has_blocklisted;
         if !booted.is_empty() || may_overlap {
             self.auditor.cloud(&self.cloud);
         }

@@ -9,6 +9,7 @@ use ceilometer_ha::failover::core::{
 use super::faults::{CloudFault, Faults, HostFault, InstanceFault};
 use super::machine::{Machine, Run};
 use super::migration::Transfer;
+use super::queue::Cast;
 use super::tenant::Owner;
 use super::{Machines, Seconds, failure, utc};
 
@@ -33,6 +34,12 @@ pub(crate) struct Nova {
     /// The evacuations in progress, by index in `migrations`, with the time of their last change.
     moving: Vec<(usize, Seconds)>,
     pub(super) transfers: Vec<Transfer>,
+    /// The requests in the queues of all hosts, oldest first.
+    pub(super) queues: Vec<Cast>,
+    /// Whether a host has just launched a guest for a request that Nova no longer expected.
+    pub(super) has_launched_late: bool,
+    /// The instances whose disks a former host has deleted or disconnected.
+    pub(super) damaged: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -179,7 +186,8 @@ impl Nova {
                 self.synchronise(&host, machine);
             }
         }
-        self.serve_owners(machines);
+        self.follow_guests(machines);
+        self.serve_queues(machines);
         self.advance_transfers(machines, now);
         for (index, since) in std::mem::take(&mut self.moving) {
             let status = self.migrations[index].status.clone();
@@ -470,25 +478,29 @@ impl Nova {
                 "409 Cannot 'start' instance {id} while it is in vm_state {state}"
             )));
         }
-        self.reboot(id, machines)
+        self.request(id, "start", machines)
     }
 
     pub(crate) fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
-        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
-        let guests = &mut machines.get_mut(instance.host()).unwrap().guests;
-        guests.insert(id.to_owned(), GuestState::Stopped);
-        instance.server.vm_state = "stopped".to_owned();
-        instance.server.is_stopped_by_user = Some(true);
+        self.request(id, "stop", machines)?;
+        self.instances
+            .get_mut(id)
+            .unwrap()
+            .server
+            .is_stopped_by_user = Some(true);
         Ok(())
     }
 
     /// A hard reboot, which also starts a stopped instance.
     pub(crate) fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
-        let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
-        let machine = machines.get_mut(instance.host()).unwrap();
-        if machine.reaches_nova() {
-            instance.launch(machine, self.now);
-        }
+        self.request(id, "reboot", machines)
+    }
+
+    /// Sends a request of the decider or an administrator. A host that is ready executes it at once.
+    fn request(&mut self, id: &str, action: &str, machines: &mut Machines) -> Result<(), Failure> {
+        self.instances.get(id).ok_or_else(|| not_found(id))?;
+        self.cast(id, action, false);
+        self.serve_queues(machines);
         Ok(())
     }
 }

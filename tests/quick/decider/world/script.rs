@@ -173,6 +173,7 @@ impl World {
                 .aggregates
                 .extend(list(names)),
             ["power-sync"] => nova.synchronise(host, self.cloud.machines.get_mut(host).unwrap()),
+            ["queue-purged"] => nova.purge_queue(host),
             ["admin-enables"] => nova.set_disabled(host, None, now),
             ["admin-forces-down"] => nova.force_down(host, true, now).unwrap(),
             ["admin-clears-forced-down"] => nova.force_down(host, false, now).unwrap(),
@@ -298,6 +299,7 @@ impl World {
                 instance.server.vm_state = "active".to_owned();
                 self.auditor.strays.remove(id);
             }
+            ["owner-requests", action] => nova.cast(id, action, true),
             ["unwanted"] => instance.owner.intent = Intent::Off,
             ["has-leftovers"] => instance.has_leftovers = true,
             ["admin-reboots"] => nova.reboot(id, machines).unwrap(),

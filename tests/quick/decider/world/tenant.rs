@@ -42,6 +42,14 @@ impl Owner {
     pub(super) fn has_just_started(&self, now: Seconds) -> bool {
         self.started_at.is_some_and(|at| now - at < RACE)
     }
+
+    pub(super) fn finish_request(&mut self, is_start: bool, now: Seconds) {
+        self.pending_since = None;
+        if is_start {
+            self.started_at = Some(now);
+        }
+    }
+
     /// An evacuation replaces the instance's task.
     pub(super) fn lose_request(&mut self, now: Seconds) {
         if self.pending_since.take().is_some_and(|at| now - at < RACE) {
@@ -74,14 +82,14 @@ impl Nova {
             > UPTIME_MIN;
         match verb {
             "owner-stops" if is_in("active") && !machine.crashed.contains_key(id) => {
-                server.task_state = Some("powering-off".to_owned());
                 server.is_stopped_by_user = Some(true);
                 (owner.intent, owner.pending_since) = (Intent::Off, Some(now));
+                self.cast(id, "stop", true);
             }
             "owner-starts" if is_in("stopped") && owner.intent == Intent::Off => {
-                server.task_state = Some("powering-on".to_owned());
                 server.is_stopped_by_user = None;
                 (owner.intent, owner.pending_since) = (Intent::Runs, Some(now));
+                self.cast(id, "start", true);
             }
             "halts" if is_running && is_settled => {
                 machine.guests.insert(id.to_owned(), GuestState::Stopped);
@@ -115,8 +123,8 @@ impl Nova {
         (machines.values_mut()).for_each(|machine| _ = machine.guests.remove(id));
     }
 
-    /// Lets each reachable host execute the owners' requests, and notice the guests that are down.
-    pub(super) fn serve_owners(&mut self, machines: &mut Machines) {
+    /// Ends the guests whose launch fails, and lets each reachable host notice the guests that are down.
+    pub(super) fn follow_guests(&mut self, machines: &mut Machines) {
         let now = self.now;
         for (id, instance) in &mut self.instances {
             // The owner sees the result of a launch that the owner has ordered.
@@ -137,25 +145,17 @@ impl Nova {
             {
                 instance.owner.intent = Intent::Either;
             }
-            if instance.owner.pending_since.is_none() && instance.owner.down_since.is_none() {
+            if instance.owner.down_since.is_none() {
                 continue;
             }
             let machine = machines.get_mut(instance.host()).unwrap();
             let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
             let Instance { server, owner, .. } = instance;
             let is_seen = is_ready && machine.is_working() && machine.sends_readings();
-            if owner.down_since.is_some() && owner.intent == Intent::Off && !is_seen {
+            if owner.intent == Intent::Off && !is_seen {
                 owner.intent = Intent::Either;
             }
-            if is_ready && owner.pending_since.take().is_some() {
-                if server.task_state.take().as_deref() == Some("powering-on") {
-                    owner.started_at = Some(now);
-                    instance.launch(machine, now);
-                } else {
-                    server.vm_state = "stopped".to_owned();
-                    machine.guests.insert(id.clone(), GuestState::Stopped);
-                }
-            } else if is_ready
+            if is_ready
                 && server.task_state.is_none()
                 && owner
                     .down_since

@@ -1,0 +1,117 @@
+//! Models the message queue of each nova-compute. A request waits there until its host takes it, wherever the instance
+//! is by then. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
+
+use ceilometer_ha::failover::core::GuestState;
+
+use super::Machines;
+use super::nova::Nova;
+
+/// The requests that launch a guest before they check the instance's state.
+const LAUNCHES: [&str; 7] = [
+    "start",
+    "restore",
+    "resume",
+    "rescue",
+    "unrescue",
+    "unshelve",
+    "revertResize",
+];
+
+/// The requests that delete or disconnect a disk before they check it.
+const DAMAGES: [&str; 5] = [
+    "delete",
+    "shelve",
+    "shelveOffload",
+    "attach_volume",
+    "detach_volume",
+];
+
+/// A request that its host has not taken.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Cast {
+    pub host: String,
+    pub instance: String,
+    /// The name in the instance's action history.
+    pub action: String,
+    is_from_owner: bool,
+    /// Whether the broker has dropped the message. Nova's records do not show that.
+    is_purged: bool,
+}
+
+impl Nova {
+    /// Sets the instance's task, and queues a request for its host.
+    pub(super) fn cast(&mut self, id: &str, action: &str, is_from_owner: bool) {
+        let instance = self.instances.get_mut(id).unwrap();
+        instance.server.task_state = Some(task_of(action).to_owned());
+        self.queues.push(Cast {
+            host: instance.host().to_owned(),
+            instance: id.to_owned(),
+            action: action.to_owned(),
+            is_from_owner,
+            is_purged: false,
+        });
+    }
+
+    pub(super) fn purge_queue(&mut self, host: &str) {
+        for cast in &mut self.queues {
+            cast.is_purged |= cast.host == host;
+        }
+    }
+
+    /// Lets each host whose nova-compute has started take its requests, in order.
+    pub(super) fn serve_queues(&mut self, machines: &mut Machines) {
+        for cast in std::mem::take(&mut self.queues) {
+            let Some(instance) = self.instances.get(&cast.instance) else {
+                continue;
+            };
+            let machine = &machines[&cast.host];
+            let is_ready = machine.reaches_nova() && !machine.is_nova_compute_starting;
+            if !is_ready || cast.is_purged && instance.host() != cast.host {
+                self.queues.push(cast);
+            } else {
+                self.execute(&cast, machines);
+            }
+        }
+    }
+
+    fn execute(&mut self, cast: &Cast, machines: &mut Machines) {
+        let (now, id, action) = (self.now, &cast.instance, cast.action.as_str());
+        let instance = self.instances.get_mut(id).unwrap();
+        let machine = machines.get_mut(&cast.host).unwrap();
+        let is_at_home = instance.host() == cast.host;
+        let task = &mut instance.server.task_state;
+        let is_expected = task
+            .take_if(|it| is_at_home && it == task_of(action))
+            .is_some();
+        if is_expected && cast.is_from_owner {
+            instance.owner.finish_request(action == "start", now);
+        }
+        // A starting nova-compute completes an instance's task without the message.
+        if cast.is_purged && !is_expected {
+            return;
+        }
+        if is_expected && (action == "reboot" || LAUNCHES.contains(&action)) {
+            instance.launch(machine, now);
+        } else if LAUNCHES.contains(&action) {
+            machine.guests.insert(id.clone(), GuestState::Running);
+            self.has_launched_late = true;
+        } else if DAMAGES.contains(&action) && !is_at_home {
+            self.damaged.insert(id.clone());
+        } else if action == "stop" && instance.server.task_state.is_none() {
+            // If the instance has left, the power sync of its new host stops the guest.
+            instance.server.vm_state = "stopped".to_owned();
+            let home = machines.get_mut(instance.host()).unwrap();
+            home.guests.insert(id.clone(), GuestState::Stopped);
+        }
+    }
+}
+
+fn task_of(action: &str) -> &str {
+    match action {
+        "start" => "powering-on",
+        "stop" => "powering-off",
+        "reboot" => "rebooting_hard",
+        "delete" => "deleting",
+        other => other,
+    }
+}
