@@ -107,6 +107,7 @@ fn workload(host: &str, id: String) -> Workload {
 fn guest(host: &str, instance: String) -> Guest {
     Guest {
         has_crashed: false,
+        ran_until: None,
         instance,
         host: host.to_owned(),
         state: GuestState::Running,

@@ -1,6 +1,6 @@
 //! Reads the agents' reports of libvirt domains.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
@@ -32,6 +32,10 @@ const INTERRUPTED: &str = "SELECT DISTINCT halt.resource_id FROM ha_change AS ha
      AND heartbeat.epoch = agent.epoch)) \
      AND NOT EXISTS (SELECT 1 FROM ha_change AS run WHERE run.observer = agent.observer AND run.meter = 'instance.state' \
      AND run.resource_id = halt.resource_id AND run.epoch = agent.epoch AND run.volume NOT IN (5, 6))";
+
+/// Selects when each guest was last seen active before a recorded stop.
+const RUNS: &str = "SELECT observer, resource_id, max(before_until) FROM ha_change WHERE meter = 'instance.state' \
+     AND volume IN (5, 6) AND before_volume IN (1, 2, 3, 4) AND observer IN (*) GROUP BY observer, resource_id";
 
 /// The state reasons that libvirt reports when a QEMU process dies and when a guest kernel panics.
 pub(super) const CRASH_REASONS: [&str; 2] = ["crashed", "panicked"];
@@ -126,11 +130,34 @@ async fn read(
     let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
     let text = format!("{GUESTS} AND resource IN (*)");
     let reports: Vec<Guest> = fetch_for_names(session, operation, &text, &instances).await?;
-    session.commit(operation).await?;
     guests.extend(reports);
+    add_runs(session, operation, &mut guests).await?;
+    session.commit(operation).await?;
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
     guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
     Ok(guests)
+}
+
+/// Fills in [`Guest::ran_until`].
+async fn add_runs(
+    session: &mut DbSession,
+    operation: &'static str,
+    guests: &mut [Guest],
+) -> Result<(), StoreError> {
+    let stopped = guests.iter().filter(|guest| !guest.is_active());
+    let hosts = BTreeSet::from_iter(stopped.map(|guest| guest.host.clone()));
+    let rows: Vec<(String, String, i64)> =
+        fetch_for_names(session, operation, RUNS, &Vec::from_iter(hosts)).await?;
+    let mut runs = BTreeMap::new();
+    for (host, instance, until) in rows {
+        let until = UtcTime::from_unix_micros(until);
+        runs.insert((host, instance.to_ascii_lowercase()), until);
+    }
+    for guest in guests.iter_mut().filter(|guest| !guest.is_active()) {
+        let key = (guest.host.clone(), guest.instance.clone());
+        guest.ran_until = runs.get(&key).copied();
+    }
+    Ok(())
 }
 
 impl FromRow for Guest {
@@ -149,6 +176,7 @@ impl FromRow for Guest {
             state,
             is_current,
             since,
+            ran_until: None,
             disks: metadata.disks,
             rbd_monitors: metadata.rbd_monitors,
             starts_on_boot: metadata.autostart,

@@ -248,6 +248,7 @@ impl World {
         };
         let guest = Guest {
             has_crashed: false,
+            ran_until: None,
             instance: id,
             host: host.to_owned(),
             state: GuestState::Running,

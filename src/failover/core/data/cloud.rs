@@ -164,6 +164,10 @@ pub struct Guest {
     /// Whether the guest is down because its QEMU process died or its kernel panicked.
     #[serde(default)]
     pub has_crashed: bool,
+    /// For a stopped guest, when it was last seen active before its latest recorded stop. Unlike `since`, this does not
+    /// restart after a gap in the readings.
+    #[serde(default)]
+    pub ran_until: Option<UtcTime>,
 }
 
 /// The devices of a domain that matter to an evacuation.

@@ -181,7 +181,8 @@ fn has_run(server: &Server, guest: &Guest, entry: &mut Entry, timer: Timer) -> P
     }
 }
 
-/// Whether the guest ran and was shut down before this leader took over, as in an incident from a backup.
+/// Whether the guest ran and was shut down before this leader took over, as in an incident from a backup. Only a
+/// recorded change from running to stopped shows that.
 fn was_halted_unseen(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
@@ -197,7 +198,9 @@ fn was_halted_unseen(
     let settled_at = known_at.max(since).max(incident.opened_at);
     !guest.has_crashed
         && guest.since < turn.watch.since
-        && between(settled_at, guest.since) > SETTLED_AFTER
+        && guest
+            .ran_until
+            .is_some_and(|at| between(settled_at, at) > SETTLED_AFTER)
         && !incident.has_need(NeedCode::NotRunning)
 }
 

@@ -49,6 +49,8 @@ pub(crate) struct Record {
     interrupted: BTreeSet<String>,
     /// When each guest's state last changed.
     stopped_at: BTreeMap<String, Seconds>,
+    /// When each guest was last listed as active before its latest stop.
+    ran_until: BTreeMap<String, UtcTime>,
 }
 
 /// The collector's inputs for one simulated second.
@@ -109,6 +111,7 @@ impl Collector {
                         nova_storage: None,
                         devices: GuestDevices::default(),
                         has_crashed: record.crashed.contains(instance),
+                        ran_until: record.ran_until.get(instance).copied(),
                     });
                 }
             }
@@ -164,6 +167,7 @@ impl Record {
             crashed: BTreeSet::new(),
             interrupted: BTreeSet::new(),
             stopped_at: BTreeMap::new(),
+            ran_until: BTreeMap::new(),
             evidence: Host {
                 read_at: utc(0),
                 cluster: machine.cluster.clone(),
@@ -264,7 +268,7 @@ impl Record {
     }
 
     fn list_guests(&mut self, machine: &Machine, moment: &Moment, has_expired: bool) {
-        self.listed_at = moment.now;
+        let gap = moment.now - std::mem::replace(&mut self.listed_at, moment.now);
         self.interrupted
             .retain(|id| machine.guests.get(id) == Some(&GuestState::Stopped));
         if !self.crashed.iter().eq(machine.crashed.keys()) {
@@ -279,6 +283,10 @@ impl Record {
             let unchanged = old.get(id).filter(|(old, _)| old == state);
             if unchanged.is_none() && old.contains_key(id) {
                 self.stopped_at.insert(id.clone(), moment.now);
+                if *state == GuestState::Stopped {
+                    self.ran_until
+                        .insert(id.clone(), moment.clock.before(gap as f64));
+                }
             }
             let report = unchanged.filter(|_| !has_expired).copied();
             self.guests
