@@ -110,6 +110,7 @@ impl Situation {
             status: status.to_owned(),
             source: Some("n1".to_owned()),
             destination: Some(destination.to_owned()),
+            created_at: None,
         });
     }
 

@@ -49,6 +49,7 @@ pub use self::data::explanation::*;
 pub use self::data::facts::*;
 pub use self::data::policy::{Mode, Policy};
 pub use self::data::preflight::{Access, Group, Preflight, Right, Sample, Samples};
+pub use self::data::queue::{Departure, Queued};
 pub use self::data::records::*;
 use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service_retry};
 use self::data::{names::name_list, sorted::seek};

@@ -230,7 +230,7 @@ impl<'a> Turn<'a> {
         (self.requests).send(&self.case.name, incident, action, self.timer.now);
     }
 
-    fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
+    pub(super) fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
         last.is_none_or(|last| {
             self.timer.age(last.at) >= pace.interval()
                 || matches!(pace, Pace::Urgent(_)) && last.id <= self.watch.read_mark

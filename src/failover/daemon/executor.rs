@@ -67,6 +67,13 @@ impl Executor {
                 let list = self.query(self.database.guest_list(host));
                 list.await.map(Outcome::Guests)
             }
+            Action::FindQueued {
+                nova_host,
+                departures,
+            } => {
+                let search = self.nova()?.find_queued(nova_host, departures);
+                search.await.map(Outcome::Queued)
+            }
             Action::CheckDevices => self.check_devices(host).await.map(Outcome::Devices),
             Action::PowerStatus { level } => {
                 let status = self.fencer()?.power_status(host, level);

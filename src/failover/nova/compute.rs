@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::marks::MarkCache;
 use super::placement;
-use super::records::{self, RecordError};
+use super::records::{self, InstanceAction, RecordError};
 use crate::failover::core::{
     CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service,
 };
@@ -321,9 +321,7 @@ impl Nova {
     }
 
     async fn trace(&self, server: &mut Server, deadline: Instant) -> Result<(), Failure> {
-        let path = ["servers", &server.id, "os-instance-actions"];
-        let actions = self.list(&path, &[], "instanceActions", records::action, deadline);
-        let actions = match actions.await {
+        let actions = match self.actions(&server.id, deadline).await {
             // If the user lacks permission to read instance actions, continue without them instead of failing the whole
             // inventory. The coverage report shows the missing permission.
             Err(failure) if failure.kind == FailureKind::Refused => Vec::new(),
@@ -338,16 +336,37 @@ impl Nova {
         server.is_stopped_by_user = Some(order.is_some_and(|it| it.name == "stop" && it.has_user));
         let newest = newest("evacuate");
         server.evacuation_started_at = newest.map(|it| it.started_at);
-        if let Some(request) = newest.and_then(|it| it.failed_request.clone()) {
-            let path = ["servers", &server.id, "os-instance-actions", &request];
-            let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
+        if let Some(InstanceAction { request, .. }) = newest.filter(|it| it.has_failed) {
             // Ignore a failure, which can come from an older Nova or a stricter policy. Only the evacuation's error
             // message is then missing.
-            let details = self.client.call(&call, deadline).await.unwrap_or_default();
-            let error = records::action_error(&details, &request, server.fault.as_deref());
+            let details = self.action_details(&server.id, request, deadline);
+            let details = details.await.unwrap_or_default();
+            let error = records::action_error(&details, request, server.fault.as_deref());
             server.evacuation_error = Some(error);
         }
         Ok(())
+    }
+
+    /// Reads an instance's action history, newest first.
+    pub(super) async fn actions(
+        &self,
+        id: &str,
+        deadline: Instant,
+    ) -> Result<Vec<InstanceAction>, Failure> {
+        let path = ["servers", id, "os-instance-actions"];
+        self.list(&path, &[], "instanceActions", records::action, deadline)
+            .await
+    }
+
+    pub(super) async fn action_details(
+        &self,
+        id: &str,
+        request: &str,
+        deadline: Instant,
+    ) -> Result<Value, Error> {
+        let path = ["servers", id, "os-instance-actions", request];
+        let call = Call::get(&path, &[]).at(EVENT_DETAILS_MICROVERSION);
+        self.client.call(&call, deadline).await
     }
 
     /// Fetches every page of a listing, and converts the items under `key`.
@@ -376,7 +395,7 @@ impl Nova {
     }
 }
 
-async fn concurrently<T>(
+pub(super) async fn concurrently<T>(
     requests: Vec<impl Future<Output = Result<T, Failure>>>,
 ) -> Result<Vec<T>, Failure> {
     let results = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS_MAX);

@@ -7,6 +7,7 @@ mod fleet;
 mod leftovers;
 mod marks;
 mod placement;
+mod queued;
 mod records;
 mod rights;
 

@@ -203,6 +203,7 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
         status: Option<String>,
         source_compute: Option<String>,
         dest_compute: Option<String>,
+        created_at: Option<String>,
     }
     let fields: Fields = parse("migration", value)?;
     if fields.source_compute.is_none() && fields.dest_compute.is_none() {
@@ -218,6 +219,7 @@ pub(super) fn migration(value: &Value) -> Result<Migration, RecordError> {
         status: fields.status.unwrap_or_default(),
         source: fields.source_compute,
         destination: fields.dest_compute,
+        created_at: fields.created_at.as_deref().map(time).transpose()?,
     })
 }
 
@@ -227,8 +229,11 @@ pub(super) struct InstanceAction {
     pub(super) started_at: UtcTime,
     /// Whether a user started the action. False if one of Nova's periodic tasks started it.
     pub(super) has_user: bool,
-    /// The action's request ID, if one of its steps has failed.
-    pub(super) failed_request: Option<String>,
+    pub(super) request: String,
+    /// Whether one of the action's steps has failed.
+    pub(super) has_failed: bool,
+    /// When a step last began or ended.
+    pub(super) updated_at: Option<UtcTime>,
 }
 
 pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
@@ -236,6 +241,7 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
     struct Fields {
         action: Option<String>,
         start_time: String,
+        updated_at: Option<String>,
         request_id: Option<String>,
         user_id: Option<String>,
         /// The string `Error` if the action failed, and otherwise null.
@@ -246,8 +252,43 @@ pub(super) fn action(value: &Value) -> Result<InstanceAction, RecordError> {
         name: fields.action.unwrap_or_default(),
         started_at: time(&fields.start_time)?,
         has_user: fields.user_id.is_some(),
-        failed_request: fields.message.and(fields.request_id),
+        request: fields.request_id.unwrap_or_default(),
+        has_failed: fields.message.is_some(),
+        updated_at: fields.updated_at.as_deref().map(time).transpose()?,
     })
+}
+
+/// A step of an action that a nova-compute has begun.
+pub(super) struct ComputeEvent {
+    /// None if the policy hides it.
+    pub(super) host: Option<String>,
+    pub(super) started_at: UtcTime,
+    pub(super) is_finished: bool,
+}
+
+/// Returns nova-compute's steps among the details of an action.
+pub(super) fn compute_events(details: &Value) -> Result<Vec<ComputeEvent>, RecordError> {
+    #[derive(Deserialize)]
+    struct Fields {
+        event: String,
+        host: Option<String>,
+        start_time: String,
+        finish_time: Option<IgnoredAny>,
+    }
+    let events = details.pointer("/instanceAction/events");
+    let events: Vec<Fields> = parse("instance action", events.unwrap_or(&Value::Null))?;
+    let convert = |fields: Fields| {
+        Ok(ComputeEvent {
+            host: fields.host,
+            started_at: time(&fields.start_time)?,
+            is_finished: fields.finish_time.is_some(),
+        })
+    };
+    let events = events.into_iter();
+    events
+        .filter(|it| it.event.starts_with("compute_"))
+        .map(convert)
+        .collect()
 }
 
 /// Builds an error message for a failed action from its `details`, which may be null. The message names the log that

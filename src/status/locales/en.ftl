@@ -481,6 +481,7 @@ need-own_host = Decider's own host:
 need-fence_failed = Fencing failed:
 need-nova_refuses = Nova refuses:
 need-disk_replaced = Disk replaced:
+need-queued_request = Queued request:
 need-not_fenced = Not fenced:
 need-no_capacity = No capacity:
 need-instance_blocked = Instance blocked:

@@ -389,6 +389,7 @@ need-own_host = 决策器所在主机：
 need-fence_failed = 隔离失败：
 need-nova_refuses = Nova 拒绝：
 need-disk_replaced = 磁盘已被替换：
+need-queued_request = 队列中仍有请求：
 need-not_fenced = 尚未隔离：
 need-no_capacity = 容量不足：
 need-instance_blocked = 实例受阻：

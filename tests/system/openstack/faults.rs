@@ -22,7 +22,7 @@ use crate::support::{LIMIT, run};
 const LOGIN: &str = "POST /v3/auth/tokens";
 
 /// Starts a server that issues tokens valid for `seconds`, and passes all other requests to `respond`.
-fn server(
+pub(super) fn server(
     tls: Option<ServerConfig>,
     seconds: u8,
     respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
@@ -38,12 +38,12 @@ fn server(
 }
 
 /// A `clouds.yaml` with the server as both Keystone and Nova.
-fn cloud(server: &HttpServer) -> String {
+pub(super) fn cloud(server: &HttpServer) -> String {
     let nova = format!("compute_endpoint_override: {}", server.url);
     clouds_yaml(&server.url, "hunter2", &nova)
 }
 
-fn status(code: u16) -> Response {
+pub(super) fn status(code: u16) -> Response {
     Response::json(code, "", &json!({"fault": {"message": "no\u{1b}\nway"}}))
 }
 

@@ -4,6 +4,7 @@ mod clouds;
 mod contract;
 mod failover;
 mod faults;
+mod queued;
 mod setup;
 
 use std::fmt::Debug;

@@ -9,6 +9,7 @@ use super::bmc_log::BmcLog;
 use super::cloud::{Crash, Guest, Inventory, Resources, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
+use super::queue::{Departure, Queued};
 use crate::model::UtcTime;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
@@ -53,6 +54,13 @@ pub enum Action {
     },
     /// Reads the host's guests from the database alone: [`Outcome::Guests`].
     ListGuests,
+    /// Searches the action history of evacuated instances for requests that their former host has not executed:
+    /// [`Outcome::Queued`].
+    FindQueued {
+        /// The host's name in Nova.
+        nova_host: String,
+        departures: BTreeMap<String, Departure>,
+    },
     /// Reads the power state and system UUID of every level: [`Outcome::Devices`].
     CheckDevices,
     /// Reads the power state of one level: [`Outcome::Power`].
@@ -134,6 +142,7 @@ impl Action {
             Action::ListServices
                 | Action::Survey { .. }
                 | Action::ListGuests
+                | Action::FindQueued { .. }
                 | Action::CheckDevices
                 | Action::PowerStatus { .. }
                 | Action::ReadBmcLog { .. }
@@ -179,6 +188,8 @@ pub enum Outcome {
     Services(BTreeMap<String, Service>),
     Survey(Survey),
     Guests(GuestList),
+    /// One entry for each instance of the request.
+    Queued(BTreeMap<String, Queued>),
     Devices(Vec<LevelCheck>),
     Power(Power),
     BmcLog(BmcLog),

@@ -135,6 +135,9 @@ pub struct Migration {
     pub status: String,
     pub source: Option<String>,
     pub destination: Option<String>,
+    /// When the migration was requested, by Nova's clock.
+    #[serde(default)]
+    pub created_at: Option<UtcTime>,
 }
 
 /// One agent's report of a libvirt domain. A domain that is missing from a complete poll has no report.

@@ -11,6 +11,7 @@ pub(super) mod facts;
 pub(super) mod names;
 pub(super) mod policy;
 pub(super) mod preflight;
+pub(super) mod queue;
 pub(super) mod records;
 pub(super) mod sorted;
 pub(super) mod timer;

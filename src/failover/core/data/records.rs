@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::bmc_log::LogMark;
 use super::causes::Cause;
 use super::codes::codes;
+use super::queue::Departure;
 use super::timer::between;
 use crate::model::UtcTime;
 
@@ -258,6 +259,9 @@ pub struct Incident {
     pub migration_floor: Option<u64>,
     /// The host's instances by UUID. The map is empty until the host is fenced or drained.
     pub instances: BTreeMap<String, Instance>,
+    /// The instances that were evacuated from the host, whoever requested that, by UUID.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub departures: BTreeMap<String, Departure>,
     /// Present if the incident is a drill that an operator ordered.
     pub drill: Option<Drill>,
     /// Present if the incident began as a drain, until the host is fenced.
@@ -614,6 +618,7 @@ codes! {
         DiskReplaced = "disk_replaced",
         NotFenced = "not_fenced",
         DrainStalled = "drain_stalled",
+        QueuedRequest = "queued_request",
     }
 }
 

@@ -25,6 +25,9 @@ use crate::model::UnknownReason;
 /// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the fault.
 const DAEMON_WAIT: Duration = seconds(30);
 
+/// How often the entries of a host that is also off are read, and added again if they are missing.
+const REINFORCE_INTERVAL: Duration = seconds(60);
+
 impl Incident {
     /// Whether the host is fenced only by the Ceph blocklist, and not by a power-off.
     pub fn is_storage_fenced(&self) -> bool {
@@ -71,6 +74,32 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         turn.log(EventKind::ActionFailed, message);
         turn.watch.round.awaits_ceph_since = None;
         turn.watch.round.failed.push(level.id.clone());
+    }
+}
+
+/// Blocklists a host that is off, so that it cannot write even if it is switched on while no decider can react.
+pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
+    let Some(level) = turn.case.devices.storage.clone() else {
+        return;
+    };
+    let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
+    let last_attempt = turn.watch.round.reinforced_at;
+    if !is_off || !turn.is_fence_recent() || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
+        return;
+    }
+    if let Some(blocklist) = &incident.blocklist
+        && unblocked_address(turn, blocklist).is_none()
+    {
+        return turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(REINFORCE_INTERVAL));
+    }
+    let result = send(turn, incident, &level);
+    let adding = incident.blocklist.as_ref().map(Blocklist::adding);
+    if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
+        turn.watch.round.reinforced_at = Some(turn.timer.now);
+    }
+    if let (Err(why), None) = (result, last_attempt) {
+        let message = format!("{} did not blocklist the host: {why}", level.id);
+        turn.log(EventKind::ActionFailed, message);
     }
 }
 

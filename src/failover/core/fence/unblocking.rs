@@ -12,13 +12,13 @@ const UNBLOCK_RETRY: Duration = seconds(60);
 /// Removes the blocklist entries once the host has rebooted and has none of the evacuated guests. If something prevents
 /// the removal and an operator could fix it, returns a message for the operator.
 ///
-/// `is_settled` indicates that the host has had enough time to clean up. `are_evacuations_over` indicates that a fresh
-/// survey shows no open or failed evacuation.
+/// `is_settled` indicates that the host has had enough time to clean up. `is_safe` indicates that a fresh survey
+/// shows no open or failed evacuation, and that no harmful request can be queued for the host.
 pub(crate) fn lift(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
     is_settled: bool,
-    are_evacuations_over: bool,
+    is_safe: bool,
 ) -> Option<String> {
     let blocklist = incident.blocklist.as_ref()?;
     let (action, entries) = (blocklist.removal(), blocklist.describe());
@@ -50,10 +50,10 @@ pub(crate) fn lift(
     if !leftovers.is_empty() {
         let names = name_list(&leftovers);
         return is_settled.then(|| {
-            format!("the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute")
+            format!("the host stays blocklisted while it has the evacuated guests {names}; restart its nova-compute, or undefine them in its libvirt")
         });
     }
-    if incident.fence.is_none() && are_evacuations_over && !turn.is_pending(&blocklist.adding()) {
+    if incident.fence.is_none() && is_safe && !turn.is_pending(&blocklist.adding()) {
         let what = format!("removing {entries} from the blocklist");
         turn.ensure(action, UNBLOCK_RETRY, &what);
     }

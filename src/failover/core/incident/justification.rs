@@ -74,6 +74,11 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_services(pace);
     ledger::survey(turn, Some(incident), pace);
+    let has_request = incident.queued_requests().is_some();
+    // This leader has seen the host fenced, so the incident is not from a backup. Every second counts.
+    if has_request && turn.watch.confirmed_at.is_some() {
+        return true;
+    }
     let Some((tenancy, service)) = turn.fresh_tenancy().zip(turn.fresh_service()) else {
         return without_nova(turn, incident);
     };
@@ -83,6 +88,12 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         && !turn.case.host.is_healthy();
     if has_stayed_down || may_run_evacuated_guest(incident, tenancy, service) {
         return true;
+    }
+    if service.is_forced_down && !incident.is_queue_harmless() {
+        if !has_request {
+            turn.wait("Nova has not shown whether a request is queued for the host");
+        }
+        return has_request;
     }
     let phase = match &incident.blocklist {
         None => Phase::Releasing,

@@ -5,6 +5,7 @@ pub(super) mod failed;
 pub(super) mod justification;
 pub(super) mod orders;
 pub(super) mod phases;
+pub(super) mod queued;
 pub(super) mod recovering;
 pub(super) mod releasing;
 pub(super) mod watchdog;

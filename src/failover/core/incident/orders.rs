@@ -1,13 +1,13 @@
 //! Validates and applies operator commands. A refused command changes nothing.
 
-use super::recovering;
+use super::{queued, recovering};
 use crate::failover::core::drain::drain_order;
 use crate::failover::core::fence::fencing;
 use crate::failover::core::guests::instances;
 use crate::failover::core::turn::Turn;
 use crate::failover::core::{
-    Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Mode, NeedCode, Order,
-    Phase, Policy, Stored,
+    Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode,
+    Order, Phase, Policy, Stored,
 };
 use crate::model::{HostNames, Resolved, UtcTime};
 
@@ -102,8 +102,23 @@ pub(crate) fn apply(
         }
         (Order::Approve { until, .. }, Some(incident)) => approve(turn, incident, command, *until),
         (Order::ConfirmOff { .. }, Some(incident)) => confirm_off(turn, incident, &command.by),
-        (Order::Recover { accepts_disks, .. }, Some(incident)) => {
-            recover(turn, incident, &command.by, *accepts_disks)
+        (
+            &Order::Recover {
+                accepts_disks,
+                is_queue_purged,
+                ..
+            },
+            Some(incident),
+        ) => {
+            let mut assured = incident.clone();
+            queued::track(turn, &mut assured);
+            if is_queue_purged {
+                assured.clear_queue();
+            }
+            for instance in assured.instances.values_mut() {
+                instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
+            }
+            recover(turn, incident, assured, &command.by)
         }
         (Order::Abandon { .. }, Some(incident)) => Ok(abandon(turn, incident, &command.by)),
         _ => Err("the incident has just been closed".to_owned()),
@@ -192,13 +207,19 @@ fn confirm_off(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> Result
     ))
 }
 
+/// `assured` is the incident with the operator's assurances applied. It replaces `incident` if the command succeeds.
 fn recover(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
+    assured: Incident,
     by: &str,
-    accepts_disks: bool,
 ) -> Result<String, String> {
     let (id, host) = (incident.id, incident.host.clone());
+    let is_held = incident.phase == Phase::Recovering && !incident.is_queue_harmless();
+    if is_held && assured.is_queue_harmless() {
+        *incident = assured;
+        return Ok(format!("incident {id}: the recovery of {host} continues"));
+    }
     if !matches!(incident.phase, Phase::Evacuating | Phase::Evacuated) {
         return Err(match incident.phase {
             Phase::Failed | Phase::Fencing => {
@@ -208,17 +229,17 @@ fn recover(
             _ => format!("{host} is already being returned to service"),
         });
     }
-    let mut accepted = incident.clone();
-    for instance in accepted.instances.values_mut() {
-        instance.are_disks_accepted |= accepts_disks && instance.may_have_left_a_disk();
+    if let Some(requests) = assured.queued_requests() {
+        let remedy = queued::remedy(turn, incident);
+        return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
     // The next phase checks again with a fresh survey.
     if let Some(blocker) =
-        (turn.tenancy()).and_then(|it| recovering::power_on_blocker(&accepted, it))
+        (turn.tenancy()).and_then(|it| recovering::power_on_blocker(&assured, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }
-    *incident = accepted;
+    *incident = assured;
     turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
     let how = match has_device {
@@ -245,6 +266,14 @@ fn abandon(turn: &mut Turn<'_>, incident: &mut Incident, by: &str) -> String {
     }
     if turn.case.record.has_maintenance {
         text += "; the drain's maintenance ends";
+    }
+    let is_evacuating =
+        incident.fenced_at.is_some() && incident.any_instance(Instance::is_in_flight);
+    let doubt = (is_evacuating || incident.is_queue_unknown())
+        .then(|| "its queue may hold a request for an evacuated instance".to_owned());
+    if let Some(problem) = incident.queued_requests().or(doubt) {
+        let deletion = queued::deletion(turn);
+        text += &format!(". Before the host starts, {deletion}: {problem}");
     }
     text
 }

@@ -25,7 +25,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::watchdog::UNFENCED_MAX;
-use super::{drill, failed, justification, recovering, releasing, watchdog};
+use super::{drill, failed, justification, queued, recovering, releasing, watchdog};
 use crate::failover::core::drain::draining;
 use crate::failover::core::fence::{fencing, storage_fence};
 use crate::failover::core::guests::{evacuating, ledger, reserves};
@@ -88,6 +88,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         turn.read(Action::HandOver, Pace::URGENT);
     }
+    queued::track(turn, incident);
     for _ in Phase::ALL {
         let phase = incident.phase;
         turn.needs.clear();
@@ -98,6 +99,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         }
     }
     reserves::advance(turn, incident);
+    queued::advance(turn, incident);
     use Phase::{Degraded, Drained, Evacuated, Failed};
     if !matches!(incident.phase, Failed | Evacuated | Degraded | Drained) {
         turn.report_suspension();
@@ -195,12 +197,13 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     } else if is_due
         && turn.may_act()
         && turn.case.host.excuse.is_none()
+        && incident.is_queue_harmless()
         && !recovering::would_start_copies(turn, incident)
     {
         turn.enter(incident, Phase::Recovering, "automatic recovery is due");
     } else {
-        if is_due && turn.watch.survey().is_none() {
-            ledger::survey(turn, Some(incident), Pace::URGENT);
+        if turn.watch.survey().is_none() {
+            ledger::survey(turn, Some(incident), Pace::Urgent(backoff(waited)));
         }
         evacuating::review(turn, incident);
     }

@@ -35,6 +35,7 @@ pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_due = delay.is_some_and(|(fence, delay)| turn.timer.held(fence.at) >= delay)
         && incident.phase == Phase::Evacuating
         && incident.tried_return_at.is_none()
+        && incident.is_queue_harmless()
         && turn.case.host.excuse.is_none()
         && turn.may_act();
     let is_stranded = |it: &Instance| it.state == InstanceState::Ineligible || it.lacks_room();
@@ -97,6 +98,9 @@ pub(crate) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
             "{name} is not known to have kept its disks, and the host would delete the originals; see --accept-disks"
         ));
     }
+    if let Some(requests) = incident.queued_requests() {
+        return Some(requests);
+    }
     let floor = incident.migration_floor.unwrap_or(0);
     let may_have_copy = |row: &&Migration| {
         let id = &row.instance;
@@ -127,21 +131,27 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     reconciler::advance(turn, incident);
     let tenancy = turn.fresh_tenancy();
     let blocker = tenancy.map(|tenancy| power_on_blocker(incident, tenancy));
+    let is_cleaned = tenancy.map(Tenancy::is_cleaned_up);
+    let is_safe = blocker == Some(None) && incident.is_queue_harmless();
+    // The host was powered on before the request was known, and its nova-compute has not started yet.
+    let is_exposed =
+        incident.fence.is_none() && incident.blocklist.is_none() && is_cleaned == Some(false);
+    if let Some(requests) = incident.queued_requests().filter(|_| is_exposed) {
+        return fencing::repeat(turn, incident, &requests);
+    }
     match &blocker {
         Some(Some(blocker)) if incident.fence.is_some() => {
             let why = format!("not powering on: {blocker}");
             return turn.enter(incident, Phase::Evacuating, &why);
         }
-        Some(None) if turn.may_act() => wanted::power_on(turn, incident),
+        _ if is_safe && turn.may_act() => wanted::power_on(turn, incident),
         _ => {}
     }
     let is_stable = matches!(turn.case.host.storage, Storage::Reachable { since }
         if turn.case.host.is_alive() && turn.timer.held(since) >= turn.case.policy.recovery_probation);
     let is_new_boot = incident.boot_id.is_none() || turn.has_rebooted(incident.boot_id.as_ref());
-    let is_cleaned = tenancy.map(Tenancy::is_cleaned_up);
     let is_overdue = waited >= BOOT_TIMEOUT;
-    let are_over = blocker == Some(None);
-    if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, are_over) {
+    if let Some(stall) = unblocking::lift(turn, incident, is_stable || is_overdue, is_safe) {
         return turn.need(NeedCode::RecoveryStalled, stall);
     }
     let stall = match (is_stable, is_new_boot, is_cleaned) {

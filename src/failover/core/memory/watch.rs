@@ -9,8 +9,8 @@ use super::requests::Finished;
 use super::storage_loss::Losses;
 use super::waits::Waits;
 use crate::failover::core::{
-    Action, BmcLog, CephCluster, Gate, GuestList, Outcome, POWER_AGE_MAX, Power, Preflight,
-    Resources, Survey, Verdict, between,
+    Action, BmcLog, CephCluster, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX, Power,
+    Preflight, Resources, Survey, Verdict, between,
 };
 use crate::model::UtcTime;
 
@@ -56,6 +56,8 @@ pub(crate) struct Watch {
     /// The additional instances that were requested in `survey`.
     pub(crate) surveyed: Vec<String>,
     pub(crate) guests: Option<Finished<GuestList>>,
+    /// The latest search for queued requests: the departures that it covered, each with its result.
+    pub(crate) queued: Option<Finished<BTreeMap<String, Departure>>>,
     pub(crate) kdump: Option<Finished<bool>>,
     /// The latest attempt at each effect.
     pub(crate) attempts: BTreeMap<Action, Attempt>,
@@ -103,6 +105,8 @@ pub(crate) struct FenceRound {
     pub(crate) deferred: Option<String>,
     /// When the storage level began to wait for Ceph to mark the host's daemons as down.
     pub(crate) awaits_ceph_since: Option<UtcTime>,
+    /// When the last attempt to blocklist a host that is already off ended.
+    pub(crate) reinforced_at: Option<UtcTime>,
 }
 
 impl Watch {
@@ -114,6 +118,15 @@ impl Watch {
                 self.survey = Some(finished.narrow(|it| it.try_as_survey().map(Arc::new)));
             }
             Action::ListGuests => self.guests = Some(finished.narrow(Outcome::try_as_guests)),
+            Action::FindQueued { mut departures, .. } => {
+                self.queued = Some(finished.narrow(|outcome| {
+                    let mut found = outcome.try_as_queued()?;
+                    for (id, departure) in &mut departures {
+                        departure.queued = found.remove(id)?;
+                    }
+                    Some(departures)
+                }));
+            }
             Action::PowerStatus { level } => {
                 let reading = finished.narrow(Outcome::try_as_power);
                 let previous = self.power.get(&level);

@@ -263,6 +263,7 @@ mod tests {
                 status: status.to_owned(),
                 source: Some("source".to_owned()),
                 destination: Some("target".to_owned()),
+                created_at: None,
             };
             let stored = Stored::default();
             let tenancy = Tenancy {

@@ -64,6 +64,10 @@ fn remedy(entry: &Entry, kind: Kind, incident: &Incident) -> Option<Remedy> {
             NeedCode::EvacuationFailed => ("once the cause is fixed and no copy runs", approve),
             NeedCode::EvacuationUnanswered => ("once Nova has no backlog", approve),
             NeedCode::InstancesLeft => ("once the host is repaired", recover),
+            NeedCode::QueuedRequest => (
+                "once the host is repaired and you have deleted its queue",
+                format!("{recover} --queue-purged"),
+            ),
             _ => return None,
         },
         _ => return None,

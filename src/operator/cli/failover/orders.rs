@@ -79,6 +79,10 @@ pub struct RecoverArgs {
     #[arg(long)]
     accept_disks: bool,
 
+    /// State that you have deleted the host's queue on Nova's broker, as the need `queued_request` asks
+    #[arg(long)]
+    queue_purged: bool,
+
     #[command(flatten)]
     options: Options,
 }
@@ -147,6 +151,7 @@ pub fn recover(config: &ConfigArgs, args: &RecoverArgs) -> Result<(), DaemonErro
     let order = Order::Recover {
         incident,
         accepts_disks: args.accept_disks,
+        is_queue_purged: args.queue_purged,
     };
     run_order(config, &what, order, options.reason(), options.format)
 }

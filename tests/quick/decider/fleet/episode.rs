@@ -95,7 +95,7 @@ impl<'a> Episode<'a> {
         self.observe_outages();
         self.judge_fences(tally);
         self.count_recoveries(tally);
-        self.operator.answer(self.world);
+        self.operator.answer(self.world, &self.trace);
     }
 
     /// Runs until the faults have ended and every guest runs. A guest that stays down must have caused an operator

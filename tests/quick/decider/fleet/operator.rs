@@ -10,6 +10,7 @@ use super::super::world::faults::HostFault;
 use super::super::world::machine::Run;
 use super::super::world::nova::Instance;
 use super::super::world::tenant::Intent;
+use super::super::world::trace::Trace;
 use super::super::world::{Seconds, World};
 use super::oracle::Oracle;
 
@@ -33,8 +34,16 @@ pub(super) struct Operator {
 
 impl Operator {
     /// Follows the runbooks of the alerts that are due.
-    pub(super) fn answer(&mut self, world: &mut World) {
+    pub(super) fn answer(&mut self, world: &mut World, trace: &Trace) {
         let (now, mut lines) = (world.now(), Vec::new());
+        // The answer to `abandon` may warn of the host's queue.
+        for (_, line) in trace.log.iter().rev().take_while(|(at, _)| *at == now) {
+            let warning = line
+                .strip_prefix("> done: ")
+                .and_then(|it| it.split_once("delete_queue compute."));
+            let host = warning.and_then(|(_, rest)| rest.split('`').next());
+            lines.extend(host.map(|host| (1, format!("{host} queue-purged"))));
+        }
         for (host, incident) in &world.database.stored.incidents {
             for need in &incident.needs {
                 self.called.entry(host.clone()).or_insert(need.code);
@@ -69,7 +78,8 @@ impl Operator {
             }
             Some(1) => {
                 lines.push((1, "cloud stop-file for 400".to_owned()));
-                for host in incidents.keys() {
+                for (host, incident) in incidents {
+                    lines.extend(purge(incident).map(|line| (3, line)));
                     lines.push((5, format!("{host} power-on")));
                     lines.push((300, format!("{host} admin-returns")));
                 }
@@ -99,7 +109,10 @@ impl Operator {
                     | (id, Phase::Draining, false)
                     | (id, Phase::Evacuating, false),
                 ) => {
-                    lines.push(format!("operator recover {id}"));
+                    let purge = incident.and_then(purge);
+                    let flag = purge.as_ref().map_or("", |_| " queue-purged");
+                    lines.extend(purge);
+                    lines.push(format!("operator recover {id}{flag}"));
                 }
                 Some((_, Phase::Fencing | Phase::Fenced | Phase::Evacuating, _)) => {}
                 Some((_, Phase::Recovering, false))
@@ -148,6 +161,13 @@ impl Operator {
             }
         }
     }
+}
+
+/// Deletes the host's queue if the incident asks for that.
+fn purge(incident: &Incident) -> Option<String> {
+    let mut needs = incident.needs.iter();
+    let is_asked = needs.any(|need| need.code == NeedCode::QueuedRequest);
+    is_asked.then(|| format!("{} queue-purged", incident.host))
 }
 
 /// Starts or stops the guests that the operator knows to be wrong, on hosts that work and have no incident.
@@ -199,6 +219,12 @@ fn runbook(world: &World, incident: &Incident, code: NeedCode) -> Vec<(Seconds, 
     let at_once = |lines: Vec<String>| lines.into_iter().map(|line| (1, line)).collect();
     match code {
         _ if is_unfenced && incident.fenced_at.is_none() && machine.is_working() => Vec::new(),
+        NeedCode::QueuedRequest if incident.phase == Phase::Recovering => vec![
+            (1, format!("{host} queue-purged")),
+            (2, format!("operator recover {id} queue-purged")),
+        ],
+        // The queue is deleted once the host is repaired.
+        NeedCode::QueuedRequest => Vec::new(),
         NeedCode::FenceFailed if incident.is_storage_fenced() => {
             vec![(1, format!("{host} power-loss"))]
         }

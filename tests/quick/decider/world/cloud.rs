@@ -197,6 +197,19 @@ impl Cloud {
             Action::CheckRights { samples } => (Ok(Outcome::Preflight(self.preflight(samples))), 0),
             Action::Reboot { instance } => done(self.nova.reboot(instance, &mut self.machines)),
             Action::Survey { .. } => (Ok(self.survey(request)), 2 * cell_wait),
+            Action::FindQueued { .. } if has(CloudFault::NovaHidesActions) => fail(
+                FailureKind::Refused,
+                "403 Policy doesn't allow os-instance-actions:list",
+            ),
+            Action::FindQueued {
+                nova_host,
+                departures,
+            } => {
+                let found = departures
+                    .keys()
+                    .map(|id| (id.clone(), self.nova.queued(nova_host, id)));
+                (Ok(Outcome::Queued(found.collect())), 0)
+            }
             Action::Disable { service, reason } => {
                 self.set_disabled(policy, service, Some(reason.clone()))
             }

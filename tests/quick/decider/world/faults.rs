@@ -35,6 +35,8 @@ faults! {
         NovaIgnoresHostFilter = "nova-ignores-host-filter",
         NovaListsNothing = "nova-lists-nothing",
         NovaRefusesForceDown = "nova-refuses-force-down",
+        /// Searches for queued requests are refused.
+        NovaHidesActions = "nova-hides-actions",
         NovaBeforeXena = "nova-before-xena",
         NoServiceRole = "no-service-role",
         /// The deciders cannot reach the monitors; the hosts can.

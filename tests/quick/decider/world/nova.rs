@@ -408,6 +408,7 @@ impl Nova {
             status: status.to_owned(),
             source: self.instances[instance].server.host.clone(),
             destination: None,
+            created_at: Some(utc(self.now)),
         });
     }
 

@@ -1,7 +1,7 @@
 //! Models the message queue of each nova-compute. A request waits there until its host takes it, wherever the instance
 //! is by then. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
 
-use ceilometer_ha::failover::core::GuestState;
+use ceilometer_ha::failover::core::{GuestState, Queued};
 
 use super::Machines;
 use super::nova::Nova;
@@ -55,6 +55,30 @@ impl Nova {
     pub(super) fn purge_queue(&mut self, host: &str) {
         for cast in &mut self.queues {
             cast.is_purged |= cast.host == host;
+        }
+    }
+
+    /// What the instance's action history shows of the requests for a host.
+    pub(super) fn queued(&self, host: &str, id: &str) -> Queued {
+        let casts = self
+            .queues
+            .iter()
+            .filter(|it| it.host == host && it.instance == id);
+        let mut actions = casts.map(|it| it.action.as_str());
+        let is_harmful = |action: &&str| LAUNCHES.contains(action) || DAMAGES.contains(action);
+        let Some(instance) = self.instances.get(id) else {
+            return Queued::Nothing;
+        };
+        if let Some(action) = actions.clone().rfind(is_harmful) {
+            Queued::Request(action.to_owned())
+        } else if !actions.any(|it| it == "stop") {
+            Queued::Nothing
+        } else if instance.server.vm_state == "stopped"
+            || instance.server.task_state.as_deref() == Some(task_of("stop"))
+        {
+            Queued::IdleStop
+        } else {
+            Queued::Request("stop".to_owned())
         }
     }
 

@@ -103,7 +103,8 @@ impl World {
             },
             ["recover", incident, ref rest @ ..] => Order::Recover {
                 incident: id(incident),
-                accepts_disks: rest == ["accept-disks"],
+                accepts_disks: rest.contains(&"accept-disks"),
+                is_queue_purged: rest.contains(&"queue-purged"),
             },
             ["abandon", incident] => Order::Abandon {
                 incident: id(incident),

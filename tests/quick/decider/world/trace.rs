@@ -150,6 +150,7 @@ impl Trace {
             Action::ListServices
             | Action::ListCrashes
             | Action::ListGuests
+            | Action::FindQueued { .. }
             | Action::MeasureRoom
             | Action::Survey { .. }
             | Action::InspectCeph { .. }

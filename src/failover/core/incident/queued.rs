@@ -1,0 +1,176 @@
+//! Keeps a fenced host from its disks while its message queue may hold a request for an instance that has left.
+//!
+//! nova-compute executes such a request when it returns, and some launch the guest before any check. The decider cannot
+//! see the queue, but the instance's action history shows a request that no host has taken. That doubt ends when the
+//! host has taken the request, an operator has deleted the queue, or someone has returned the host to service.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::failover::core::fence::storage_fence;
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Action, Departure, Incident, Instance, NeedCode, Phase, Queued, backoff, between, name_list,
+    seconds,
+};
+
+/// Maximum number of instances in one search, which must end within `api_timeout`. The others follow in later ones.
+const SEARCHED_MAX: usize = 16;
+
+/// How often a queued request is searched again while its host does not respond.
+const REVIEW_INTERVAL: Duration = seconds(30);
+
+/// How long the search may fail before an operator is notified.
+const UNKNOWN_MAX: Duration = seconds(120);
+
+impl Incident {
+    /// Describes the harmful requests that the host has not taken, if any.
+    pub(crate) fn queued_requests(&self) -> Option<String> {
+        let mut requests = Vec::new();
+        for (id, departure) in &self.departures {
+            if let Queued::Request(action) = &departure.queued {
+                let name = self.instances.get(id).map_or(id, |it| &it.name);
+                requests.push(format!("{action} of {name}"));
+            }
+        }
+        let list = name_list(&Vec::from_iter(requests.iter().map(String::as_str)));
+        (!requests.is_empty()).then(|| format!("its queue may still hold the {list}"))
+    }
+
+    /// Whether the history of an instance that has left remains to be read.
+    pub(crate) fn is_queue_unknown(&self) -> bool {
+        let mut departures = self.departures.values();
+        departures.any(|it| it.queued == Queued::Unknown)
+    }
+
+    pub(crate) fn is_queue_harmless(&self) -> bool {
+        !self.is_queue_unknown() && self.queued_requests().is_none()
+    }
+
+    /// Records that the queue holds no request for the instances that have left so far.
+    pub(crate) fn clear_queue(&mut self) {
+        for departure in self.departures.values_mut() {
+            departure.queued = Queued::Nothing;
+        }
+    }
+}
+
+/// Updates the incident's departures from the latest survey and the latest search.
+pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
+    if incident.fenced_at.is_none() {
+        return;
+    }
+    let search = turn.watch.queued.as_ref();
+    for (id, found) in search.iter().flat_map(|it| &it.result).flatten() {
+        if let Some(departure) = incident.departures.get_mut(id)
+            && departure.migration == found.migration
+            && departure.queued != Queued::Nothing
+        {
+            departure.queued.clone_from(&found.queued);
+        }
+    }
+    let Some(tenancy) = turn.tenancy() else {
+        return;
+    };
+    note_departures(incident, tenancy);
+    // A nova-compute that has restarted and is in service has emptied its queue. An incident from a backup ends here.
+    if tenancy.is_cleaned_up() && turn.fresh_service().is_some_and(|it| it.is_up) {
+        incident.clear_queue();
+    }
+}
+
+fn note_departures(incident: &mut Incident, tenancy: Tenancy<'_>) {
+    let floor = incident.migration_floor.unwrap_or(u64::MAX);
+    let rows = tenancy.evacuations();
+    for row in rows.filter(|row| row.id > floor || row.status == "done") {
+        let known = incident.departures.get(&row.instance);
+        if tenancy.resident(&row.instance).is_some() {
+            incident.departures.remove(&row.instance);
+        } else if known.is_none_or(|it| it.migration < row.id) {
+            let departure = Departure {
+                migration: row.id,
+                requested_at: row.created_at,
+                queued: Queued::Unknown,
+            };
+            incident.departures.insert(row.instance.clone(), departure);
+        }
+    }
+}
+
+/// Searches for queued requests. If there is one, blocklists the host and notifies an operator.
+pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
+    if incident.fenced_at.is_none() || incident.phase == Phase::Releasing {
+        return;
+    }
+    search(turn, incident);
+    let has_failed = turn
+        .watch
+        .queued
+        .as_ref()
+        .is_some_and(|it| it.result.is_err());
+    let is_overdue = between(incident.changed_at(), turn.timer.now) >= UNKNOWN_MAX;
+    let problem = if let Some(requests) = incident.queued_requests() {
+        storage_fence::reinforce(turn, incident);
+        requests
+    } else if incident.is_queue_unknown() && has_failed && is_overdue {
+        "Nova does not list the actions of its evacuated instances, so its queue may hold a request for one".to_owned()
+    } else {
+        return;
+    };
+    let message = format!(
+        "do not start the host: {problem}; {}",
+        remedy(turn, incident)
+    );
+    turn.need(NeedCode::QueuedRequest, message);
+}
+
+/// Tells an operator how to delete the host's queue. Purging it would miss the messages that the broker has delivered
+/// to the dead host, and will deliver again.
+pub(crate) fn deletion(turn: &Turn<'_>) -> String {
+    let host = turn.service().map_or(&turn.case.name, |it| &it.host);
+    format!("run `rabbitmqctl delete_queue compute.{host}` on Nova's broker")
+}
+
+pub(crate) fn remedy(turn: &Turn<'_>, incident: &Incident) -> String {
+    format!(
+        "{}, then `compute-ha recover {} --queue-purged`",
+        deletion(turn),
+        incident.id
+    )
+}
+
+fn search(turn: &mut Turn<'_>, incident: &Incident) {
+    // The evacuations come first, since they need the same API.
+    let is_busy = |it: &Instance| it.is_in_flight() || it.is_held_by(None);
+    let is_evacuating = incident.phase == Phase::Evacuating
+        && incident.any_instance(is_busy)
+        && turn.timer.age(incident.changed_at()) < REVIEW_INTERVAL;
+    let Some(service) = turn.service().filter(|_| !is_evacuating) else {
+        return;
+    };
+    let is_unknown = incident.is_queue_unknown();
+    let is_wanted = |queued: &Queued| match queued {
+        Queued::Unknown => true,
+        Queued::IdleStop | Queued::Request(_) => !is_unknown,
+        Queued::Nothing => false,
+    };
+    let wanted = incident
+        .departures
+        .iter()
+        .filter(|(_, it)| is_wanted(&it.queued));
+    let wanted = wanted.map(|(id, it)| (id.clone(), it.clone()));
+    let departures = BTreeMap::from_iter(wanted.take(SEARCHED_MAX));
+    let pace = if is_unknown || turn.case.host.responds() {
+        Pace::Urgent(backoff(turn.timer.age(incident.changed_at())))
+    } else {
+        Pace::Urgent(REVIEW_INTERVAL)
+    };
+    if !departures.is_empty() && turn.is_due(turn.watch.queued.as_ref(), pace) {
+        let action = Action::FindQueued {
+            nova_host: service.host.clone(),
+            departures,
+        };
+        turn.read(action, pace);
+    }
+}
