@@ -62,6 +62,7 @@ fn healthy_host(_: &str) -> Host {
         boot_id: None,
         system_uuid: None,
         addresses: Vec::new(),
+        libvirt_host: None,
         storage: Storage::Reachable { since: now() },
         lost_storage: Vec::new(),
         gateways: Vec::new(),

@@ -211,6 +211,7 @@ fn powered_off_host() -> Case {
             recoverable: 1,
             ..Stakes::default()
         }),
+        misplaced: 0,
         kdump: KdumpWait::Over,
         auto_since: None,
         incident: None,

@@ -9,7 +9,7 @@ use super::data::explanation::{HostReport, Preview};
 use super::data::records::{HostRecord, Incident, Need, Phase, Verdict, Write};
 use super::data::timer::seconds;
 use super::drain::{degradation, drain_order};
-use super::guests::crashes;
+use super::guests::{crashes, duplicates};
 use super::host::{boots, observing, wanted};
 use super::incident::{drill, failed, orders, phases};
 use super::judge::case::Case;
@@ -43,6 +43,7 @@ pub(super) fn run(
         clock_jump::clamp(incident, context.timer.now);
     }
     let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
+    let running_twice = state.duplicates.on(name);
     let (watch, mut case) = context.prepare(state, name, incident.as_ref());
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
     if let Some(drain) = incident.as_mut().and_then(|it| it.drain.as_mut()) {
@@ -78,6 +79,7 @@ pub(super) fn run(
     };
     turn.refresh(incident.as_ref());
     observing::note_verdict(&mut turn, incident.as_ref());
+    duplicates::track(&mut turn, incident.as_ref(), running_twice);
     let next_id = turn.fleet.last_incident + 1;
     if incident.is_none() {
         incident =
@@ -135,8 +137,15 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     let (watch, record) = (&turn.watch, &turn.case.record);
     let checks = watch.explaining_since.or(watch.drill_since);
     let is_checking = checks.or(watch.planning_since).is_some();
-    let is_waiting =
-        record.has_work() || record.is_abandoned || watch.booted_at.is_some() || is_checking;
+    let is_waiting = record.has_work()
+        || record.is_abandoned
+        || watch.booted_at.is_some()
+        || is_checking
+        || !watch.duplicates.is_empty();
+    let journalled = watch.duplicates.iter().filter(|(_, it)| it.is_journalled);
+    report
+        .duplicates
+        .extend(journalled.map(|(id, _)| id.clone()));
     if is_troubled || is_waiting {
         let witnesses = turn.case.peers.witnesses.iter().map(|one| &one.host);
         report.relied_on.extend(witnesses.chain([name]).cloned());

@@ -31,6 +31,8 @@ pub struct Report {
     pub previews: Vec<Preview>,
     /// The downtime of each guest that this step found running on its new host.
     pub downtimes: Vec<Duration>,
+    /// The instances that have been journalled as running on several hosts, and still do.
+    pub duplicates: BTreeSet<String>,
 }
 
 impl Report {
@@ -92,5 +94,7 @@ codes! {
         Blocked = "blocked",
         Unblocked = "unblocked",
         WouldDrain = "would_drain",
+        /// A guest runs on this host and on another.
+        Duplicate = "duplicate",
     }
 }

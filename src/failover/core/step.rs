@@ -99,6 +99,9 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     }
     list_services(&mut state, facts, timer, output.listing_interval);
     list_crashes(policy, &mut state, facts, timer);
+    if let Some(search) = state.duplicates.due(timer) {
+        state.requests.send_once(search, now);
+    }
     check_devices(&mut state, facts, timer);
 
     let mut report = output.report;
@@ -155,6 +158,10 @@ fn receive(
             state.crashes = Some((at, crashes.cloned().unwrap_or_default()));
             return;
         }
+        Action::ListDuplicates { known } => {
+            let found = finished.narrow(Outcome::try_as_duplicates_ref).result;
+            return state.duplicates.record(found.ok(), known.is_none(), at);
+        }
         Action::CheckDevices => return record_check(state, facts, (&request, finished), report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             state.services.changed = mark;
@@ -206,6 +213,7 @@ fn agenda<'a>(
     let names = (names.chain(state.watches.keys())).chain(state.stored.incidents.keys());
     let names = (names.chain(&state.services.evacuable)).chain(&state.unfinished);
     let names = names.chain(state.new_crashes().map(|crash| &crash.host));
+    let names = names.chain(state.duplicates.hosts());
     let names = BTreeSet::from_iter(names).into_iter().cloned();
     let mut agenda = BTreeMap::from_iter(names.map(|name| (name, Vec::new())));
     for command in &facts.commands {

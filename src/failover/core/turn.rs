@@ -280,15 +280,17 @@ impl<'a> Turn<'a> {
         self.poll_survey_of(pace, Vec::new(), Vec::new());
     }
 
-    /// Requests a survey that also includes `instances`, and the instance actions of `traced`.
+    /// Requests a survey that also includes `instances` and the host's duplicates, and the instance actions of
+    /// `traced`.
     pub(super) fn poll_survey_of(
         &mut self,
         pace: Pace,
-        instances: Vec<String>,
+        mut instances: Vec<String>,
         traced: Vec<String>,
     ) {
         let nova_host = self.service().map(|it| it.host.clone());
         if nova_host.is_some() && self.is_due(self.watch.survey.as_ref(), pace) {
+            instances.extend(self.watch.duplicates.keys().cloned());
             self.read(
                 Action::Survey {
                     nova_host,

@@ -8,7 +8,7 @@ use super::setup::Setup;
 use crate::db::{Database, StoreError};
 use crate::failover::core::{
     Action, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome, Request,
-    Survey, match_services,
+    Survey, find_duplicates, match_services,
 };
 use crate::failover::fence::{CHECK_REUSE, Fencer};
 use crate::failover::nova::Nova;
@@ -145,6 +145,10 @@ impl Executor {
                 .query(self.database.crashes())
                 .await
                 .map(Outcome::Crashes),
+            Action::ListDuplicates { known } => {
+                let search = self.query(self.database.duplicates(known.as_deref()));
+                search.await.map(Outcome::Duplicates)
+            }
             // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
             Action::HandOver => Ok(Outcome::Done),
         }
@@ -186,10 +190,18 @@ impl Executor {
         // Read the poll times before the guests, so that the guest lists are at least as recent as the poll times.
         let rows = nova.iter().flat_map(|inventory| &inventory.migrations);
         let rows = rows.filter(|row| !row.has_succeeded() && ids.contains(&row.instance));
-        let polled_at = self
+        let mut polled_at = self
             .polled_at(rows.flat_map(|row| &row.destination).collect())
             .await?;
-        let guests = self.query(self.database.guests(host, &ids)).await?;
+        let mut guests = self.query(self.database.guests(host, &ids)).await?;
+        let duplicates = find_duplicates(&guests);
+        if !duplicates.is_empty() {
+            polled_at.extend(
+                self.polled_at(duplicates.values().flatten().collect())
+                    .await?,
+            );
+            guests = self.query(self.database.guests(host, &ids)).await?;
+        }
         Ok(Survey {
             nova,
             guests,
@@ -213,7 +225,7 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns, for each of these Nova hosts, the time at which its agent last reported a complete guest list.
+    /// Returns, for each of these hosts, the time at which its agent last reported a complete guest list.
     async fn polled_at(
         &self,
         hosts: BTreeSet<&String>,

@@ -40,6 +40,8 @@ metrics! {
     BLOCKED = Gauge::new("ceilometer_ha_decider_blocked", &["code"],
         "1 for each cause that would stop a failover now; leader only")
         .last_label_is(blockers::codes);
+    DUPLICATES = Gauge::new("ceilometer_ha_decider_duplicate_instances", &[],
+        "Instances whose guest runs on several hosts; leader only");
     DEVICE_PROBLEMS = Gauge::new("ceilometer_ha_decider_device_problems", &[],
         "Fence levels that failed their latest check; leader only");
     RESULTS = Counter::new("ceilometer_ha_decider_actions_total", &["action", "result"],
@@ -121,6 +123,7 @@ pub(super) fn show_leader(policy: &Policy, facts: &Facts, report: &Report, store
             NEEDS.set(&[code.as_str()], needy.count());
         }
         let problems = stored.hosts.values().map(|it| it.device_problems.len());
+        DUPLICATES.set(&[], report.duplicates.len());
         DEVICE_PROBLEMS.set(&[], problems.sum::<usize>());
     });
 }
@@ -143,6 +146,7 @@ pub(super) fn show_standby() {
             &HOST_INCIDENT,
             &BLOCKED,
             &NEEDS,
+            &DUPLICATES,
             &DEVICE_PROBLEMS,
         ] {
             gauge.clear();
@@ -175,6 +179,7 @@ pub(super) fn log_event(event: &Event) {
         EventKind::Opened
         | EventKind::WouldFence
         | EventKind::Blocked
+        | EventKind::Duplicate
         | EventKind::ActionFailed
         | EventKind::NeedsOperator => tracing::warn!(host, incident, kind, "{message}"),
         _ => tracing::info!(host, incident, kind, "{message}"),

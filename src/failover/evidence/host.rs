@@ -79,6 +79,7 @@ pub(super) fn build(rows: &HostRows, topology: &Topology) -> Host {
             nova_storage: poll.map_or(Vec::new(), |it| it.nova_storage.clone()),
             ceph_fsid: poll.and_then(|it| it.ceph_fsid.clone()),
         },
+        libvirt_host: poll.and_then(|it| it.libvirt_host.clone()),
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `guests` | reads the agents' reports of instances |
 //! | `coverage` | reads what only the coverage report needs |
 //! | `crashes` | finds crashed guests |
+//! | `duplicates` | finds guests that run on two hosts |
 //!
 //! The view `ha_present` decides whether each reading is valid. The view `ha_host` is not used, because it aggregates
 //! the probes of the whole fleet even when a query selects one host. Instead, the `host` module applies that view's
@@ -18,6 +19,7 @@ mod backlog;
 mod changes;
 mod coverage;
 mod crashes;
+mod duplicates;
 mod guests;
 mod host;
 mod rows;

@@ -103,6 +103,8 @@ pub(super) struct Metadata {
     pub(super) nova_storage: Vec<String>,
     #[serde(deserialize_with = "or_default")]
     pub(super) ceph_fsid: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) libvirt_host: Option<String>,
     /// The host tags.
     #[serde(deserialize_with = "or_default")]
     pub(super) user_metadata: BTreeMap<String, String>,

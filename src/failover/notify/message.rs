@@ -17,7 +17,8 @@ const NAME_CHARS_MAX: usize = 100;
 /// characters and the advice that comes after them.
 const MESSAGE_CHARS_MAX: usize = 2000;
 
-/// The type of an event: a change in an incident or in the decider's ability to act, or the outcome of a guest's crash.
+/// The type of an event: a change in an incident or in the decider's ability to act, the outcome of a guest's crash, or
+/// a guest that runs twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Kind {
@@ -29,6 +30,7 @@ pub(crate) enum Kind {
     Blocked,
     Unblocked,
     Crash,
+    Duplicate,
 }
 
 /// One journal entry, together with its incident's state at the time of sending. These fields are sent to the webhook
@@ -101,10 +103,13 @@ impl Notification {
                 .filter(|event| event.has_incident() && is_counted(event));
             BTreeSet::from_iter(events.map(|event| event.incident)).len()
         };
-        let rank = |event: &&Event| (event.has_incident(), event.kind == Kind::Blocked);
+        let rank = |event: &&Event| {
+            let is = |kind| event.kind == kind;
+            (is(Kind::Duplicate), event.has_incident(), is(Kind::Blocked))
+        };
         let summary = match (self.events.iter().max_by_key(rank), incidents(&|_| true)) {
             (None, _) => "Test notification".to_owned(),
-            (Some(event), 0 | 1) => event.headline(),
+            (Some(event), total) if total < 2 || event.kind == Kind::Duplicate => event.headline(),
             (Some(_), total) => {
                 let counts = [
                     (Kind::NeedsOperator, "for an operator"),
@@ -129,7 +134,8 @@ impl Notification {
             return vec!["This is a test. No host has failed.".to_owned()];
         }
         let mut events = Vec::from_iter(&self.events);
-        events.sort_by_key(|event| ![Kind::NeedsOperator, Kind::Blocked].contains(&event.kind));
+        let urgent = [Kind::Duplicate, Kind::NeedsOperator, Kind::Blocked];
+        events.sort_by_key(|event| !urgent.contains(&event.kind));
         events.into_iter().map(Event::paragraph).collect()
     }
 
@@ -141,7 +147,7 @@ impl Notification {
 
 impl Event {
     fn has_incident(&self) -> bool {
-        ![Kind::Blocked, Kind::Unblocked, Kind::Crash].contains(&self.kind)
+        ![Kind::Blocked, Kind::Unblocked, Kind::Crash, Kind::Duplicate].contains(&self.kind)
     }
 
     fn headline(&self) -> String {
@@ -157,6 +163,7 @@ impl Event {
             Kind::Drained => "has been drained",
             Kind::Closed => "is closed",
             Kind::Crash => return format!("A guest on {host} has crashed"),
+            Kind::Duplicate => return format!("A guest on {host} also runs on another host"),
             Kind::Blocked => return "Failover is blocked".to_owned(),
             Kind::Unblocked => return "A cause that blocked failover is resolved".to_owned(),
         };
@@ -183,6 +190,7 @@ impl Event {
         lines.push(match self.has_incident() {
             true => format!("Details: compute-ha incidents {}", self.incident),
             false if self.kind == Kind::Crash => "Details: compute-ha events".to_owned(),
+            false if self.kind == Kind::Duplicate => "Details: compute-ha status".to_owned(),
             false => "Details: compute-ha doctor".to_owned(),
         });
         lines.join("\n  ")

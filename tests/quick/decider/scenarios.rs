@@ -18,7 +18,7 @@ macro_rules! groups {
     };
 }
 
-groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve);
+groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate);
 
 fn check(prefix: &str) {
     let mut failures = Vec::new();

@@ -118,6 +118,7 @@ fn healthy() -> Host {
         boot_id: None,
         system_uuid: None,
         addresses: Vec::new(),
+        libvirt_host: None,
         storage: Storage::Reachable { since: ago(3600) },
         lost_storage: Vec::new(),
         gateways: vec![Gateway {

@@ -18,8 +18,9 @@ use super::link::LibvirtLink;
 use super::read_definition;
 use super::report::{DomainEvent, Event};
 use super::sys::{EventListener, LibvirtConnection};
+use crate::app::files::host_name;
 use crate::config::ContainerMount;
-use crate::model::{FailReason, Sample, meters};
+use crate::model::{FailReason, Sample, is_same_host, meters};
 use crate::support::clock;
 
 /// The pollster's name.
@@ -44,6 +45,8 @@ pub struct Instances {
     inventory: Inventory,
     container: Vec<ContainerMount>,
     link: LibvirtLink,
+    /// Whether libvirt is reached over the network, and has not told its host name yet.
+    may_be_foreign: bool,
     events: Receiver<Event>,
     /// Set when the event queue has overflowed.
     has_gap: Arc<AtomicBool>,
@@ -83,6 +86,7 @@ impl Instances {
             inventory: Inventory::new(&context.settings.host, context.interval),
             container: container.to_vec(),
             link,
+            may_be_foreign: names_a_host(settings.uri()),
             events,
             has_gap,
             leaving: BTreeMap::new(),
@@ -101,11 +105,27 @@ impl Instances {
         let states = states?;
         self.failed = None;
         self.inventory.replace(&states);
+        self.identify_libvirt();
         self.read_definitions(now);
         let storage = Resolver::for_nova(&self.container)
             .host_storage(self.inventory.stores(), NovaConfig::read());
         self.inventory.set_storage(storage);
         Ok(self.inventory.round(now, clock::utc()))
+    }
+
+    /// Detects a configuration that was copied from another node together with the address of that node's libvirt.
+    fn identify_libvirt(&mut self) {
+        if self.may_be_foreign
+            && let Ok(name) = self.link.ask(LibvirtConnection::host_name)
+        {
+            self.may_be_foreign = false;
+            if !is_same_host(&name, &host_name()) {
+                tracing::warn!(
+                    "libvirt_uri leads to another machine, {name:?}; its instances are reported as this host's"
+                );
+                self.inventory.libvirt_host = Some(name);
+            }
+        }
     }
 
     /// Reads the domain definitions that are due, until the round times out or a request fails.
@@ -202,6 +222,12 @@ impl Instances {
         let meter = meters::INSTANCE_ROUND;
         failed(&self.host, &meter.name, reason, clock::utc())
     }
+}
+
+/// Whether a libvirt URI has a host part, unlike `qemu:///system`.
+fn names_a_host(uri: &str) -> bool {
+    uri.split_once("://")
+        .is_some_and(|(_, rest)| !rest.starts_with('/'))
 }
 
 impl Pollster for Instances {

@@ -32,6 +32,8 @@ pub struct Inventory {
     interval: Duration,
     instances: BTreeMap<Uuid, Instance>,
     storage: HostStorage,
+    /// The machine whose instances these are, if it is not the agent's own.
+    pub(super) libvirt_host: Option<String>,
 }
 
 /// The tracked state of one instance.
@@ -66,6 +68,7 @@ impl Inventory {
             interval,
             instances: BTreeMap::new(),
             storage: HostStorage::default(),
+            libvirt_host: None,
         }
     }
 
@@ -99,6 +102,11 @@ impl Inventory {
             .as_deref()
             .map(|id| ("ceph_fsid".to_owned(), id.into()));
         round.metadata.extend(stores.into_iter().chain(fsid));
+        if let Some(name) = self.libvirt_host.as_deref() {
+            round
+                .metadata
+                .insert("libvirt_host".to_owned(), name.into());
+        }
         samples.push(round);
         samples
     }

@@ -86,6 +86,7 @@ impl<'a> Rehearsal<'a> {
             crash: None,
             answered_at: None,
             stakes: Some(stakes),
+            misplaced: 0,
             kdump: KdumpWait::Over,
             auto_since: None,
             incident: None,

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use serde::{Deserialize, Serialize};
 
 use super::bmc_log::BmcLog;
-use super::cloud::{Crash, Guest, Inventory, Resources, Service};
+use super::cloud::{Crash, Duplicates, Guest, Inventory, Resources, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
 use super::queue::{Departure, Queued};
@@ -77,6 +77,11 @@ pub enum Action {
     /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::failover::core::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
+    /// Lists the instances that several agents currently report as running: [`Outcome::Duplicates`].
+    ListDuplicates {
+        /// If present, the search may be limited to these instances and those whose guest has just started.
+        known: Option<Vec<String>>,
+    },
     /// Tests the decider's permissions on these instances without changing anything, and lists the server groups:
     /// [`Outcome::Preflight`].
     CheckRights { samples: Samples },
@@ -150,6 +155,7 @@ impl Action {
                 | Action::ReadBlocklist { .. }
                 | Action::AwaitKdump
                 | Action::ListCrashes
+                | Action::ListDuplicates { .. }
                 | Action::CheckRights { .. }
                 | Action::MeasureRoom
                 | Action::HandOver
@@ -199,6 +205,7 @@ pub enum Outcome {
     /// Whether a kdump notice arrived.
     Kdump(bool),
     Crashes(Vec<Crash>),
+    Duplicates(Duplicates),
     Preflight(Preflight),
     /// The free resources by provider name.
     Room(BTreeMap<String, Resources>),
@@ -241,7 +248,8 @@ pub struct Survey {
     /// `nova`.
     pub guests: Vec<Guest>,
     /// The time of the latest complete and current guest list, by host. Covers the destination hosts of the
-    /// unsuccessful migrations of the instances in `nova`.
+    /// unsuccessful migrations of the instances in `nova` by their names in Nova, and the hosts that run a duplicate by
+    /// their agents' names.
     pub polled_at: BTreeMap<String, UtcTime>,
 }
 

@@ -182,6 +182,27 @@ pub struct GuestDevices {
     pub has_tpm: bool,
 }
 
+/// By instance, the agents that currently report its guest as running, if there are several.
+pub type Duplicates = BTreeMap<String, BTreeSet<String>>;
+
+/// Finds the duplicates among these reports.
+pub fn find_duplicates<'a>(guests: impl IntoIterator<Item = &'a Guest>) -> Duplicates {
+    let mut duplicates = Duplicates::new();
+    for guest in guests.into_iter().filter(|guest| guest.is_running()) {
+        let hosts = duplicates.entry(guest.instance.clone()).or_default();
+        hosts.insert(guest.host.clone());
+    }
+    duplicates.retain(|_, hosts| hosts.len() > 1);
+    duplicates
+}
+
+impl Guest {
+    /// Whether a current report shows the guest as running, with or without I/O errors.
+    pub(crate) fn is_running(&self) -> bool {
+        self.is_current && matches!(self.state, GuestState::Running | GuestState::IoError)
+    }
+}
+
 /// A guest that libvirt reports as crashed.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Crash {

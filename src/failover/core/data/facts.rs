@@ -93,6 +93,9 @@ pub struct Host {
     pub probes: Vec<Probe>,
     #[serde(default)]
     pub hosting: Hosting,
+    /// The host name of the libvirt whose guests the agent reports, if that is not the agent's own machine.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub libvirt_host: Option<String>,
 }
 
 /// The properties that determine which instances a host can receive.

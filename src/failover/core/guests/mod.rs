@@ -1,10 +1,12 @@
 //! Decides which guests should run, and makes it so.
 //!
 //! `ledger` records the decision, `reconciler` starts and stops guests, and `guard` clears every request that can start
-//! one. `evacuating` moves the instances of a fenced host, and `crashes` enters crashed guests in a ledger.
+//! one. `evacuating` moves the instances of a fenced host, `crashes` enters crashed guests in a ledger, and
+//! `duplicates` finds the guests that run on the wrong host as well.
 
 pub(super) mod crashes;
 pub(super) mod dispatch;
+pub(super) mod duplicates;
 pub(super) mod evacuating;
 pub(super) mod guard;
 pub(super) mod instance_needs;

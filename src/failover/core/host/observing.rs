@@ -118,12 +118,13 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
 /// left to the caller, at the returned pace.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
-    if turn.case.host.excuse.is_some() && incident.is_none() && turn.case.record.ledger.is_empty() {
+    let is_idle = turn.case.record.ledger.is_empty() && turn.watch.duplicates.is_empty();
+    if turn.case.host.excuse.is_some() && incident.is_none() && is_idle {
         (turn.watch.survey).take_if(|_| turn.watch.explaining_since.is_none());
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
-    if turn.case.record.is_abandoned {
+    if turn.case.record.is_abandoned && incident.is_none() {
         return None;
     }
     if !(is_silent || verdict.is_failure() || incident.is_some()) {

@@ -47,7 +47,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 impl Turn<'_> {
-    /// Whether the host has failed, or may run guests that someone has evacuated.
+    /// Whether the host has failed, or may run guests that belong on another host.
     pub(crate) fn must_be_fenced(&self) -> bool {
         self.finding.verdict.is_failure() || self.case.has_duplicates()
     }
@@ -93,10 +93,8 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     if !is_evidence_fresh(turn, incident) {
         return turn.wait("Nova or the fence device has not answered the last check");
     }
-    let why = match turn.case.has_duplicates() {
-        true => "Nova has evacuated guests that may still run on the host",
-        false => "the grace period has ended and all gates are open",
-    };
+    let duplication = turn.case.duplication();
+    let why = duplication.unwrap_or("the grace period has ended and all gates are open");
     if turn.may_act() {
         turn.enter(incident, Phase::Fencing, why);
         turn.watch.round.deferred = fencing::unresponsive_level(turn);

@@ -66,7 +66,7 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
 }
 
 /// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
-/// running a guest that was evacuated.
+/// running a guest that belongs on another host, or may be about to start one.
 fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     let pace = match turn.may_act() {
         true => Pace::URGENT,
@@ -74,6 +74,9 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_services(pace);
     ledger::survey(turn, Some(incident), pace);
+    if turn.case.misplaced > 0 {
+        return true;
+    }
     let has_request = incident.queued_requests().is_some();
     // This leader has seen the host fenced, so the incident is not from a backup. Every second counts.
     if has_request && turn.watch.confirmed_at.is_some() {

@@ -17,7 +17,8 @@
 //! - back to `fenced`: a host that was only blocklisted is confirmed off.
 //! - `evacuating` or `evacuated` → `recovering`: `recover` was ordered, or instances can run nowhere else.
 //! - `recovering` → `releasing`: the host has booted and passed its probation.
-//! - `releasing` → `failed`: it has failed again.
+//! - `recovering` → `fencing`: the host runs a duplicate, or its return has failed or proved unsafe.
+//! - `releasing` → `failed`: it has failed again, or runs a duplicate.
 //!
 //! `draining` describes the phases of a drain.
 
@@ -44,14 +45,15 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let is_observed = turn.finding.verdict.is_failure()
         || case.host.is_silent()
         || turn.watch.service_down_at.is_some();
-    if case.record.is_abandoned || !is_observed || !turn.needs_incident() {
+    let is_due = is_observed && !case.record.is_abandoned && turn.needs_incident();
+    if !is_due && case.misplaced == 0 {
         return None;
     }
     let verdict = Some(turn.finding.verdict).filter(|it| it.is_failure());
     let incident = turn.new_incident(id, verdict.unwrap_or(Verdict::Unknown));
     let mut message = format!("{}: {}", incident.verdict, turn.finding.evidence);
-    if case.has_duplicates() {
-        message += "; Nova has evacuated guests that may still run on the host";
+    if let Some(duplication) = case.duplication() {
+        message += &format!("; {duplication}");
     }
     let grace = grace::grace(case, turn.finding.verdict).map(|grace| grace.remaining_seconds);
     if let Some(seconds @ 1..) = grace {
@@ -83,9 +85,7 @@ pub(crate) fn resume(
 
 /// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if turn.is_handing_over()
-        && (turn.finding.verdict.is_failure() || incident.phase == Phase::Fencing)
-    {
+    if turn.is_handing_over() && (turn.must_be_fenced() || incident.phase == Phase::Fencing) {
         turn.read(Action::HandOver, Pace::URGENT);
     }
     queued::track(turn, incident);
@@ -128,10 +128,20 @@ fn run_phase(turn: &mut Turn<'_>, incident: &mut Incident) {
     if phase == Phase::Releasing && turn.finding.verdict.is_failure() {
         return turn.fail_again(incident, "the host has failed again");
     }
+    // A blocklist keeps the copies of a recovering host from writing.
+    if let Some(why) = turn.case.duplication().filter(|_| turn.case.misplaced > 0) {
+        match phase {
+            Phase::Releasing => return turn.fail_again(incident, why),
+            Phase::Recovering if incident.blocklist.is_none() => {
+                return fencing::repeat(turn, incident, why);
+            }
+            _ => {}
+        }
+    }
     let is_as_wanted = wanted::reconcile(turn, incident);
     match incident.phase {
         Phase::Failed => match incident.drill.clone() {
-            Some(drill) if !turn.finding.verdict.is_failure() => {
+            Some(drill) if !turn.finding.verdict.is_failure() && turn.case.misplaced == 0 => {
                 drill::prepare(turn, incident, &drill);
             }
             _ => {

@@ -34,6 +34,9 @@ pub struct Case {
     pub answered_at: Option<UtcTime>,
     /// The instances that fencing would recover or stop; None until a survey has succeeded.
     pub stakes: Option<Stakes>,
+    /// The number of guests that are proven to run here and on another host, while Nova has them elsewhere.
+    #[serde(default)]
+    pub misplaced: usize,
     pub kdump: KdumpWait,
     /// When the host's cluster entered `auto` mode.
     pub auto_since: Option<UtcTime>,
@@ -114,28 +117,41 @@ impl Case {
         is_same_host(&self.decider.host, &self.name)
     }
 
-    /// Returns who approved the fence. An external evacuation of the host's guests counts as approval, except in
-    /// `approve` mode. For a host that responds, it does so only once the second copy has been seen.
+    /// Returns who approved the fence. A duplicate counts as approval, except in `approve` mode. For a host that
+    /// responds, it does so only once the second copy has been seen.
     pub(crate) fn approver(&self) -> Option<&str> {
         let approval = self.incident.as_ref()?.approval.as_ref();
-        let is_evacuated =
+        let is_duplicated =
             self.has_duplicates() && (!self.host.responds() || self.has_second_copy());
         match approval.filter(|it| it.at <= self.at && self.at < it.until) {
             Some(approval) => Some(&approval.by),
-            None => {
-                (is_evacuated && self.mode() != Mode::Approve).then_some("an evacuation in Nova")
-            }
+            None if !is_duplicated || self.mode() == Mode::Approve => None,
+            None if self.has_evacuated_guests() => Some("an evacuation in Nova"),
+            None => Some("a second copy of a guest"),
         }
     }
 
-    /// Whether the host may still run guests that Nova has evacuated.
+    /// Whether the host runs guests that belong on another host, or may do so.
     pub(crate) fn has_duplicates(&self) -> bool {
+        self.duplication().is_some()
+    }
+
+    /// Describes the host's duplicates, if it has any.
+    pub(crate) fn duplication(&self) -> Option<&'static str> {
+        if self.has_evacuated_guests() {
+            Some("Nova has evacuated guests that may still run on the host")
+        } else {
+            (self.misplaced > 0).then_some("the host runs a second copy of another host's guest")
+        }
+    }
+
+    fn has_evacuated_guests(&self) -> bool {
         self.host.excuse.is_none() && self.stakes.is_some_and(|it| it.duplicates > 0)
     }
 
     /// Whether another host reports one of those guests as active.
     pub(crate) fn has_second_copy(&self) -> bool {
-        self.stakes.is_some_and(|it| it.second_copies > 0)
+        self.misplaced > 0 || self.stakes.is_some_and(|it| it.second_copies > 0)
     }
 
     /// Whether the host may be running and this decider has reached its hourly limit of power-offs.

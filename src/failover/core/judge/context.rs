@@ -100,6 +100,7 @@ impl Context<'_> {
             crash,
             answered_at: watch.answered_at,
             stakes,
+            misplaced: 0,
             kdump: watch.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: None,

@@ -1,6 +1,7 @@
 //! What the leader remembers between steps. A new leader rebuilds it from the stored records and new reads.
 
 pub(super) mod clock_jump;
+pub(super) mod duplicates;
 pub(super) mod faulty_paths;
 pub(super) mod legacy;
 pub(super) mod notable;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::duplicates::DuplicateSearch;
 use super::legacy;
 use super::outages::Returns;
 use super::requests::Requests;
@@ -32,6 +33,7 @@ pub struct State {
     pub(crate) returns: Returns,
     /// When crashed guests were last listed, and the result.
     pub(crate) crashes: Option<(UtcTime, Vec<Crash>)>,
+    pub(crate) duplicates: DuplicateSearch,
     /// The last time that a search for due device checks found none.
     pub(crate) devices_idle_at: Option<UtcTime>,
     /// The host at which the search for due device checks resumes; empty to start from the first.

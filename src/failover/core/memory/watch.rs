@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::duplicates::Sightings;
 use super::faulty_paths::FaultyPaths;
 use super::requests::Finished;
 use super::storage_loss::Losses;
@@ -44,6 +45,7 @@ pub(crate) struct Watch {
     pub(crate) healthy_since: Option<UtcTime>,
     /// When a ping was last answered.
     pub(crate) answered_at: Option<UtcTime>,
+    pub(crate) duplicates: Sightings,
     pub(crate) losses: Losses,
     pub(crate) faulty_paths: FaultyPaths,
     pub(crate) power: BTreeMap<String, Finished<Power>>,

@@ -114,7 +114,7 @@ impl<'a> Tenancy<'a> {
         })
     }
 
-    fn migrations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
+    pub(crate) fn migrations_of(self, id: &str) -> impl Iterator<Item = &'a Migration> {
         self.migrations.iter().filter(move |row| row.instance == id)
     }
 

@@ -32,8 +32,10 @@ impl Cursor {
     /// that the grace period has ended.
     pub(super) fn advance(&mut self, entry: &Entry, mode: Mode) -> Option<Kind> {
         self.after = entry.id;
-        if kind_of(entry)? == EventKind::Crash {
-            return Some(Kind::Crash);
+        match kind_of(entry)? {
+            EventKind::Crash => return Some(Kind::Crash),
+            EventKind::Duplicate => return Some(Kind::Duplicate),
+            _ => {}
         }
         let Some(incident) = entry.incident else {
             return match kind_of(entry)? {
@@ -86,18 +88,24 @@ mod tests {
     use crate::model::UtcTime;
 
     #[test]
-    fn a_crash_is_sent_with_or_without_an_incident() {
-        for incident in [None, Some(7)] {
-            let entry = Entry {
-                id: 1,
-                at: UtcTime::from_unix_micros(0),
-                host: "n1".to_owned(),
-                incident,
-                kind: EventKind::Crash.as_str().to_owned(),
-                message: "web crashed and runs again".to_owned(),
-            };
-            let kind = Cursor::default().advance(&entry, Mode::Auto);
-            assert_eq!(kind, Some(Kind::Crash));
+    fn crashes_and_duplicates_are_sent_with_or_without_an_incident() {
+        let kinds = [
+            (EventKind::Crash, Kind::Crash),
+            (EventKind::Duplicate, Kind::Duplicate),
+        ];
+        for (journalled, sent) in kinds {
+            for incident in [None, Some(7)] {
+                let entry = Entry {
+                    id: 1,
+                    at: UtcTime::from_unix_micros(0),
+                    host: "n1".to_owned(),
+                    incident,
+                    kind: journalled.as_str().to_owned(),
+                    message: String::new(),
+                };
+                let kind = Cursor::default().advance(&entry, Mode::Observe);
+                assert_eq!(kind, Some(sent));
+            }
         }
     }
 }

@@ -277,9 +277,11 @@ fn timeline(cx: Context, details: &Details) -> Markup {
 }
 
 fn entry_class(entry: &Entry) -> &'static str {
-    use EventKind::{ActionFailed, Closed, NeedsOperator, Opened, Phase, WouldDrain, WouldFence};
+    use EventKind::{
+        ActionFailed, Closed, Duplicate, NeedsOperator, Opened, Phase, WouldDrain, WouldFence,
+    };
     let is = |kinds: &[EventKind]| kinds.iter().any(|kind| kind.as_str() == entry.kind);
-    if is(&[ActionFailed, NeedsOperator]) {
+    if is(&[ActionFailed, Duplicate, NeedsOperator]) {
         "lost"
     } else if is(&[Opened, Phase, WouldFence, WouldDrain, Closed]) {
         "major"

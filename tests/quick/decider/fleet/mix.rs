@@ -123,6 +123,8 @@ pub(super) const KINDS: &[Kind] = &[
     kind("crash and reboot", Rate::Failure(5), &["HOST resets BOOT"]),
     kind("dead power feed", Rate::Failure(1), &["PAIR feed-dead"]),
     kind("dead power feed and PDU", Rate::Failure(1), &["HOST feed-dead", "HOST pdu-dead"]),
+    kind("power loss, then a start by the owner", Rate::Failure(2),
+        &["+20 HOST power-loss", "GUEST owner-stops", "+21 GUEST owner-starts"]),
     kind("hung host", Rate::Failure(2), &["HOST hung"]),
     kind("power loss after a failed live migration", Rate::Failure(2), &["+10 HOST power-loss", "GUEST strays-to OTHER"]),
     kind("the same, then a restart of the destination's agent", Rate::Failure(1),
@@ -137,6 +139,8 @@ pub(super) const KINDS: &[Kind] = &[
     kind("reboot without the agent", Rate::Cloud(1), &["HOST reboots BOOT", "+1 HOST agent-crashed for 2000"]),
     kind("broken live migration", Rate::Cloud(2), &["operator drain HOST", "GUEST migration-breaks for 300"]),
     kind("drain with stopped instances", Rate::Cloud(4), &["operator drain HOST stopped", "+BOOT operator end-drain HOST"]),
+    kind("live migration with lost events", Rate::Cloud(4), &["ALL loses-events for 60", "+1 GUEST admin-migrates"]),
+    kind("second copy", Rate::Cloud(2), &["HOST bmc-log fan", "GUEST starts-again-on OTHER"]),
     kind("crashed guest", Rate::Cloud(12), &["HOST bmc-log fan", "GUEST is-killed"]),
 ];
 

@@ -93,6 +93,9 @@ impl Cloud {
                 is_over.then_some((Ok(Outcome::Kdump(has_notice)), 0))?
             }
             Action::ListCrashes => (Ok(Outcome::Crashes(self.recent_crashes())), 0),
+            Action::ListDuplicates { .. } => {
+                (Ok(Outcome::Duplicates(self.collector.duplicates())), 0)
+            }
             Action::ListGuests => (Ok(Outcome::Guests(self.collector.guest_list(host))), 0),
             Action::SetMaintenance { is_on } => {
                 let Machine {

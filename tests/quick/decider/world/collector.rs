@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ceilometer_ha::failover::core::{
-    Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host, Hosting, Probe,
-    ProbeResult, SHUTDOWN_SLACK, Storage,
+    Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
+    Hosting, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
 };
 use ceilometer_ha::model::UtcTime;
 
@@ -16,8 +16,10 @@ use super::{Machines, Seconds, seconds, utc};
 /// The detection delay. A host counts as silent after three intervals without a reading, and as down after three polls
 /// without a reply.
 const DETECTION: Seconds = 3;
-/// How long a guest's state stays valid: three polls.
-const GUEST_VALIDITY: Seconds = 90;
+/// The interval between complete lists of a host's guests.
+const POLL_INTERVAL: Seconds = 30;
+/// How long a guest's state stays valid.
+const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -85,7 +87,11 @@ impl Collector {
             self.hosts = records.collect();
         }
         for ((name, machine), record) in machines.iter().zip(self.hosts.values_mut()) {
-            record.listen(machine, &moment);
+            let hypervisor = machine
+                .libvirt_host
+                .as_ref()
+                .map_or(machine, |it| &machines[it]);
+            record.listen(machine, hypervisor, &moment);
             let others = observers.iter().filter(|(observer, _)| *observer != name);
             for (index, (_, observer)) in others.enumerate().take(record.missed.len()) {
                 record.probe(index, observer, machine, &moment);
@@ -119,6 +125,23 @@ impl Collector {
         found
     }
 
+    pub(crate) fn duplicates(&self) -> Duplicates {
+        let mut running = Vec::new();
+        for (host, record) in self.hosts.iter().filter(|(_, it)| it.are_guests_current) {
+            let guests = record.guests.iter();
+            let guests = guests.filter(|(_, (state, _))| *state == GuestState::Running);
+            running.extend(guests.map(|(id, _)| (id, host)));
+        }
+        running.sort_unstable();
+        let repeated = running
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter(|same| same.len() > 1);
+        let hosts = |same: &[(&String, &String)]| same.iter().map(|it| it.1.clone()).collect();
+        repeated
+            .map(|same| (same[0].0.clone(), hosts(same)))
+            .collect()
+    }
+
     pub(crate) fn guest_list(&self, host: &str) -> GuestList {
         let (record, guests) = (&self.hosts[host], self.guests(host, &[]));
         GuestList {
@@ -128,9 +151,9 @@ impl Collector {
         }
     }
 
-    /// When each agent last listed all its guests, which it does every 30 s.
+    /// When each agent last listed all its guests.
     pub(crate) fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
-        let at = utc(now - now.rem_euclid(30) + self.clock_offset);
+        let at = utc(now - now.rem_euclid(POLL_INTERVAL) + self.clock_offset);
         let current = self.hosts.iter().filter(|(_, it)| it.are_guests_current);
         current.map(|(name, _)| (name.clone(), at)).collect()
     }
@@ -188,17 +211,19 @@ impl Record {
                     true => Hosting::default(),
                     false => machine.hosting.clone(),
                 },
+                libvirt_host: None,
             },
         }
     }
 
-    fn listen(&mut self, machine: &Machine, moment: &Moment) {
+    /// `hypervisor` is the machine whose guests the agent reports.
+    fn listen(&mut self, machine: &Machine, hypervisor: &Machine, moment: &Moment) {
         let now = moment.now;
         let unusable = |reason: &str| Heartbeat::Unusable {
             reason: reason.to_owned(),
         };
         if moment.is_collecting && machine.sends_readings() {
-            self.receive(machine, moment);
+            self.receive(machine, hypervisor, moment);
         } else if !moment.is_collecting || moment.senders == 0 {
             self.quiet_since = now;
         }
@@ -234,7 +259,7 @@ impl Record {
         }
     }
 
-    fn receive(&mut self, machine: &Machine, moment: &Moment) {
+    fn receive(&mut self, machine: &Machine, hypervisor: &Machine, moment: &Moment) {
         if self.boots != machine.boots {
             let earliest = self.received_at - seconds(SHUTDOWN_SLACK);
             let was_active = |id: &&String| {
@@ -262,8 +287,10 @@ impl Record {
         // A state's `since` restarts after a gap that has outlasted its validity.
         let has_expired = moment.now - self.listed_at > GUEST_VALIDITY && !self.are_guests_current;
         self.are_guests_current = is_current;
-        if is_current {
-            self.list_guests(machine, moment, has_expired);
+        self.evidence.libvirt_host.clone_from(&machine.libvirt_host);
+        let is_polling = moment.now.rem_euclid(POLL_INTERVAL) == 0;
+        if is_current && (is_polling || !machine.faults.has(HostFault::LosesEvents)) {
+            self.list_guests(hypervisor, moment, has_expired);
         }
     }
 

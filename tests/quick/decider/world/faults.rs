@@ -73,6 +73,8 @@ faults! {
         AgentStopped = "agent-stopped",
         NovaComputeStopped = "nova-compute-stopped",
         LibvirtHung = "libvirt-hung",
+        /// A change of a guest is reported only by the next poll.
+        LosesEvents = "loses-events",
         /// The kernel answers pings and guests may write, but no daemon runs.
         Hung = "hung",
         /// The host is powered but does not respond.

@@ -42,8 +42,8 @@ pub(crate) enum Rule {
     /// The decider does not fence its own host, blocklist the wrong machine, lose a local disk, damage a volume, enable
     /// a failed host, or start the maintenance of a host that runs a guest.
     Harm,
-    /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, is in a drill, or an
-    /// operator has approved the fence.
+    /// No host that has been healthy for 60 s is powered off, unless it holds evacuated guests, runs the second copy
+    /// of a guest, is in a drill, or an operator has approved the fence.
     Healthy,
 }
 
@@ -349,12 +349,19 @@ impl Auditor {
                     && is_pending
             })
         };
+        let is_second_copy = |id: &String| {
+            let home = cloud.nova.instances.get(id).map(|it| it.host());
+            machine.may_run(id)
+                && home.is_some_and(|it| it != host)
+                && cloud.hosts_running(id).len() > 1
+        };
         let is_approved = |it: &Incident| it.approval.is_some() && it.fenced_at.is_none();
         let worked_for = cloud.now - machine.troubled_at;
         let is_allowed = worked_for < HEALTHY_AFTER
             || machine.power_at(level).is_none()
             || cloud.is_blocklisted(host)
             || machine.guests.keys().any(is_evacuated)
+            || machine.guests.keys().any(is_second_copy)
             || incident.is_some_and(|it| it.drill.is_some() || is_approved(it));
         self.require(is_allowed, Rule::Healthy, || {
             format!("{host} is powered off after it has worked for {worked_for} s")

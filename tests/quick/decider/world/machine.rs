@@ -46,6 +46,8 @@ pub(crate) struct Machine {
     pub storage_probes: StorageProbes,
     /// The host's cell and storage. If `nova_storage` is empty, the host has every instance's storage.
     pub hosting: Hosting,
+    /// The other machine whose libvirt the agent reads by mistake.
+    pub libvirt_host: Option<String>,
     pub event_log: EventLog,
     pub run: Run,
     pub boots: u32,
@@ -95,6 +97,7 @@ impl Machine {
             faults: Faults::default(),
             storage_probes: StorageProbes::default(),
             hosting: Hosting::default(),
+            libvirt_host: None,
             event_log: EventLog::default(),
             run: Run::Up { since: now },
             boots: 1,

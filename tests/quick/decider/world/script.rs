@@ -316,6 +316,14 @@ impl World {
                 set_guest(host, serde_json::from_value(state.into()).unwrap());
                 self.auditor.duplicated.insert(id.to_owned());
             }
+            // Someone starts the guest by hand on another working host.
+            ["starts-again-on", host] => {
+                let is_running = machines[instance.host()].may_run(id);
+                if is_running && machines[host].is_working() && instance.server.task_state.is_none()
+                {
+                    self.change_instance(id, &["copy-on", host, "running"]);
+                }
+            }
             ["copy-on", host, "is", "destroyed"] => {
                 machines.get_mut(host).unwrap().guests.remove(id);
             }
@@ -371,6 +379,7 @@ fn change_machine(machine: &mut Machine, words: &[&str], now: Seconds) {
         }
         ["uuid", number] => machine.index = number.parse().unwrap(),
         ["slots", count] => machine.slots = count.parse().unwrap(),
+        ["reads-libvirt-of", host] => machine.libvirt_host = Some(host.to_owned()),
         ["kdump"] => machine.devices.has_kdump = true,
         ["runs-ceph"] => machine.ceph_heard_at = Some(now),
         ["runs-mds"] => machine.runs_metadata_server = true,

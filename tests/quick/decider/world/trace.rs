@@ -149,6 +149,7 @@ impl Trace {
             Action::HandOver => format!("decider {name}"),
             Action::ListServices
             | Action::ListCrashes
+            | Action::ListDuplicates { .. }
             | Action::ListGuests
             | Action::FindQueued { .. }
             | Action::MeasureRoom

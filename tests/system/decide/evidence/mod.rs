@@ -1,6 +1,7 @@
 //! Tests how stored readings become the decider's evidence, on each database engine.
 
 pub(crate) mod fleet;
+mod guests;
 mod storage_probes;
 
 use ceilometer_ha::failover::core::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
@@ -28,7 +29,13 @@ macro_rules! on_both_engines {
     )+};
 }
 
+use self::guests::{
+    duplicates_are_current_reports_of_running_guests, only_a_recorded_stop_ends_a_run,
+};
+
 on_both_engines!(
+    duplicates_are_current_reports_of_running_guests,
+    only_a_recorded_stop_ends_a_run,
     silence_requires_a_non_legacy_agent_and_a_listening_collector,
     storage_loss_is_doubtful_if_readings_still_arrive_over_the_storage_network,
     probe_results_account_for_aliases_subnets_and_ignored_pings,

@@ -97,6 +97,11 @@ impl LibvirtConnection {
         domains.map(drop).map_err(|_| self.failure())
     }
 
+    /// Returns the host name of the machine that libvirtd runs on.
+    pub(super) fn host_name(&self) -> Result<String, LibvirtFailure> {
+        self.connect.hostname().map_err(|_| self.failure())
+    }
+
     /// Returns the state of every domain, running or not, in one call that does not contact QEMU.
     pub fn states(&self) -> Result<Vec<DomainState>, LibvirtFailure> {
         let mut records = ptr::null_mut();

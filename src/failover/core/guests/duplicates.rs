@@ -1,0 +1,175 @@
+//! Journals each guest that runs on two hosts, and finds the copies for which their host must be fenced.
+//!
+//! A report stays current for three polls, so one lost message makes a guest that has migrated look like a duplicate.
+//! A copy therefore counts only once both hosts have listed it again, or if it has appeared after its own evacuation.
+
+use std::time::Duration;
+
+use super::ledger;
+use crate::failover::core::memory::duplicates::{Sighting, Standing};
+use crate::failover::core::survey::tenancy::Tenancy;
+use crate::failover::core::turn::{Pace, Turn};
+use crate::failover::core::{
+    Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds,
+};
+
+/// How long a notification waits for Nova to show whether the guest is being migrated.
+const NOVA_WAIT: Duration = seconds(5);
+
+/// How long an agent's list may take to arrive. A list that arrives sooner after a sighting may be older than that.
+const LIST_DELAY: Duration = seconds(5);
+
+/// The two reports of a duplicate, and Nova's records about it.
+struct Copies<'a> {
+    own: &'a Guest,
+    other: &'a Guest,
+    server: &'a Server,
+    /// The instance's latest migration from or to the turn's host.
+    migration: Option<&'a Migration>,
+}
+
+/// Follows the host's duplicates, and sets `Case::misplaced`.
+pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
+    let mut known = std::mem::take(&mut turn.watch.duplicates);
+    for (id, hosts) in listed {
+        let same = known.remove(&id).filter(|it| it.hosts == hosts);
+        let mut sighting = same.unwrap_or(Sighting {
+            since: turn.timer.now,
+            hosts,
+            ..Sighting::default()
+        });
+        follow(turn, &id, &mut sighting);
+        turn.watch.duplicates.insert(id, sighting);
+    }
+    let ages = turn
+        .watch
+        .duplicates
+        .values()
+        .map(|it| turn.timer.age(it.since));
+    if let Some(age) = ages.min() {
+        let is_new = |it: &Sighting| it.standing.is_none() && !it.is_journalled;
+        let interval = if turn.watch.duplicates.values().any(is_new) {
+            Duration::ZERO
+        } else {
+            backoff(age)
+        };
+        ledger::survey(turn, incident, Pace::Urgent(interval));
+    }
+}
+
+fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
+    let timer = turn.timer;
+    let surveyed_at = turn.watch.survey.as_ref().map(|it| it.sent_at);
+    let is_surveyed = turn.watch.surveyed.contains(id)
+        && surveyed_at.is_some_and(|at| timer.age(at) <= timer.age(sighting.since));
+    let Some(tenancy) = turn.tenancy().filter(|_| is_surveyed) else {
+        if sighting.standing.is_none() && timer.age(sighting.since) >= NOVA_WAIT {
+            journal(turn, sighting, id, "Nova has not shown which copy is right");
+        }
+        return;
+    };
+    let Some(server) = tenancy.server(id) else {
+        return journal(turn, sighting, id, "Nova does not know the instance");
+    };
+    let Some(copies) = Copies::find(server, tenancy) else {
+        sighting.standing = None;
+        return;
+    };
+    let standing = copies.standing(turn, tenancy);
+    let same = sighting
+        .standing
+        .take()
+        .filter(|(old, at)| *old == standing && *at <= timer.now);
+    let since = same.map_or(timer.now, |(_, since)| since);
+    let has_listed = |guest: &Guest| {
+        let listed_at = tenancy.polled_at.get(&guest.host);
+        listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
+    };
+    let is_confirmed = has_listed(copies.own) && has_listed(copies.other);
+    let is_reportable = is_confirmed || !copies.may_be_migrating();
+    match &standing {
+        Standing::Misplaced(home) if is_reportable => {
+            let detail = format!("Nova has it on {home}");
+            journal(turn, sighting, &server.label(), &detail);
+            if is_confirmed || copies.has_returned() {
+                turn.case.misplaced += 1;
+            }
+        }
+        Standing::InDoubt(why) if is_reportable => {
+            let detail = format!("this host is not fenced for it, since {why}");
+            journal(turn, sighting, &server.label(), &detail);
+        }
+        Standing::AtHome | Standing::Misplaced(_) | Standing::InDoubt(_) => {}
+    }
+    sighting.standing = Some((standing, since));
+}
+
+fn journal(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &str) {
+    if !std::mem::replace(&mut sighting.is_journalled, true) {
+        let hosts = Vec::from_iter(sighting.hosts.iter().map(String::as_str)).join(" and ");
+        let message = format!("{label} runs on both {hosts}; {detail}");
+        turn.log(EventKind::Duplicate, message);
+    }
+}
+
+impl<'a> Copies<'a> {
+    fn find(server: &'a Server, tenancy: Tenancy<'a>) -> Option<Self> {
+        let own = tenancy.own_guest(&server.id).filter(|it| it.is_running())?;
+        let other = tenancy.copies(&server.id).find(|it| it.is_running())?;
+        // Nova leaves the record of an evacuation unclaimed if it reuses an older one.
+        let rows = tenancy
+            .migrations_of(&server.id)
+            .filter(|row| !row.is_unclaimed());
+        Some(Copies {
+            own,
+            other,
+            server,
+            migration: rows.max_by_key(|row| row.id),
+        })
+    }
+
+    fn standing(&self, turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Standing {
+        if tenancy.is_here(self.server) {
+            return Standing::AtHome;
+        }
+        if let Some(why) = self.cloned_agent(turn) {
+            return Standing::InDoubt(why);
+        }
+        let has_left =
+            |row: &Migration| row.has_succeeded() && tenancy.is_host(row.source.as_deref());
+        match (self.migration, &self.server.host) {
+            (Some(row), _) if !has_left(row) => {
+                Standing::InDoubt(format!("migration {} is {}", row.id, row.status))
+            }
+            (_, None) => Standing::InDoubt("Nova has it on no host".to_owned()),
+            (_, Some(home)) => Standing::Misplaced(home.clone()),
+        }
+    }
+
+    /// Returns why both reports may be about one guest.
+    fn cloned_agent(&self, turn: &Turn<'_>) -> Option<String> {
+        let (own, other) = (&turn.case.host, turn.facts.hosts.get(&self.other.host)?);
+        for (name, host) in [(&self.own.host, own), (&self.other.host, other)] {
+            if let Some(libvirt) = &host.libvirt_host {
+                return Some(format!(
+                    "the agent of {name} reads the libvirt of {libvirt}"
+                ));
+            }
+        }
+        let is_one_machine = own.boot_id == other.boot_id && own.system_uuid == other.system_uuid;
+        is_one_machine.then(|| "both agents run on one machine".to_owned())
+    }
+
+    /// Whether a live or cold migration could explain the reports.
+    fn may_be_migrating(&self) -> bool {
+        let is_older = self.own.since <= self.other.since;
+        self.migration.is_some_and(|row| {
+            !row.is_evacuation() && (row.is_open() || row.has_succeeded() && is_older)
+        })
+    }
+
+    /// Whether the host's copy has started since the instance was evacuated from it. No outdated report looks like that.
+    fn has_returned(&self) -> bool {
+        self.migration.is_some_and(Migration::is_evacuation) && self.own.since > self.other.since
+    }
+}

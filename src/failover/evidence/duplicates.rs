@@ -1,0 +1,51 @@
+//! Finds the guests that several agents currently report as running.
+
+use super::guests::GUESTS;
+use crate::db::database::{Database, with_reader};
+use crate::db::error::StoreError;
+use crate::db::queries::name_lists::{NAMES_MAX, fetch_for_names};
+use crate::db::session::{DbSession, values};
+use crate::failover::core::{Duplicates, Guest, find_duplicates};
+use crate::model::UtcTime;
+
+/// How far back a partial search looks for started guests. It covers several searches, since a change can be committed
+/// seconds after its time.
+const STARTED_SECONDS: f64 = 10.0;
+
+/// Selects the guests that have become running (1) or blocked (2). It uses an index.
+const STARTED: &str = "SELECT DISTINCT resource_id FROM ha_change \
+     WHERE since >= ? AND meter = 'instance.state' AND volume IN (1, 2)";
+
+/// Selects the guests that several agents last reported in such a state, however long ago. It reads every guest's row.
+const REPEATED: &str = "SELECT resource_id FROM ha_state WHERE meter = 'instance.state' AND volume IN (1, 2) \
+     GROUP BY resource_id HAVING count(*) > 1";
+
+impl Database {
+    /// Searches all instances, or only the `known` ones and those whose guest has just started.
+    #[doc(hidden)]
+    pub async fn duplicates(&self, known: Option<&[String]>) -> Result<Duplicates, StoreError> {
+        with_reader!(self, |session| read(session, known))
+    }
+}
+
+async fn read(session: &mut DbSession, known: Option<&[String]>) -> Result<Duplicates, StoreError> {
+    let operation = "failed to search for guests that run on two hosts";
+    let mut candidates: Vec<String> = match known {
+        None => session.fetch_all(operation, REPEATED, vec![]).await?,
+        Some(_) => {
+            let now = UtcTime::from_unix_micros(session.now().await?);
+            let oldest = now.before(STARTED_SECONDS).unix_micros();
+            session
+                .fetch_all(operation, STARTED, values![oldest])
+                .await?
+        }
+    };
+    if known.is_some() && candidates.len() > NAMES_MAX {
+        // Each list of names costs a pass over all guests, so one pass that narrows them down is cheaper.
+        candidates = session.fetch_all(operation, REPEATED, vec![]).await?;
+    }
+    candidates.extend_from_slice(known.unwrap_or_default());
+    let text = format!("{GUESTS} AND resource IN (*)");
+    let guests: Vec<Guest> = fetch_for_names(session, operation, &text, &candidates).await?;
+    Ok(find_duplicates(&guests))
+}
