@@ -271,6 +271,15 @@ groups:
           summary: 'An incident needs an operator: {{ $labels.code }}'
           description: 'Unless it is a drain, instances may be down until you act. `compute-ha incidents` shows what to do.'
           runbook: 'docs/guide/alerts.md#open-incident'
+      # A fence can end a duplicate between two scrapes, and the damage outlasts it.
+      - alert: CeilometerHaDeciderDuplicateGuest
+        expr: 'max(ceilometer_ha_decider_duplicate_instances) > 0 or sum(increase(ceilometer_ha_decider_events_total{kind="duplicate"}[15m])) > 0'
+        labels:
+          severity: critical
+        annotations:
+          summary: 'A guest runs or has just run on two hosts'
+          description: 'Its disks may be corrupt. The decider log names the instance and the hosts.'
+          runbook: 'docs/guide/alerts.md#guest-runs-twice'
       - alert: CeilometerHaDeciderSharedStorageOutage
         expr: 'max(ceilometer_ha_decider_hosts{verdict="shared_storage_outage"}) > 0'
         for: 30s
