@@ -201,6 +201,13 @@ impl Lab {
         serde_json::from_slice(&output.stdout).unwrap_or_default()
     }
 
+    /// Queries the product's database.
+    #[track_caller]
+    pub(crate) fn sql(&self, text: &str) -> String {
+        let rows = self.run(&["on", "ctl-1", "mariadb", "-N", "ceilometer", "-e", text]);
+        rows.trim().to_owned()
+    }
+
     /// Runs a `compute-ha` command, which must succeed.
     #[track_caller]
     pub(crate) fn run_command(&self, line: &str) {
@@ -275,6 +282,17 @@ impl Lab {
         self.wait_for_state("evacuated");
         self.run_command("recover 1");
         self.wait_for_state("recovered");
+    }
+
+    /// Waits until the first incident's timeline has this text at least `count` times.
+    #[track_caller]
+    pub(crate) fn wait_for_entries(&self, text: &str, count: usize) {
+        wait_for(text, || {
+            let timeline = self.query("incidents 1")["timeline"].to_string();
+            (timeline.matches(text).count() >= count)
+                .then_some(())
+                .ok_or(timeline)
+        });
     }
 
     /// Returns the longest time in seconds between a guest's last write on one node and its first on the next.

@@ -12,15 +12,10 @@ const PREVIOUS: &str = "6d70bce8";
 const VOUCHED: &str = "SELECT count(DISTINCT observer) FROM ha_steady JOIN ha_watermark ON id = watermark, ha_clock \
      WHERE received_at IS NULL AND oldest > now - 3000000";
 
-fn sql(lab: &Lab, text: &str) -> String {
-    let rows = lab.run(&["on", "ctl-1", "mariadb", "-N", "ceilometer", "-e", text]);
-    rows.trim().to_owned()
-}
-
 #[track_caller]
 fn wait_for_rows(lab: &Lab, text: &str, expected: &str) {
     wait_for(text, || {
-        let found = sql(lab, text);
+        let found = lab.sql(text);
         (found == expected).then_some(()).ok_or(found)
     });
 }
@@ -44,9 +39,9 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     lab.wait_until_protected("node-1");
     let history = format!(
         "SELECT count(*), sum(volume) FROM sample WHERE id <= {}",
-        sql(&lab, "SELECT max(id) - 100 FROM sample")
+        lab.sql("SELECT max(id) - 100 FROM sample")
     );
-    let stored = sql(&lab, &history);
+    let stored = lab.sql(&history);
 
     // This replaces the programs on all machines, and restarts the deciders.
     lab.run(&["up", "--programs", current_programs().to_str().unwrap()]);
@@ -61,8 +56,8 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     }
     wait_for_rows(&lab, VOUCHED, "5");
     lab.wait_until_protected("node-1");
-    assert_eq!(sql(&lab, &history), stored);
-    assert_eq!(sql(&lab, "SELECT count(*) FROM ha_incident"), "0");
+    assert_eq!(lab.sql(&history), stored);
+    assert_eq!(lab.sql("SELECT count(*) FROM ha_incident"), "0");
 
     lab.run(&["fault", "power-loss", "node-1"]);
     lab.wait_for_state("evacuated");
@@ -76,9 +71,7 @@ fn compare_with_simulation(lab: &Lab) {
     let line = "on ctl-1 compute-ha simulate-fleet --hosts 1 --instances 1 --complete --for 3";
     lab.run(&Vec::from_iter(line.split(' ')));
     let sizes = |condition: &str| {
-        let rows = sql(
-            lab,
-            &format!(
+        let rows = lab.sql(&format!(
                 "SELECT meter, round(avg(length(metadata))) FROM ha_state \
                  WHERE observer {condition} 'simulated-%' AND meter NOT IN ('compute.shutdown', 'pollster.failed') \
                  AND meter NOT LIKE 'host%' \
