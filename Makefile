@@ -25,7 +25,7 @@ help: ## List these targets
 programs:
 	@scripts/install-build-parts
 	@[[ -e target/debug/ceilometer-ha-standalone ]] || echo 'The first build takes about three minutes on two cores.'
-	cargo build --bins
+	cargo build --package ceilometer-ha --bins
 
 demo: programs ## Watch a failover among simulated hosts at http://127.0.0.1:8780/
 	@mkdir -p target/tmp
@@ -62,7 +62,7 @@ check-features: ## Check that each package's programs and the fuzz targets build
 	@scripts/install-packages g++
 	cargo check --locked --manifest-path fuzz/Cargo.toml --target-dir target
 	for part in agent collector decider; do \
-		cargo clippy --no-default-features --features $$part --lib --bins -- -D warnings; \
+		cargo clippy --package ceilometer-ha --no-default-features --features $$part --lib --bins -- -D warnings; \
 	done
 
 check-msrv: ## Check the build with the oldest supported Rust
@@ -79,7 +79,7 @@ test-servers: ## Run long simulations and the tests against other server version
 	scripts/build-release f54a2a6
 	scripts/build-release 6d70bce8
 	@# Cargo does not notice that a Git dependency changed its commit if the target directory is shared.
-	cargo clean --package ceilometer-ha --target-dir target/installed/build
+	cargo clean --workspace --target-dir target/installed/build
 	cargo install --force --locked --debug --git 'file://$(CURDIR)' --root target/installed --target-dir target/installed/build ceilometer-ha
 	cargo nextest run --filterset '$(SLOW_TESTS)'
 	cargo nextest run --profile long --filterset 'not (binary(hosts) or test(/^long::kolla::/))'
@@ -113,7 +113,7 @@ docs: ## Build the manual as a searchable site in target/docs/site, and check it
 lint: ## Check format and lints
 	@scripts/install-build-parts
 	@scripts/install-test-parts tools
-	cargo fmt --check
+	cargo fmt --all --check
 	cargo fmt --check --manifest-path fuzz/Cargo.toml
 	scripts/lint-scripts
 	cargo clippy --all-targets -- -D warnings

@@ -44,7 +44,6 @@ mod settings;
 mod sources;
 pub mod spec;
 mod storage_entries;
-mod subnet;
 mod substitution;
 mod transport;
 mod value;
@@ -60,6 +59,7 @@ pub use connection::{
 };
 pub use decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
 pub use draft::{Draft, Inputs};
+pub use ha_model::Subnet;
 pub use options::{
     AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
     DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher, GnocchiSettings,
@@ -78,7 +78,6 @@ pub use settings::{
     EFFECTIVE_TIMEOUT_MIN, FACILITIES, HistorySettings, RECEIVE_BUFFER, RETENTION_CALM,
     effective_timeout,
 };
-pub use subnet::Subnet;
 pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
 
 pub(crate) use account::Account;

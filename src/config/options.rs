@@ -14,6 +14,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::Subnet;
 use super::command::{CommandLine, PluginSpec};
 use super::container_mount::ContainerMount;
 use super::decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
@@ -26,7 +27,6 @@ use super::spec::{
     deferred, invalid, options,
 };
 use super::storage_entries;
-use super::subnet::Subnet;
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
 use crate::model::Secret;

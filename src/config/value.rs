@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use super::Subnet;
 use super::dns_name::is_label;
 use super::quorum::Quorum;
 use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_part};
@@ -71,6 +72,19 @@ impl OptionType for String {
 
     fn text(&self) -> String {
         self.clone()
+    }
+}
+
+impl OptionType for Subnet {
+    const TYPE_NAME: &'static str = "ADDRESS/PREFIX";
+
+    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
+        Subnet::from_cidr(text)
+            .ok_or_else(|| invalid("a subnet such as 10.20.0.0/16 or fd00:20::/64"))
+    }
+
+    fn text(&self) -> String {
+        self.to_string()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Decides when to fence a host and evacuate its instances.
 //!
-//! Pure: no I/O and no clock. That includes all submodules.
+//! Pure: no I/O and no clock. That includes all submodules. It may not depend on an async runtime, a database or an HTTP
+//! client, and of this project it uses only `ha_model`.
 //!
 //! [`step`] turns facts into actions and a report. The daemon commits the report, runs the actions, and passes their
 //! replies to a later step. Each module uses only those below it:
@@ -20,6 +21,9 @@
 //! | `memory` | what the leader remembers between steps |
 //! | `data` | facts, actions, commands and stored records |
 
+// The crate is internal, and most fields of its records need no more than their name.
+#![allow(missing_docs)]
+
 pub mod coverage;
 mod data;
 mod drain;
@@ -32,7 +36,6 @@ mod judge;
 mod memory;
 mod report;
 #[cfg(test)]
-#[path = "../../../tests/safety-checks/mod.rs"]
 mod safety_checks;
 mod step;
 mod survey;
@@ -55,12 +58,12 @@ use self::data::timer::{POWER_AGE_MAX, Timer, backoff, between, seconds, service
 use self::data::{names::name_list, sorted::seek};
 pub use self::judge::case::{Case, IncidentView, KdumpWait, NovaView};
 pub use self::judge::census::{Peers, Witness};
-pub(crate) use self::judge::identity::is_same_uuid;
+pub use self::judge::identity::is_same_uuid;
 pub use self::memory::services::{History, Listing, ServiceReport};
 pub use self::memory::state::State;
 pub use self::report::*;
 pub use self::step::{Decision, step};
-pub(crate) use self::survey::sampling::all_samples;
+pub use self::survey::sampling::all_samples;
 pub use self::survey::selection::MARK_KEY;
 pub use self::survey::tenancy::Stakes;
 

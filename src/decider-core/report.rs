@@ -11,7 +11,7 @@ use super::data::commands::Answer;
 use super::data::explanation::{Assessment, Preview};
 use super::data::records::{HostRecord, Verdict, Write};
 use super::judge::case::Case;
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The findings and decisions of one step. `events`, `writes` and `answers` must be committed in one transaction, under
 /// the lease, before any action of the step runs. If the commit fails, the new state must be discarded.

@@ -21,7 +21,7 @@ use super::memory::notable::Notable;
 use super::memory::requests::Finished;
 use super::memory::state::State;
 use super::report::{Event, EventKind, Report};
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The interval between listings of Nova's services, unless a host requests a shorter interval.
 const IDLE_LISTING_INTERVAL: Duration = seconds(30);

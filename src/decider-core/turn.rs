@@ -21,7 +21,7 @@ use super::memory::waits::Waits;
 use super::memory::watch::{Attempt, FenceRound, Watch};
 use super::report::EventKind;
 use super::survey::tenancy::Tenancy;
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
 /// decider's host. Additional reads wait for a later step.

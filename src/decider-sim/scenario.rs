@@ -1,101 +1,134 @@
 //! Parses and runs one scenario file. `tests/fixtures/scenarios/README.md` describes the format.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::Path;
+use std::{fs, io};
 
-use super::world::faults::HostFault;
-use super::world::machine::Run;
-use super::world::script::time;
-use super::world::trace::{Trace, starts_with_words};
-use super::world::{Seconds, World};
+use crate::world::faults::HostFault;
+use crate::world::machine::Run;
+use crate::world::script::{panic_message, time, with_line};
+use crate::world::trace::{Trace, starts_with_words};
+use crate::world::{Seconds, World};
 
-pub(crate) struct Scenario {
-    pub path: PathBuf,
+/// The latest end of a scenario: a day. A later one is refused, because every second is simulated.
+pub const END_MAX: Seconds = 86_400;
+
+/// A parsed scenario file.
+#[derive(Debug, Default)]
+pub struct Scenario {
+    pub cloud: Vec<String>,
+    pub timeline: Vec<(Seconds, String)>,
+    pub end: Seconds,
+    pub expectations: Vec<String>,
     /// The file's text before the log section.
     pub head: String,
     pub log: String,
 }
 
+/// Why a file is not a scenario.
+#[derive(Debug, thiserror::Error)]
+pub enum ScenarioError {
+    #[error("cannot read the file: {0}")]
+    Read(io::Error),
+    #[error("line {0} is in none of the sections `cloud:`, `timeline:`, `expect:` and `log:`")]
+    NoSection(usize),
+    #[error("line {0} is not a time from 0 to {END_MAX} s followed by a change")]
+    NoTime(usize),
+    #[error("the timeline has no line such as `300 end`")]
+    NoEnd,
+    #[error("the timeline has a change at {0} s, after its end")]
+    AfterEnd(Seconds),
+    #[error("the section `cloud:` is missing or empty")]
+    NoCloud,
+}
+
+/// The result of a run.
+#[derive(Debug)]
+pub struct Outcome {
+    /// The broken invariants and unmet expectations, or the line that could not be run.
+    pub problems: Vec<String>,
+    /// The journal, in the form of the section `log:`.
+    pub log: String,
+}
+
 impl Scenario {
-    /// All scenarios whose file name starts with this text.
-    pub(crate) fn named(prefix: &str) -> Vec<Scenario> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/scenarios");
-        let mut paths = Vec::from_iter(
-            fs::read_dir(directory)
-                .unwrap()
-                .map(|it| it.unwrap().path()),
-        );
-        paths.retain(|path| {
-            let name = path.file_name().unwrap().to_str().unwrap();
-            name.starts_with(prefix) && name.ends_with(".txt")
-        });
-        paths.sort();
-        assert!(!paths.is_empty(), "no scenario is named {prefix}*.txt");
-        paths.into_iter().map(Scenario::load).collect()
+    pub fn load(path: &Path) -> Result<Self, ScenarioError> {
+        Self::parse(&fs::read_to_string(path).map_err(ScenarioError::Read)?)
     }
 
-    fn load(path: PathBuf) -> Self {
-        let text = fs::read_to_string(&path).unwrap();
-        assert!(
-            text.starts_with("# "),
-            "{} does not state its intent",
-            path.display()
-        );
+    pub fn parse(text: &str) -> Result<Self, ScenarioError> {
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
         let (head, log) = text.split_once("\nlog:\n").unwrap_or((&text, ""));
-        let (head, log) = (head.to_owned(), log.to_owned());
-        Scenario { path, head, log }
-    }
-
-    pub(crate) fn name(&self) -> &str {
-        self.path.file_stem().unwrap().to_str().unwrap()
-    }
-
-    /// The indented lines below a heading, without comments.
-    pub(crate) fn section(&self, heading: &str) -> Vec<&str> {
-        let lines = self
-            .head
-            .lines()
-            .skip_while(|line| line.strip_suffix(':') != Some(heading));
-        let lines = lines.skip(1).take_while(|line| line.starts_with(' '));
-        let lines = lines.map(|line| line.split('#').next().unwrap().trim());
-        let lines = Vec::from_iter(lines.filter(|line| !line.is_empty()));
-        assert!(
-            !lines.is_empty(),
-            "{} has no section {heading:?}",
-            self.name()
-        );
-        lines
-    }
-
-    /// Returns the world just before time 0, and the time at which the scenario ends.
-    pub(crate) fn start(&self, trace: &mut Trace) -> (World, Seconds) {
-        let mut world = World::new(self.section("cloud"), trace);
-        let mut end = None;
-        for line in self.section("timeline") {
-            match line.split_once(' ').unwrap() {
-                (at, "end") => end = Some(time(at)),
-                (at, change) => world.schedule(time(at), change),
+        let mut scenario = Scenario {
+            head: head.to_owned(),
+            log: log.to_owned(),
+            ..Scenario::default()
+        };
+        let (mut section, mut end) = ("", None);
+        for (number, line) in (1..).zip(head.lines()) {
+            let words = line
+                .split('#')
+                .next()
+                .unwrap_or_default()
+                .split_whitespace();
+            let line = Vec::from_iter(words).join(" ");
+            match (line.as_str(), section) {
+                ("", _) => {}
+                ("cloud:", _) => section = "cloud",
+                ("timeline:", _) => section = "timeline",
+                ("expect:", _) => section = "expect",
+                ("log:", _) => break,
+                _ if line.ends_with(':') => return Err(ScenarioError::NoSection(number)),
+                (_, "cloud") => scenario.cloud.push(line),
+                (_, "expect") => scenario.expectations.push(line),
+                (_, "timeline") => match timed(&line).ok_or(ScenarioError::NoTime(number))? {
+                    (at, "end") => end = Some(at),
+                    (at, change) => scenario.timeline.push((at, change.to_owned())),
+                },
+                _ => return Err(ScenarioError::NoSection(number)),
             }
         }
-        (
-            world,
-            end.unwrap_or_else(|| panic!("{} has no end", self.name())),
-        )
+        if scenario.cloud.is_empty() {
+            return Err(ScenarioError::NoCloud);
+        }
+        scenario.end = end.ok_or(ScenarioError::NoEnd)?;
+        match scenario.timeline.iter().find(|(at, _)| *at > scenario.end) {
+            Some((at, _)) => Err(ScenarioError::AfterEnd(*at)),
+            None => Ok(scenario),
+        }
+    }
+
+    pub fn run(&self) -> Outcome {
+        let mut trace = Trace::default();
+        let result = catch_unwind(AssertUnwindSafe(|| {
+            let mut world = World::new(self.cloud.iter().map(String::as_str), &mut trace);
+            for (at, change) in &self.timeline {
+                world.schedule(*at, change);
+            }
+            world.run_until(self.end, &mut trace);
+            self.problems(&world, &trace)
+        }));
+        Outcome {
+            problems: result.unwrap_or_else(|panic| vec![panic_message(&*panic).to_owned()]),
+            log: trace.text(),
+        }
     }
 
     /// The invariants and expectations that a finished run did not meet.
-    pub(crate) fn problems(&self, world: &World, trace: &Trace) -> Vec<String> {
-        let (expectations, last) = (self.section("expect"), final_facts(world));
+    fn problems(&self, world: &World, trace: &Trace) -> Vec<String> {
+        let (expectations, last) = (&self.expectations, final_facts(world));
         let violations = world.auditor.violations.iter();
         let violations = violations.map(|(rule, problem)| format!("violates {rule:?} ({problem})"));
         let is_expected = |it: &String| expectations.iter().any(|line| starts_with_words(it, line));
         let (expected, mut problems): (Vec<_>, Vec<_>) = violations.partition(is_expected);
-        for line in &expectations {
-            let result = match line.split_once(' ').unwrap() {
-                ("violates", _) => has(&expected, line),
-                ("finally", fact) => has(&last, fact),
-                (quantifier, rest) => occurs(trace, quantifier, rest),
-            };
+        for line in expectations {
+            let result = with_line(line, || {
+                match line.split_once(' ').expect("it has no fact") {
+                    ("violates", _) => has(&expected, line),
+                    ("finally", fact) => has(&last, fact),
+                    (quantifier, rest) => occurs(trace, quantifier, rest),
+                }
+            });
             if let Err(found) = result {
                 problems.push(format!("expected `{line}`, found {found}"));
             }
@@ -104,8 +137,15 @@ impl Scenario {
     }
 }
 
+/// Splits a line of the timeline into its time and its change.
+fn timed(line: &str) -> Option<(Seconds, &str)> {
+    let (at, change) = line.split_once(' ')?;
+    let at = at.parse().ok().filter(|at| (0..=END_MAX).contains(at))?;
+    Some((at, change))
+}
+
 /// Describes the simulation's true state and the stored incidents at the end of a run.
-pub(crate) fn final_facts(world: &World) -> Vec<String> {
+pub fn final_facts(world: &World) -> Vec<String> {
     let (cloud, mut facts) = (&world.cloud, Vec::new());
     for (host, service) in &cloud.nova.services {
         let power = if cloud.machines[host].run == Run::Off {
@@ -192,7 +232,7 @@ fn occurs(trace: &Trace, quantifier: &str, rest: &str) -> Result<(), String> {
             .ok_or(format!("them at positions {firsts:?}"));
     }
     let (fact, range) = rest.split_once(" in ").unwrap_or((rest, "0.."));
-    let (from, to) = range.split_once("..").unwrap();
+    let (from, to) = range.split_once("..").expect("its range is not FROM..TO");
     let range = time(from)..=if to.is_empty() {
         Seconds::MAX
     } else {
@@ -209,7 +249,7 @@ fn occurs(trace: &Trace, quantifier: &str, rest: &str) -> Result<(), String> {
             count
                 == number
                     .strip_suffix('x')
-                    .expect("a quantifier")
+                    .expect("it does not start with a quantifier such as `seen`")
                     .parse::<usize>()
                     .unwrap()
         }

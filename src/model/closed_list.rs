@@ -3,6 +3,8 @@
 //! Pure: no I/O and no clock.
 
 /// Declares an enum with a list of all variants, a stable name for each, and optional human-readable descriptions.
+#[doc(hidden)]
+#[macro_export]
 macro_rules! closed_list {
     ($(#[$about:meta])* $vis:vis $list:ident {
         $($(#[$doc:meta])* $member:ident = $name:literal $(, $words:literal)?;)+
@@ -28,7 +30,7 @@ macro_rules! closed_list {
             }
         }
 
-        $crate::model::closed_list! { @words $list { $($member $($words)?;)+ } }
+        $crate::closed_list! { @words $list { $($member $($words)?;)+ } }
     };
     (@words $list:ident { $($member:ident;)+ }) => {};
     (@words $list:ident { $($member:ident $words:literal;)+ }) => {
@@ -40,4 +42,3 @@ macro_rules! closed_list {
         }
     };
 }
-pub(crate) use closed_list;

@@ -137,7 +137,8 @@ impl From<NovaChange> for NovaNotification {
 impl NovaNotification {
     /// Converts the stored notification back to a [`NovaChange`]. Every [`NovaEvent`] has a matching kind, so this
     /// always succeeds.
-    pub(crate) fn into_change(self) -> Option<NovaChange> {
+    #[doc(hidden)]
+    pub fn into_change(self) -> Option<NovaChange> {
         let find = |marker| {
             NovaChangeKind::ALL
                 .into_iter()

@@ -10,11 +10,13 @@ use std::net::IpAddr;
 
 /// The names of the hosts that run an agent.
 #[derive(Debug, Default)]
-pub(crate) struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
+#[doc(hidden)]
+pub struct HostNames<'a>(BTreeMap<String, Vec<&'a str>>);
 
 /// The result of resolving a host name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Resolved<'a> {
+#[doc(hidden)]
+pub enum Resolved<'a> {
     /// The name matches exactly one agent. Holds the name that the agent reports.
     Host(&'a str),
     /// The name could refer to any of these agents.
@@ -35,7 +37,8 @@ impl<'a> FromIterator<&'a str> for HostNames<'a> {
 
 impl<'a> HostNames<'a> {
     /// Resolves one name. An exact match always wins.
-    pub(crate) fn resolve(&self, name: &str) -> Resolved<'a> {
+    #[doc(hidden)]
+    pub fn resolve(&self, name: &str) -> Resolved<'a> {
         let similar = self.similar(name);
         match (similar.iter().find(|agent| **agent == name), &similar[..]) {
             (Some(agent), _) | (None, [agent]) => Resolved::Host(agent),
@@ -47,7 +50,8 @@ impl<'a> HostNames<'a> {
     /// Resolves all names from one source together. This also detects distinct names, such as `a.east` and `a.west`,
     /// that both match the agent `a`; they are marked as ambiguous. Names that are unknown or match exactly are omitted
     /// from the result.
-    pub(crate) fn resolve_all<'n>(
+    #[doc(hidden)]
+    pub fn resolve_all<'n>(
         &self,
         names: impl IntoIterator<Item = &'n str>,
     ) -> BTreeMap<&'n str, Resolved<'a>> {
@@ -74,14 +78,16 @@ impl<'a> HostNames<'a> {
     }
 
     /// The agents whose names may denote the same host as `name`.
-    pub(crate) fn similar(&self, name: &str) -> Vec<&'a str> {
+    #[doc(hidden)]
+    pub fn similar(&self, name: &str) -> Vec<&'a str> {
         let agents = self.0.get(&short_name(name)).into_iter().flatten().copied();
         agents.filter(|agent| is_same_host(agent, name)).collect()
     }
 }
 
 /// Whether two spellings may denote one host.
-pub(crate) fn is_same_host(one: &str, other: &str) -> bool {
+#[doc(hidden)]
+pub fn is_same_host(one: &str, other: &str) -> bool {
     let [one, other] = [one, other].map(|name| name.trim_end_matches('.'));
     let mut labels = one.split('.').zip(other.split('.'));
     labels.all(|(a, b)| a.eq_ignore_ascii_case(b)) && is_address(one) == is_address(other)

@@ -3,7 +3,8 @@
 //! Pure: no I/O and no clock.
 
 /// Appends a number.
-pub(crate) fn write(bytes: &mut Vec<u8>, mut number: u64) {
+#[doc(hidden)]
+pub fn write(bytes: &mut Vec<u8>, mut number: u64) {
     loop {
         let [low, ..] = number.to_le_bytes();
         number >>= 7;
@@ -16,7 +17,8 @@ pub(crate) fn write(bytes: &mut Vec<u8>, mut number: u64) {
 }
 
 /// Consumes a number from the start of `rest`. Returns `None` if it is truncated or exceeds 64 bits.
-pub(crate) fn read(rest: &mut &[u8]) -> Option<u64> {
+#[doc(hidden)]
+pub fn read(rest: &mut &[u8]) -> Option<u64> {
     let mut number: u64 = 0;
     for shift in (0..u64::BITS).step_by(7) {
         let byte = *rest.split_off_first()?;

@@ -1,6 +1,8 @@
 //! Defines the shared data types: samples, readings, reason codes, current state, time and secrets.
 //!
-//! Pure: no I/O and no clock.
+//! Pure: no I/O and no clock. It uses no other crate of this project.
+//!
+//! `ceilometer_ha::model` re-exports the released items. Every other public item is `#[doc(hidden)]`.
 
 mod closed_list;
 mod compat;
@@ -8,10 +10,10 @@ mod host;
 mod host_names;
 mod instance;
 mod interval;
-pub(crate) mod leb128;
+#[doc(hidden)]
+pub mod leb128;
 mod liveness;
 mod nova;
-#[cfg(any(feature = "agent", feature = "collector"))]
 mod probe_targets;
 mod quarantine;
 mod reading;
@@ -20,38 +22,38 @@ mod sample;
 mod secret;
 mod shared;
 mod state;
-pub(crate) mod storage_probe;
+#[doc(hidden)]
+pub mod storage_probe;
+mod subnet;
 mod time;
 mod time_input;
 mod uuid;
 mod value;
 
-pub(crate) use closed_list::closed_list;
 pub use compat::{NovaEvent, NovaNotification, Verdict};
 pub use host::{is_host_name, may_be_host};
-pub(crate) use host_names::{HostNames, Resolved, is_same_host};
+pub use host_names::{HostNames, Resolved, is_same_host};
 pub use instance::{INSTANCE_STATES, instance_state_name};
 pub use interval::{INTERVAL, INTERVAL_SECONDS_MAX, believed_for, declared_interval};
-pub(crate) use liveness::{Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown};
-pub(crate) use nova::{NovaChange, NovaChangeKind};
-#[cfg(any(feature = "agent", feature = "collector"))]
-pub(crate) use probe_targets::ProbeTargets;
+pub use liveness::{Liveness, LivenessRow, LivenessRows, Maintenance, Shutdown};
+pub use nova::{NovaChange, NovaChangeKind};
+pub use probe_targets::ProbeTargets;
 pub use quarantine::{Quarantined, QuarantinedMessage};
-pub(crate) use reading::Authentication;
+pub use reading::Authentication;
 pub use reading::{Evidence, Identity, Proof, Reading, Received, ReceivedMeter, Standing};
 pub use reason::{FailReason, GatewayStatus};
 pub use sample::{Metadata, Meter, MeterType, Sample, Volume, metadata, meters};
 pub use secret::Secret;
 pub use shared::Shared;
-#[cfg(feature = "storage")]
-pub(crate) use state::named;
+pub use state::named;
 pub use state::{
     ChangeRow, ClockOff, CollectorRow, FigureRow, Fleet, ObserverRow, PathRow, Place,
     ReadingStatus, Rival, RoundRow, StateRow, UnknownReason,
 };
-pub(crate) use time::as_text;
+pub use subnet::Subnet;
+pub use time::as_text;
 pub use time::{ParseTimeError, UtcTime};
-pub(crate) use time_input::{Direction, parse_absolute_time, parse_time, parse_time_range};
+pub use time_input::{Direction, parse_absolute_time, parse_time, parse_time_range};
 pub use uuid::uuid;
-pub(crate) use uuid::{hyphenated, is_placeholder};
+pub use uuid::{hyphenated, is_placeholder};
 pub use value::{Value, as_count};

@@ -10,9 +10,10 @@ use super::UtcTime;
 
 /// Whether a host is running, as far as the evidence shows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Liveness {
+#[doc(hidden)]
+pub enum Liveness {
     /// The host's readings are arriving.
     #[default]
     Up,
@@ -26,9 +27,10 @@ pub(crate) enum Liveness {
 
 /// An orderly shutdown that an agent announced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Shutdown {
+#[doc(hidden)]
+pub enum Shutdown {
     /// Only the agent stopped.
     Stop,
     /// The host is rebooting.
@@ -39,33 +41,36 @@ pub(crate) enum Shutdown {
 
 /// A period in which a host's problems are expected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct Maintenance {
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
+#[doc(hidden)]
+pub struct Maintenance {
     /// The time at which the maintenance expires, by the database clock (ISO 8601, UTC, no zone suffix).
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = String))]
-    pub(crate) until: UtcTime,
+    #[serde(serialize_with = "crate::as_text")]
+    #[cfg_attr(feature = "schema", schema(value_type = String))]
+    pub until: UtcTime,
     /// The reason that the operator gave.
-    pub(crate) reason: String,
+    pub reason: String,
     /// The operator, as `user@host`.
-    pub(crate) set_by: String,
+    pub set_by: String,
 }
 
 /// One row of `ha_host`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct LivenessRow {
-    pub(crate) state: Liveness,
+#[doc(hidden)]
+pub struct LivenessRow {
+    pub state: Liveness,
     /// The time at which all conditions for the `silent` or `dead` state became true.
-    pub(crate) since: Option<UtcTime>,
+    pub since: Option<UtcTime>,
     /// If the host's readings arrive but are not used, the reason: either a rejection reason or `delayed`.
-    pub(crate) unusable: Option<String>,
+    pub unusable: Option<String>,
     /// Whether the host kept reporting while it did not answer external probes.
-    pub(crate) ignores_pings: bool,
-    pub(crate) shutdown: Option<Shutdown>,
+    pub ignores_pings: bool,
+    pub shutdown: Option<Shutdown>,
     /// Whether maintenance or an announced shutdown explains the host's silence.
-    pub(crate) is_excused: bool,
-    pub(crate) maintenance: Option<Maintenance>,
+    pub is_excused: bool,
+    pub maintenance: Option<Maintenance>,
 }
 
 /// The rows of `ha_host`, keyed by host name. A host that is up and has no special condition has no row.
-pub(crate) type LivenessRows = BTreeMap<String, LivenessRow>;
+#[doc(hidden)]
+pub type LivenessRows = BTreeMap<String, LivenessRow>;

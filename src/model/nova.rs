@@ -6,7 +6,8 @@ use super::{UtcTime, closed_list};
 
 closed_list! {
     /// A Nova event, named after its versioned notification. Service events are named after the service's new state.
-    pub(crate) NovaChangeKind {
+    #[doc(hidden)]
+    pub NovaChangeKind {
         /// An instance was created on a host.
         Created = "instance.create.end";
         /// An instance was live-migrated to another host.
@@ -56,21 +57,22 @@ closed_list! {
 
 /// A Nova notification. It is unsigned and has no observer, so it never updates current state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NovaChange {
+#[doc(hidden)]
+pub struct NovaChange {
     /// The notification's message ID.
-    pub(crate) message_id: String,
+    pub message_id: String,
     /// The time of sending, by Nova's clock.
-    pub(crate) sent_at: UtcTime,
+    pub sent_at: UtcTime,
     /// The type of event.
-    pub(crate) event: NovaChangeKind,
+    pub event: NovaChangeKind,
     /// The affected host, or the source host of a move.
-    pub(crate) host: Option<String>,
+    pub host: Option<String>,
     /// The destination host of a move.
-    pub(crate) destination: Option<String>,
+    pub destination: Option<String>,
     /// The instance's UUID.
-    pub(crate) instance_id: Option<String>,
+    pub instance_id: Option<String>,
     /// The instance's display name.
-    pub(crate) display_name: Option<String>,
+    pub display_name: Option<String>,
     /// Why a host was disabled.
-    pub(crate) reason: Option<String>,
+    pub reason: Option<String>,
 }

@@ -9,15 +9,18 @@ use serde::{Deserialize, Serialize};
 
 /// The contents of the file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ProbeTargets {
-    pub(crate) version: u32,
+#[doc(hidden)]
+pub struct ProbeTargets {
+    pub version: u32,
     /// Each host's addresses as `ADDRESS/PREFIX`.
-    pub(crate) hosts: BTreeMap<String, Vec<String>>,
+    pub hosts: BTreeMap<String, Vec<String>>,
 }
 
 impl ProbeTargets {
     /// The file's name in `state_path`.
-    pub(crate) const FILE: &str = "probe_targets.json";
+    #[doc(hidden)]
+    pub const FILE: &str = "probe_targets.json";
     /// The file format version. It changes only when older agents would misread the file.
-    pub(crate) const VERSION: u32 = 1;
+    #[doc(hidden)]
+    pub const VERSION: u32 = 1;
 }

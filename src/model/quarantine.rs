@@ -13,7 +13,7 @@ pub struct Quarantined {
     /// The ID of the quarantine entry.
     pub id: i64,
     /// The time of quarantining, by the database clock.
-    #[serde(rename = "quarantined_at", serialize_with = "crate::model::as_text")]
+    #[serde(rename = "quarantined_at", serialize_with = "crate::as_text")]
     pub at: UtcTime,
     /// Seconds since the message was quarantined.
     pub age_seconds: f64,

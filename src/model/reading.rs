@@ -26,7 +26,8 @@ pub struct Identity {
 impl Identity {
     /// Returns the reading's message ID, a UUID (RFC 9562, version 8). The ID is the same on every delivery path.
     /// Compact frames omit it, and the receiver computes it.
-    pub(crate) fn message_id(&self) -> String {
+    #[doc(hidden)]
+    pub fn message_id(&self) -> String {
         let digest = Sha256::new_with_prefix(&self.observer)
             .chain_update([0])
             .chain_update(self.epoch.to_be_bytes())
@@ -107,7 +108,8 @@ pub enum Proof {
 
 /// How a message was authenticated. This type is used internally; [`Proof`] is its equivalent in the public API.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Authentication {
+#[doc(hidden)]
+pub enum Authentication {
     /// The message has the weaker MAC of a release 0.1 agent. Such a reading must not be used for fencing.
     Legacy,
     /// The message was authenticated with the secret that all hosts share.

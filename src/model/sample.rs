@@ -65,7 +65,7 @@ pub mod meters {
     pub const GATEWAY_LOSS_RATIO: Meter = gauge("storage_gateway.loss_ratio", "ratio");
     /// Median round-trip time of the answered probes. Resource: host/gateway.
     pub const GATEWAY_RTT: Meter = gauge("storage_gateway.rtt", "us");
-    /// The code of a [`GatewayStatus`](crate::model::GatewayStatus). Resource: host/gateway.
+    /// The code of a [`GatewayStatus`](crate::GatewayStatus). Resource: host/gateway.
     pub const GATEWAY_STATUS: Meter = gauge("storage_gateway.status", "");
     /// Always 1, meaning that the instance exists. Resource: the instance's UUID. Ceilometer has the same meter.
     pub const INSTANCE: Meter = gauge("instance", "instance");
@@ -84,7 +84,7 @@ pub mod meters {
     pub const HOST_CONNECTIVITY: Meter = gauge("host.connectivity", "");
     /// 1 if the host answers on this network, 0 if not. Resource: host/network.
     pub const HOST_NETWORK_CONNECTIVITY: Meter = gauge("host_network.connectivity", "");
-    /// The code of a [`GatewayStatus`](crate::model::GatewayStatus). Resource: host/network.
+    /// The code of a [`GatewayStatus`](crate::GatewayStatus). Resource: host/network.
     pub const HOST_NETWORK_STATUS: Meter = gauge("host_network.status", "");
     /// 1 if the BMC reports that the chassis is powered on, 0 if off. Resource: the host.
     pub const IPMI_CHASSIS_POWER: Meter = gauge("hardware.ipmi.chassis.power", "");
@@ -108,7 +108,7 @@ pub mod meters {
     pub const SHUTDOWN: Meter = gauge("compute.shutdown", "");
     /// 1 if the gateway answers full-size pings, 0 if it answers only small ones. Resource: host/gateway.
     pub const GATEWAY_MTU: Meter = gauge("storage_gateway.mtu", "");
-    /// The code of a [`FailReason`](crate::model::FailReason). Resource: host/pollster.
+    /// The code of a [`FailReason`](crate::FailReason). Resource: host/pollster.
     pub const POLLSTER_FAILED: Meter = gauge("pollster.failed", "");
 
     /// Whether a meter's values are discrete states, so that a changed value is an event and not just another

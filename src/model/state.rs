@@ -85,7 +85,7 @@ impl ReadingStatus {
 
 /// Whether an instance is on the host that reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Place {
     /// On this host.
@@ -107,7 +107,7 @@ impl Place {
 
 /// Why a state is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "schema", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum UnknownReason {
     /// The host's heartbeat is overdue, although its collector is receiving.
@@ -137,7 +137,8 @@ pub enum UnknownReason {
 }
 
 /// Parses an enum variant from the name it has in JSON and in the database.
-pub(crate) fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
+#[doc(hidden)]
+pub fn named<'n, T: Deserialize<'n>>(name: &'n str) -> Option<T> {
     T::deserialize(BorrowedStrDeserializer::<Error>::new(name)).ok()
 }
 

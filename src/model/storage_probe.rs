@@ -9,30 +9,38 @@ use std::net::IpAddr;
 
 /// A metadata key of the `storage_connectivity` meter. Its value lists the storage that is unavailable because a
 /// service or path probe failed.
-pub(crate) const LOST_STORAGE: &str = "lost_storage";
+#[doc(hidden)]
+pub const LOST_STORAGE: &str = "lost_storage";
 
 /// The [`LOST_STORAGE`] entry that stands for unidentified storage. A loss detected only by pings is treated in the
 /// same way.
-pub(crate) const ANY_STORAGE: &str = "*";
+#[doc(hidden)]
+pub const ANY_STORAGE: &str = "*";
 
 /// The name prefixes of disks on shared storage, which other hosts can attach.
-pub(crate) const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
+#[doc(hidden)]
+pub const SHARED_DISKS: [&str; 3] = ["rbd:", "nfs:", "iscsi:"];
 
 /// The name prefix of a disk on the host's local storage.
-pub(crate) const LOCAL_DISK: &str = "local:";
+#[doc(hidden)]
+pub const LOCAL_DISK: &str = "local:";
 
 /// The prefix of a disk whose storage the agent cannot identify.
-pub(crate) const UNKNOWN_DISK: &str = "unknown:";
+#[doc(hidden)]
+pub const UNKNOWN_DISK: &str = "unknown:";
 
 /// The standard port of a Ceph monitor for msgr1.
-pub(crate) const CEPH_V1_PORT: u16 = 6789;
+#[doc(hidden)]
+pub const CEPH_V1_PORT: u16 = 6789;
 
 /// The standard port of a Ceph monitor for msgr2.
-pub(crate) const CEPH_V2_PORT: u16 = 3300;
+#[doc(hidden)]
+pub const CEPH_V2_PORT: u16 = 3300;
 
 /// How a storage probe tests its target.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum ProbeKind {
+#[doc(hidden)]
+pub enum ProbeKind {
     Ping,
     Tcp,
     Ceph,
@@ -43,7 +51,8 @@ pub(crate) enum ProbeKind {
 
 impl ProbeKind {
     /// The kind of the probe with this name.
-    pub(crate) fn of(name: &str) -> Self {
+    #[doc(hidden)]
+    pub fn of(name: &str) -> Self {
         use ProbeKind::{Ceph, Iscsi, Nfs, Path, Ping, Tcp};
         let mut kinds = [Tcp, Ceph, Nfs, Iscsi, Path].into_iter();
         let found = kinds.find(|kind| name.starts_with(kind.prefix()));
@@ -51,7 +60,8 @@ impl ProbeKind {
     }
 
     /// Returns the name prefix of this kind of probe.
-    pub(crate) fn prefix(self) -> &'static str {
+    #[doc(hidden)]
+    pub fn prefix(self) -> &'static str {
         match self {
             ProbeKind::Ping => "",
             ProbeKind::Tcp => "tcp://",
@@ -64,7 +74,8 @@ impl ProbeKind {
 
     /// Returns the name prefix of the disks that this kind of service provides. `None` if the probe's protocol does not
     /// identify a disk type.
-    pub(crate) fn disk_prefix(self) -> Option<&'static str> {
+    #[doc(hidden)]
+    pub fn disk_prefix(self) -> Option<&'static str> {
         match self {
             ProbeKind::Ceph => Some("rbd:"),
             ProbeKind::Nfs => Some("nfs:"),
@@ -75,13 +86,15 @@ impl ProbeKind {
 }
 
 /// Whether a name is that of a pinged gateway.
-pub(crate) fn is_ping(name: &str) -> bool {
+#[doc(hidden)]
+pub fn is_ping(name: &str) -> bool {
     ProbeKind::of(name) == ProbeKind::Ping
 }
 
 /// Returns the name of the probe's backend. `storage_quorum` is evaluated separately for each backend. All pings form
 /// one backend, as do all services with the same scheme; each path is a backend of its own.
-pub(crate) fn backend(name: &str) -> &str {
+#[doc(hidden)]
+pub fn backend(name: &str) -> &str {
     match ProbeKind::of(name) {
         ProbeKind::Ping => "ping",
         ProbeKind::Path => name,
@@ -90,7 +103,8 @@ pub(crate) fn backend(name: &str) -> &str {
 }
 
 /// Returns the host name or address of the probed server, as written in the probe's name. `None` for a path probe.
-pub(crate) fn server(name: &str) -> Option<&str> {
+#[doc(hidden)]
+pub fn server(name: &str) -> Option<&str> {
     match ProbeKind::of(name) {
         ProbeKind::Ping => Some(name),
         ProbeKind::Path => None,
@@ -99,7 +113,8 @@ pub(crate) fn server(name: &str) -> Option<&str> {
 }
 
 /// If the name is that of a Ceph monitor on one standard port, returns the other, on which it may respond instead.
-pub(crate) fn other_port(name: &str) -> Option<u16> {
+#[doc(hidden)]
+pub fn other_port(name: &str) -> Option<u16> {
     match (ProbeKind::of(name), name.rsplit_once(':')?.1.parse().ok()?) {
         (ProbeKind::Ceph, CEPH_V1_PORT) => Some(CEPH_V2_PORT),
         (ProbeKind::Ceph, CEPH_V2_PORT) => Some(CEPH_V1_PORT),
@@ -108,17 +123,20 @@ pub(crate) fn other_port(name: &str) -> Option<u16> {
 }
 
 /// The IP address in a probe's name, if it has one.
-pub(crate) fn address(name: &str) -> Option<IpAddr> {
+#[doc(hidden)]
+pub fn address(name: &str) -> Option<IpAddr> {
     server(name)?.trim_matches(['[', ']']).parse().ok()
 }
 
 /// Whether an entry of an instance's `disks` is on storage that other hosts can attach.
-pub(crate) fn is_shared(disk: &str) -> bool {
+#[doc(hidden)]
+pub fn is_shared(disk: &str) -> bool {
     SHARED_DISKS.iter().any(|kind| disk.starts_with(kind))
 }
 
 /// Whether `disk`, an entry of an instance's `disks`, is on the storage `lost`, an entry of [`LOST_STORAGE`].
-pub(crate) fn depends_on(disk: &str, lost: &str) -> bool {
+#[doc(hidden)]
+pub fn depends_on(disk: &str, lost: &str) -> bool {
     match lost {
         ANY_STORAGE => is_shared(disk),
         _ if lost.ends_with(':') => disk.starts_with(lost),

@@ -4,11 +4,8 @@
 
 use std::fmt;
 use std::net::IpAddr;
-use std::path::Path;
 
 use ipnet::IpNet;
-
-use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 
 /// An address with a prefix length, such as `10.0.0.0/24` or `10.0.0.7/24`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -16,7 +13,8 @@ pub struct Subnet(IpNet);
 
 impl Subnet {
     /// Parses `ADDRESS/PREFIX`.
-    pub(crate) fn from_cidr(text: &str) -> Option<Subnet> {
+    #[doc(hidden)]
+    pub fn from_cidr(text: &str) -> Option<Subnet> {
         let (address, prefix) = text.split_once('/')?;
         let network = IpNet::new(address.parse().ok()?, prefix.parse().ok()?);
         network.ok().map(Subnet)
@@ -36,19 +34,6 @@ impl Subnet {
 impl fmt::Display for Subnet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
-    }
-}
-
-impl OptionType for Subnet {
-    const TYPE_NAME: &'static str = "ADDRESS/PREFIX";
-
-    fn parse(text: &str, _: &OptionSpec, _: &Path) -> Result<Self, InvalidValue> {
-        Subnet::from_cidr(text)
-            .ok_or_else(|| invalid("a subnet such as 10.20.0.0/16 or fd00:20::/64"))
-    }
-
-    fn text(&self) -> String {
-        self.to_string()
     }
 }
 

@@ -96,7 +96,8 @@ impl From<UtcTime> for serde_json::Value {
 }
 
 /// Serializes a time or an optional time as ISO 8601 text.
-pub(crate) fn as_text<S: Serializer, T>(time: &T, serializer: S) -> Result<S::Ok, S::Error>
+#[doc(hidden)]
+pub fn as_text<S: Serializer, T>(time: &T, serializer: S) -> Result<S::Ok, S::Error>
 where
     T: Copy + Into<serde_json::Value>,
 {

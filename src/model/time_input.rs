@@ -40,7 +40,8 @@ const WEEKDAYS: [&str; 7] = [
 
 /// The direction in which an unsigned duration, such as `2h`, counts from now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Direction {
+#[doc(hidden)]
+pub enum Direction {
     /// `2h` means two hours ago.
     Past,
     /// `2h` means in two hours.
@@ -49,7 +50,8 @@ pub(crate) enum Direction {
 
 /// The error from parsing a time. The message does not quote the whole input.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum TimeError {
+#[doc(hidden)]
+pub enum TimeError {
     #[error(
         "expected a time such as 2026-03-01 02:00 (UTC unless it has an offset), today, or a duration such as 30min, 2h or 7d"
     )]
@@ -75,21 +77,20 @@ pub(crate) enum TimeError {
 }
 
 /// Parses an absolute or relative time. Without an offset, times and days such as `tomorrow` are in UTC.
-pub(crate) fn parse_time(
-    text: &str,
-    now: UtcTime,
-    direction: Direction,
-) -> Result<UtcTime, TimeError> {
+#[doc(hidden)]
+pub fn parse_time(text: &str, now: UtcTime, direction: Direction) -> Result<UtcTime, TimeError> {
     parse(text, Some(now), direction)
 }
 
 /// Parses a time that does not depend on the current time.
-pub(crate) fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
+#[doc(hidden)]
+pub fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
     parse(text, None, Direction::Past)
 }
 
 /// Parses the bounds of a query for past events. Empty bounds mean 24 hours ago and now.
-pub(crate) fn parse_time_range(
+#[doc(hidden)]
+pub fn parse_time_range(
     since: &str,
     until: &str,
     now: UtcTime,

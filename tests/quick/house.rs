@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// The top-level modules that belong to one daemon. They never import each other.
 const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
@@ -11,8 +12,8 @@ const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
 /// The line of a module header that declares the module pure.
 const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
 
-/// The module whose files are all pure, with or without the marker.
-const PURE_MODULE: &str = "failover::core";
+/// The crate whose files are all pure, with or without the marker.
+const PURE_MODULE: &str = "decider-core";
 
 /// Identifiers that a pure file must not use. Socket types are listed individually, because `std::net` also contains
 /// the address types, which are allowed.
@@ -75,13 +76,19 @@ fn code_of(path: &Path) -> String {
     without_tests(&fs::read_to_string(path).unwrap())
 }
 
-/// The library's source files with their module paths, except files that hold only tests.
+/// The source files with their paths below `src`, except files that hold only tests.
 fn modules() -> Vec<(Vec<String>, PathBuf)> {
     let src = root().join("src");
     let module = |file: PathBuf| {
         let name = file.strip_prefix(&src).unwrap().to_str().unwrap();
-        let name = name.trim_end_matches(".rs").trim_end_matches("/mod");
-        let is_module = name != "lib" && !name.starts_with("bin/") && !name.ends_with("tests");
+        let name = name
+            .trim_end_matches(".rs")
+            .trim_end_matches("/mod")
+            .trim_end_matches("/lib");
+        let is_test = name.ends_with("tests")
+            || name.contains("safety_checks")
+            || name.starts_with("decider-sim");
+        let is_module = name != "lib" && !name.starts_with("bin/") && !is_test;
         let path = name.split('/').map(str::to_owned).collect();
         is_module.then_some((path, file))
     };
@@ -95,6 +102,12 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
     let starts = code
         .match_indices("crate::")
         .chain(code.match_indices("super::"));
+    // The files of a crate below `src` have that crate's folder as their root.
+    let is_in_crate = root()
+        .join("src")
+        .join(&module[0])
+        .join("Cargo.toml")
+        .exists();
     let mut paths = Vec::new();
     for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
         let (mut path, mut groups, mut name) = (module.to_vec(), Vec::new(), String::new());
@@ -106,7 +119,7 @@ fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
                 continue;
             }
             match std::mem::take(&mut name).as_str() {
-                "crate" => path.clear(),
+                "crate" => path.truncate(usize::from(is_in_crate)),
                 "super" => drop(path.pop()),
                 "" | "self" => {}
                 name => path.push(name.to_owned()),
@@ -300,5 +313,30 @@ fn every_invariant_names_existing_tests() {
             code.contains(&format!("fn {name}(")) || code.contains(&format!("    {name}: ")),
             "{document} names the test {name}, which doesn't exist"
         );
+    }
+}
+
+#[test]
+fn the_deciders_core_depends_on_no_runtime_database_or_http_crate() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--offline", "--edges", "normal", "--prefix", "none"]);
+    let output = cargo
+        .args(["--package", "ceilometer-ha-decider-core"])
+        .current_dir(root())
+        .output()
+        .unwrap();
+    let tree = String::from_utf8_lossy(&output.stdout);
+    let crates = BTreeSet::from_iter(tree.lines().filter_map(|line| line.split(' ').next()));
+    assert!(crates.contains("ceilometer-ha-model"), "{output:?}");
+    for name in [
+        "tokio",
+        "futures-core",
+        "mio",
+        "sqlx",
+        "http",
+        "hyper",
+        "reqwest",
+    ] {
+        assert!(!crates.contains(name), "the core depends on {name}");
     }
 }

@@ -25,7 +25,6 @@ mod config_transport;
 mod config_typos;
 mod config_variants;
 mod coverage;
-mod decider;
 mod docs;
 mod fuzz;
 mod house;

@@ -192,7 +192,14 @@ fn the_rpm_spec_has_the_version_of_the_debian_packages() {
 fn the_crate_contains_every_file_that_the_build_embeds() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let output = Command::new(env!("CARGO"))
-        .args(["package", "--list", "--allow-dirty", "--offline"])
+        .args([
+            "package",
+            "--package",
+            "ceilometer-ha",
+            "--list",
+            "--allow-dirty",
+            "--offline",
+        ])
         .current_dir(root)
         .output()
         .unwrap();

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::reasons::{Finding, Reason};
 use super::rows::HostRow;
-use crate::failover::core::{Mode, name_list};
+use crate::{Mode, name_list};
 
 /// The reasons that concern the decider's access to the cloud.
 const OF_CLOUD: [Reason; 2] = [Reason::MissingRight, Reason::RightUnverified];
@@ -40,13 +40,13 @@ pub struct Blocker {
 
 impl Blocker {
     /// Returns the coverage reasons that count as blockers.
-    pub(crate) fn reasons() -> impl Iterator<Item = Reason> {
+    pub fn reasons() -> impl Iterator<Item = Reason> {
         OF_CLOUD.into_iter().chain(OF_HOSTS)
     }
 }
 
 /// Returns one blocker per reason, considering only hosts that have instances and are not in `observe` mode.
-pub(crate) fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
+pub fn blockers(rows: &[HostRow]) -> Vec<Blocker> {
     let mut found: BTreeMap<Reason, (&Finding, Vec<&str>)> = BTreeMap::new();
     let is_acted_on = |it: &&HostRow| it.mode != Mode::Observe && !it.instances.is_empty();
     for row in rows.iter().filter(is_acted_on) {

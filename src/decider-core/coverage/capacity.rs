@@ -7,10 +7,10 @@ use super::headroom::Member;
 use super::input::Cloud;
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
-use crate::failover::core::memory::targets::matching_reserves;
-use crate::failover::core::survey::tenancy::ranks;
-use crate::failover::core::{Host, Policy, Resources, Service, name_list};
-use crate::model::{HostNames, Resolved};
+use crate::memory::targets::matching_reserves;
+use crate::survey::tenancy::ranks;
+use crate::{Host, Policy, Resources, Service, name_list};
+use ha_model::{HostNames, Resolved};
 
 /// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
 /// hosts is ignored.

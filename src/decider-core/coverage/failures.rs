@@ -10,8 +10,8 @@ use serde::Serialize;
 
 use super::reasons::{Protection, Reason};
 use super::rows::HostRow;
-use crate::failover::core::data::codes::codes;
-use crate::failover::core::{Devices, Host, HostRecord};
+use crate::data::codes::codes;
+use crate::{Devices, Host, HostRecord};
 
 codes! {
     /// How a host can fail.
@@ -38,7 +38,7 @@ pub struct FailureOutcome {
 
 impl HostFailure {
     /// Whether a warning means that this failure waits for a person.
-    pub(crate) fn is_stopped_by(self, reason: Reason) -> bool {
+    pub fn is_stopped_by(self, reason: Reason) -> bool {
         use Reason::{
             AgentSilent, BmcOnly, CephFenceOnly, ConvergedRole, DiskOutsideCeph, NoStorageReading,
             UnaffectedGuests,

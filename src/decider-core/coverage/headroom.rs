@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::failover::core::Resources;
+use crate::Resources;
 
 /// The estimate stops at this many failures.
 const FAILURES_MAX: usize = 10;

@@ -5,11 +5,9 @@
 use super::failures::WithoutBmc;
 use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
-use crate::failover::core::judge::gates;
-use crate::failover::core::judge::verdict;
-use crate::failover::core::{
-    Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict,
-};
+use crate::judge::gates;
+use crate::judge::verdict;
+use crate::{Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict};
 
 pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
     let input = rehearsal.input;

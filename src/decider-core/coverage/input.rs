@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::failover::core::{
+use crate::{
     Facts, Guest, MarkSource, Migration, Policy, Preflight, Resources, Server, Service, State,
 };
 

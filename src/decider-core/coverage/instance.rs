@@ -9,14 +9,14 @@ use std::slice;
 use super::failures::WithoutBmc;
 use super::input::{Input, Workload};
 use super::reasons::{Finding, Reason};
-use crate::failover::core::fence::blocklist::unfenced_instance;
-use crate::failover::core::guests::guard::blocker;
-use crate::failover::core::memory::storage_loss::LostDisks;
-use crate::failover::core::memory::targets::{Fit, Targets};
-use crate::failover::core::survey::disks;
-use crate::failover::core::survey::obstacle::Obstacle;
-use crate::failover::core::survey::tenancy::{Exclusion, Fences, Tenancy};
-use crate::failover::core::{Access, Guest, Migration, Server, Stakes};
+use crate::fence::blocklist::unfenced_instance;
+use crate::guests::guard::blocker;
+use crate::memory::storage_loss::LostDisks;
+use crate::memory::targets::{Fit, Targets};
+use crate::survey::disks;
+use crate::survey::obstacle::Obstacle;
+use crate::survey::tenancy::{Exclusion, Fences, Tenancy};
+use crate::{Access, Guest, Migration, Server, Stakes};
 
 /// An instance and the findings about it.
 pub(super) struct Resident<'a> {

@@ -29,7 +29,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 pub use self::blockers::Blocker;
-pub(crate) use self::blockers::blockers;
+pub use self::blockers::blockers;
 use self::capacity::Spare;
 pub use self::failures::{FailureOutcome, HostFailure, outcomes};
 pub use self::input::*;
@@ -42,7 +42,7 @@ pub use super::Resources;
 use super::memory::targets::Targets;
 use super::survey::sampling;
 use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services};
-use crate::model::{HostNames, Resolved};
+use ha_model::{HostNames, Resolved};
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
@@ -99,7 +99,7 @@ pub fn assess(input: &Input) -> Coverage {
 }
 
 /// Updates a published report with the currently open incidents, because no new report is computed during a failover.
-pub(crate) fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
+pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incident]) {
     let failures = open.iter().filter(|it| !it.is_draining());
     let open = BTreeMap::from_iter(failures.map(|it| (&it.host, it)));
     for row in rows.iter_mut() {

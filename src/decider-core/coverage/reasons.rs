@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::data::codes::codes;
+use crate::data::codes::codes;
 
 codes! {
     /// The predicted outcome for an instance if its host died now, from best to worst.
@@ -111,7 +111,7 @@ impl Reason {
     }
 
     /// Returns what the operator should do.
-    pub(crate) fn remedy(self) -> &'static str {
+    pub fn remedy(self) -> &'static str {
         self.consequence().1
     }
 

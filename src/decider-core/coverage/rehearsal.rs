@@ -6,14 +6,14 @@
 use std::collections::BTreeMap;
 
 use super::input::Input;
-use crate::failover::core::judge::census::Census;
-use crate::failover::core::memory::notable::Notable;
-use crate::failover::core::memory::targets::{Targets, matching_reserves};
-use crate::failover::core::{
+use crate::judge::census::Census;
+use crate::memory::notable::Notable;
+use crate::memory::targets::{Targets, matching_reserves};
+use crate::{
     Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
     ProbeResult, Service, Stakes, Timer,
 };
-use crate::model::{UtcTime, is_same_host};
+use ha_model::{UtcTime, is_same_host};
 
 /// A time so early that every waiting period has elapsed.
 const LONG_AGO: UtcTime = UtcTime::from_unix_micros(0);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::reasons::{Finding, Protection, Reason};
-use crate::failover::core::{Access, Mode, Right};
-use crate::model::UtcTime;
+use crate::{Access, Mode, Right};
+use ha_model::UtcTime;
 
 /// The record kind of a published [`HostRow`]. The record's name is the host name.
 pub const HOST_KIND: &str = "coverage_host";

@@ -10,12 +10,12 @@ use super::cloud::{Crash, Duplicates, Guest, Inventory, Resources, Service};
 use super::codes::codes;
 use super::preflight::{Preflight, Samples};
 use super::queue::{Departure, Queued};
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// One action. The executor runs it once, concurrently with others, and sends one [`Reply`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Request {
-    /// Unique within one [`State`](crate::failover::core::State). Replies to the requests of a discarded state must be dropped.
+    /// Unique within one [`State`](crate::State). Replies to the requests of a discarded state must be dropped.
     pub id: u64,
     /// The agent's name; empty for an action on no particular host.
     pub host: String,
@@ -72,9 +72,9 @@ pub enum Action {
     InspectCeph { cluster: String },
     /// Reads only the blocklist of a Ceph cluster: [`Outcome::Blocked`].
     ReadBlocklist { cluster: String },
-    /// Waits up to [`KDUMP_WAIT`](crate::failover::core::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
+    /// Waits up to [`KDUMP_WAIT`](crate::KDUMP_WAIT) for a kdump notice: [`Outcome::Kdump`].
     AwaitKdump,
-    /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::failover::core::CRASH_AGE_MAX) and are still down:
+    /// Lists the guests that crashed within [`CRASH_AGE_MAX`](crate::CRASH_AGE_MAX) and are still down:
     /// [`Outcome::Crashes`].
     ListCrashes,
     /// Lists the instances that several agents currently report as running: [`Outcome::Duplicates`].
@@ -190,7 +190,7 @@ pub enum Outcome {
     Done,
     /// An effect was refused as expected, for this reason.
     Skipped(String),
-    /// The result of [`match_services`](crate::failover::core::match_services).
+    /// The result of [`match_services`](crate::match_services).
     Services(BTreeMap<String, Service>),
     Survey(Survey),
     Guests(GuestList),
@@ -260,7 +260,7 @@ pub struct GuestList {
     /// Whether the agent's current run has listed all guests, and that list is current.
     pub is_complete: bool,
     /// The instances whose guests were active when the agent's previous run ended, or up to
-    /// [`SHUTDOWN_SLACK`](crate::failover::core::SHUTDOWN_SLACK) earlier, and have not been active in its current run.
+    /// [`SHUTDOWN_SLACK`](crate::SHUTDOWN_SLACK) earlier, and have not been active in its current run.
     pub interrupted: BTreeSet<String>,
 }
 

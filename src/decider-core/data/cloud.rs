@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::codes::codes;
-use crate::model::{HostNames, Resolved, UtcTime};
+use ha_model::{HostNames, Resolved, UtcTime};
 
 /// A `nova-compute` service.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 /// Declares serializable enums with `ALL`, `as_str` and `Display`.
 macro_rules! codes {
     ($($(#[$about:meta])* $list:ident { $($(#[$doc:meta])* $member:ident = $name:literal,)+ })+) => {$(
-        $crate::model::closed_list! {
+        ha_model::closed_list! {
             $(#[$about])*
             #[derive(serde::Serialize, serde::Deserialize)]
             pub $list { $($(#[$doc])* #[serde(rename = $name)] $member = $name;)+ }

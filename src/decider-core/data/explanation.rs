@@ -6,7 +6,7 @@ use super::causes::{Cause, Opener};
 use super::codes::codes;
 use super::policy::Mode;
 use super::records::{Incident, Verdict};
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The answer to `explain`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

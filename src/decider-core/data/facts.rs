@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::actions::Reply;
 use super::codes::codes;
 use super::commands::Command;
-use crate::model::{UnknownReason, UtcTime, named};
+use ha_model::{UnknownReason, UtcTime, named};
 
 /// Everything that a step knows about the outside world. The daemon updates one value in place between steps.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -44,8 +44,8 @@ pub struct Decider {
     /// The hosts that this process has listed in [`Report::powered_off`] within the last [`POWER_OFF_PERIOD`]. The
     /// database is not consulted.
     ///
-    /// [`Report::powered_off`]: crate::failover::core::Report::powered_off
-    /// [`POWER_OFF_PERIOD`]: crate::failover::core::POWER_OFF_PERIOD
+    /// [`Report::powered_off`]: crate::Report::powered_off
+    /// [`POWER_OFF_PERIOD`]: crate::POWER_OFF_PERIOD
     #[serde(default)]
     pub powered_off: BTreeSet<String>,
 }
@@ -65,7 +65,7 @@ pub struct Host {
     /// When this evidence was read. The time may be old if the host has not changed and is not in
     /// [`Report::relied_on`].
     ///
-    /// [`Report::relied_on`]: crate::failover::core::Report::relied_on
+    /// [`Report::relied_on`]: crate::Report::relied_on
     pub read_at: UtcTime,
     /// The host's cluster; empty if the agent has no `cluster` setting.
     pub cluster: String,

@@ -129,7 +129,7 @@ impl Policy {
     }
 
     /// Whether some cluster is not in `observe` mode.
-    pub(crate) fn may_act(&self) -> bool {
+    pub fn may_act(&self) -> bool {
         let mut modes = self.cluster_modes.values().chain([&self.mode]);
         modes.any(|mode| *mode != Mode::Observe)
     }

@@ -88,7 +88,7 @@ impl Right {
     }
 
     /// Whether only a drain tests this permission.
-    pub(crate) fn is_for_drains(self) -> bool {
+    pub fn is_for_drains(self) -> bool {
         matches!(self, Right::Migrate | Right::CleanUp)
     }
 
@@ -128,7 +128,7 @@ impl Preflight {
 
     /// Returns the test result of a permission if that result forbids a request. An unverified permission does not
     /// forbid it if Nova checks that permission before changing anything. Nothing checks `clean_up` before it is needed.
-    pub(crate) fn objection(&self, right: Right) -> Option<&Access> {
+    pub fn objection(&self, right: Right) -> Option<&Access> {
         self.rights.get(&right).filter(|access| match access {
             Access::Granted => false,
             Access::Denied(_) => true,

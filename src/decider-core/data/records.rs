@@ -11,7 +11,7 @@ use super::causes::Cause;
 use super::codes::codes;
 use super::queue::Departure;
 use super::timer::between;
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// Everything that a new leader loads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -370,7 +370,7 @@ impl Incident {
     }
 
     /// Whether the incident is a drain, in any phase, and not a failure.
-    pub(crate) fn is_drain(&self) -> bool {
+    pub fn is_drain(&self) -> bool {
         matches!(self.verdict, Verdict::Drain | Verdict::Degraded)
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The time of one step.
 #[derive(Debug, Clone, Copy)]

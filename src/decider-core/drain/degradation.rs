@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
-    Drain, EventKind, Gateway, Incident, Phase, Verdict, between, seconds,
-};
+use crate::turn::Turn;
+use crate::{Drain, EventKind, Gateway, Incident, Phase, Verdict, between, seconds};
 
 /// How long a host is left alone after an operator has ended its drain.
 const DECLINED_FOR: Duration = seconds(24 * 3600);

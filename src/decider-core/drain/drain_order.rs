@@ -1,10 +1,8 @@
 //! Applies an operator's commands to start and to end a drain.
 
 use super::{drain_plan, draining, migrating};
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
-    Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Response, Verdict,
-};
+use crate::turn::Turn;
+use crate::{Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Response, Verdict};
 
 /// Makes the plan. Unless this is a dry run, starts a drain with the given incident ID, or resumes the host's drain.
 pub(crate) fn start(

@@ -3,17 +3,17 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use crate::failover::core::guests::instances::Change;
-use crate::failover::core::memory::requests::Finished;
-use crate::failover::core::survey::obstacle::Obstacle;
-use crate::failover::core::survey::sampling;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::guests::instances::Change;
+use crate::memory::requests::Finished;
+use crate::survey::obstacle::Obstacle;
+use crate::survey::sampling;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, DrainProspect, DrainReport, InstanceState as State, Preflight, Resources, Right,
     Server, seconds,
 };
-use crate::model::{HostNames, Resolved};
+use ha_model::{HostNames, Resolved};
 
 /// Maximum age of the listings and tests on which a plan is based.
 const CHECK_AGE_MAX: Duration = seconds(30);

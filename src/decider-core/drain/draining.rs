@@ -11,10 +11,10 @@
 use std::time::Duration;
 
 use super::{degradation, drain_plan, migrating};
-use crate::failover::core::host::{observing, wanted};
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::host::{observing, wanted};
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode, NeedCode, Phase,
     Verdict, name_list, seconds,
 };

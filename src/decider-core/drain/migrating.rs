@@ -11,12 +11,12 @@
 use std::time::Duration;
 
 use super::drain_plan;
-use crate::failover::core::guests::guard::blocker;
-use crate::failover::core::guests::instances::Change;
-use crate::failover::core::guests::{dispatch, evacuating, instances, ledger};
-use crate::failover::core::survey::tenancy::{Tenancy, ranks};
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::guests::guard::blocker;
+use crate::guests::instances::Change;
+use crate::guests::{dispatch, evacuating, instances, ledger};
+use crate::survey::tenancy::{Tenancy, ranks};
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
     Server, Timer, backoff, name_list, seconds,
 };

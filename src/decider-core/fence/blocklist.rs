@@ -5,10 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 
 use sha2::{Digest, Sha256};
 
-use crate::config::Subnet;
-use crate::failover::core::{
-    Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, Server, StorageLevel,
-};
+use crate::{Action, Blocklist, CephCluster, Facts, Guest, Host, HostRecord, Server, StorageLevel};
+use ha_model::Subnet;
 
 /// The default Ceph monitor ports, assumed if a disk specifies no port.
 const MONITOR_PORTS: [u16; 2] = [3300, 6789];
@@ -130,7 +128,7 @@ pub(crate) fn unfenced_instance(
 
 impl CephCluster {
     /// Whether a guest has a disk on this cluster.
-    pub(crate) fn serves(&self, guest: &Guest) -> bool {
+    pub fn serves(&self, guest: &Guest) -> bool {
         let mut monitors = guest.rbd_monitors.iter().flat_map(|list| list.split(','));
         monitors.any(|one| is_among(one, &self.monitors))
     }

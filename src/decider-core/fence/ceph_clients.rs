@@ -7,9 +7,9 @@
 use std::collections::BTreeSet;
 
 use super::blocklist::reported;
-use crate::failover::core::Action;
-use crate::failover::core::turn::Turn;
-use crate::model::UnknownReason;
+use crate::Action;
+use crate::turn::Turn;
+use ha_model::UnknownReason;
 
 /// Requests the eviction of the Ceph clients of a host that has just been confirmed off.
 pub(crate) fn evict(turn: &mut Turn<'_>) {

@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 use super::ceph_clients;
-use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
-use crate::failover::core::judge::gates::FLAPPING_PERIOD;
-use crate::failover::core::memory::watch::Attempt;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::judge::case::EVIDENCE_AGE_MAX;
+use crate::judge::gates::FLAPPING_PERIOD;
+use crate::memory::watch::Attempt;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Heartbeat, Incident,
     NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
-use crate::model::UnknownReason;
+use ha_model::UnknownReason;
 
 /// Minimum interval between the two "off" readings that confirm a fence.
 const CONFIRM_GAP: Duration = seconds(2);

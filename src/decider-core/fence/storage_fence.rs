@@ -11,16 +11,16 @@ use std::time::Duration;
 use super::blocklist::{unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
-use crate::failover::core::judge::case::EVIDENCE_AGE_MAX;
-use crate::failover::core::judge::identity::UNLISTED_CLIENTS;
-use crate::failover::core::memory::watch::Attempt;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::judge::case::EVIDENCE_AGE_MAX;
+use crate::judge::identity::UNLISTED_CLIENTS;
+use crate::memory::watch::Attempt;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Approval, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
     POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
-use crate::model::UnknownReason;
+use ha_model::UnknownReason;
 
 /// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the fault.
 const DAEMON_WAIT: Duration = seconds(30);

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{Guest, Incident, InstanceState, name_list, seconds};
+use crate::survey::tenancy::Tenancy;
+use crate::turn::Turn;
+use crate::{Guest, Incident, InstanceState, name_list, seconds};
 
 /// The pause before a failed removal is repeated.
 const UNBLOCK_RETRY: Duration = seconds(60);

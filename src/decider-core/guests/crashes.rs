@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use super::reconciler::Progress;
 use super::{ledger, reconciler};
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
-    Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Timer, seconds,
-};
-use crate::model::UtcTime;
+use crate::turn::{Pace, Turn};
+use crate::{Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Timer, seconds};
+use ha_model::UtcTime;
 
 /// The period of the rate limit.
 const RATE_PERIOD: Duration = seconds(3600);

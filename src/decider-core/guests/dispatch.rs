@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use super::guard;
-use crate::failover::core::fence::{fencing, storage_fence};
-use crate::failover::core::memory::targets::{Fit, Target};
-use crate::failover::core::survey::tenancy::{Tenancy, ranks};
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
+use crate::fence::{fencing, storage_fence};
+use crate::memory::targets::{Fit, Target};
+use crate::survey::tenancy::{Tenancy, ranks};
+use crate::turn::Turn;
+use crate::{
     Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server, Timer,
     between, seconds,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The increment of the linear backoff before a refused request is retried.
 const REFUSAL_PAUSE: Duration = seconds(10);

@@ -6,12 +6,10 @@
 use std::time::Duration;
 
 use super::ledger;
-use crate::failover::core::memory::duplicates::{Sighting, Standing};
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
-    Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds,
-};
+use crate::memory::duplicates::{Sighting, Standing};
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};
 
 /// How long a notification waits for Nova to show whether the guest is being migrated.
 const NOVA_WAIT: Duration = seconds(5);

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{dispatch, guard, instance_needs, instances, ledger, reconciler};
-use crate::failover::core::fence::fencing;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::fencing;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
     backoff, seconds,
 };

@@ -1,9 +1,9 @@
 //! The start guard, which clears every evacuation, start, reboot and clean-up. It keeps a disk from having two writers.
 
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{Guest, GuestState, Incident, Migration, Server};
-use crate::model::{UtcTime, is_same_host};
+use crate::survey::tenancy::Tenancy;
+use crate::turn::Turn;
+use crate::{Guest, GuestState, Incident, Migration, Server};
+use ha_model::{UtcTime, is_same_host};
 
 /// Returns why a guest of this instance may run or may be about to start somewhere, if that cannot be ruled out.
 /// `down_since` is a time by which the guest was down on the turn's host, or cut off from its storage.

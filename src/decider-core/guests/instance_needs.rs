@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
+use crate::turn::Turn;
+use crate::{
     Hold, Incident, Instance, InstanceState as State, NeedCode, between, name_list, seconds,
 };
 

@@ -14,16 +14,16 @@
 
 use std::time::Duration;
 
-use crate::failover::core::memory::targets::Fit;
-use crate::failover::core::survey::disks;
-use crate::failover::core::survey::disks::Comparison;
-use crate::failover::core::survey::tenancy::{Exclusion, Tenancy};
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
+use crate::memory::targets::Fit;
+use crate::survey::disks;
+use crate::survey::disks::Comparison;
+use crate::survey::tenancy::{Exclusion, Tenancy};
+use crate::turn::Turn;
+use crate::{
     EventKind, Failure, FailureKind, Hold, Incident, Instance, InstanceState as State, Migration,
     Server, Timer, between, seconds,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// Maximum number of retries of a refused, unsent or failed request.
 const RETRIES_MAX: u32 = 3;
@@ -82,7 +82,7 @@ impl Instance {
         matches!(self.state, State::Requested | State::Moving)
     }
 
-    pub(crate) fn will_be_retried(&self) -> bool {
+    pub fn will_be_retried(&self) -> bool {
         self.state == State::Failed && self.awaits_retry
     }
 
@@ -92,7 +92,7 @@ impl Instance {
     }
 
     /// Records and journals what blocks the instance's move. Returns whether nothing does.
-    pub(in crate::failover::core) fn set_hold(
+    pub(crate) fn set_hold(
         &mut self,
         turn: &mut Turn<'_>,
         id: &str,

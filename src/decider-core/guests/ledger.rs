@@ -12,12 +12,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
-    Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server, seconds,
-};
-use crate::model::UtcTime;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server, seconds};
+use ha_model::UtcTime;
 
 /// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
 /// record does not.

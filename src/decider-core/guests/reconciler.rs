@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use super::instances::Change;
 use super::{guard, instances};
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
+use crate::survey::tenancy::Tenancy;
+use crate::turn::Turn;
+use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
     InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage, Timer, between,
     name_list, seconds, service_retry,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// How long an agent must have seen a guest running.
 const RUNNING_PERIOD: Duration = seconds(30);

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use crate::failover::core::memory::targets;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::memory::targets;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Hold, Incident, Instance, InstanceState as State, Phase, Reserve, Service, backoff,
     between, seconds,
 };

@@ -7,10 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
-    Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek,
-};
+use crate::turn::Turn;
+use crate::{Facts, Guest, GuestState, Host, Mode, Policy, Report, Stored, seconds, seek};
 
 /// How long to wait for a host's guest list after a boot. After this timeout, the last list from before the boot is
 /// used.

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use crate::failover::core::judge::census::has_lost_storage;
-use crate::failover::core::memory::watch::Watch;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::judge::census::has_lost_storage;
+use crate::memory::watch::Watch;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Devices, EventKind, Excuse, Heartbeat, Host, Incident, KdumpWait, Phase, Power,
     ProbeResult, Storage, Verdict, backoff, seconds,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
 /// no entries.

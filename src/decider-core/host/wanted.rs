@@ -14,9 +14,9 @@
 
 use std::time::Duration;
 
-use crate::failover::core::memory::services::disabled_reason;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Action, Incident, NeedCode, Phase, Service, between, seconds};
+use crate::memory::services::disabled_reason;
+use crate::turn::{Pace, Turn};
+use crate::{Action, Incident, NeedCode, Phase, Service, between, seconds};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);

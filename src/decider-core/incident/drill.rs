@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::failover::core::fence::blocklist::unfenced_instance;
-use crate::failover::core::judge::gates;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::blocklist::unfenced_instance;
+use crate::judge::gates;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
     Incident, Mode, Phase, Response, Right, Server, Verdict, name_list, seconds,
 };

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::failover::core::fence::fencing;
-use crate::failover::core::guests::ledger;
-use crate::failover::core::host::observing;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::fencing;
+use crate::guests::ledger;
+use crate::host::observing;
+use crate::turn::{Pace, Turn};
+use crate::{
     Assessment, Cause, Ending, Entry, EventKind, Gate, GateReport, Goal, Incident, Mode, NeedCode,
     Opener, Phase, Power, Verdict, between, seconds,
 };

@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use super::failed;
-use crate::failover::core::fence::{fencing, storage_fence};
-use crate::failover::core::guests::ledger;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::{fencing, storage_fence};
+use crate::guests::ledger;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Cause, Guest, Incident, Instance, InstanceState, NeedCode, Opener, Phase, Service,
     Verdict, seconds,
 };

@@ -1,15 +1,15 @@
 //! Validates and applies operator commands. A refused command changes nothing.
 
 use super::{queued, recovering};
-use crate::failover::core::drain::drain_order;
-use crate::failover::core::fence::fencing;
-use crate::failover::core::guests::instances;
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{
+use crate::drain::drain_order;
+use crate::fence::fencing;
+use crate::guests::instances;
+use crate::turn::Turn;
+use crate::{
     Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode,
     Order, Phase, Policy, Stored,
 };
-use crate::model::{HostNames, Resolved, UtcTime};
+use ha_model::{HostNames, Resolved, UtcTime};
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
 pub(crate) fn hosts(

@@ -27,16 +27,14 @@ use std::time::Duration;
 
 use super::watchdog::UNFENCED_MAX;
 use super::{drill, failed, justification, queued, recovering, releasing, watchdog};
-use crate::failover::core::drain::draining;
-use crate::failover::core::fence::{fencing, storage_fence};
-use crate::failover::core::guests::{evacuating, ledger, reserves};
-use crate::failover::core::host::wanted;
-use crate::failover::core::judge::grace;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
-    Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff, seconds,
-};
-use crate::model::UtcTime;
+use crate::drain::draining;
+use crate::fence::{fencing, storage_fence};
+use crate::guests::{evacuating, ledger, reserves};
+use crate::host::wanted;
+use crate::judge::grace;
+use crate::turn::{Pace, Turn};
+use crate::{Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff, seconds};
+use ha_model::UtcTime;
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {

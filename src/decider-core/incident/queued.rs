@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::failover::core::fence::storage_fence;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::storage_fence;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     Action, Departure, Incident, Instance, NeedCode, Phase, Queued, backoff, between, name_list,
     seconds,
 };

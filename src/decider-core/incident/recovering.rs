@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use crate::failover::core::fence::{fencing, unblocking};
-use crate::failover::core::guests::{instance_needs, ledger, reconciler};
-use crate::failover::core::host::wanted;
-use crate::failover::core::survey::tenancy::Tenancy;
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{
+use crate::fence::{fencing, unblocking};
+use crate::guests::{instance_needs, ledger, reconciler};
+use crate::host::wanted;
+use crate::survey::tenancy::Tenancy;
+use crate::turn::{Pace, Turn};
+use crate::{
     FencedBy, Goal, Guest, Incident, Instance, InstanceState, Migration, NeedCode, Phase, Storage,
     backoff, seconds,
 };

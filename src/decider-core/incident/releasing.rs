@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use crate::failover::core::drain::{draining, migrating};
-use crate::failover::core::guests::{ledger, reconciler};
-use crate::failover::core::turn::{Pace, Turn};
-use crate::failover::core::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
+use crate::drain::{draining, migrating};
+use crate::guests::{ledger, reconciler};
+use crate::turn::{Pace, Turn};
+use crate::{Ending, Incident, NeedCode, Verdict, backoff, between, seconds};
 
 /// Delay before an operator is notified if the host's Nova service cannot be restored.
 const RELEASE_TIMEOUT: Duration = seconds(120);

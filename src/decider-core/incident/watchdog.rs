@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::recovering;
-use crate::failover::core::drain::migrating;
-use crate::failover::core::turn::Turn;
-use crate::failover::core::{Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
+use crate::drain::migrating;
+use crate::turn::Turn;
+use crate::{Incident, Instance, Mode, Need, NeedCode, Phase, between, seconds};
 
 /// An incident is escalated to an operator if its host has been down for this long without being fenced.
 pub(crate) const UNFENCED_MAX: Duration = seconds(300);

@@ -2,7 +2,7 @@
 
 use super::case::Case;
 use super::{gates, grace, verdict};
-use crate::failover::core::{Assessment, GateReport};
+use crate::{Assessment, GateReport};
 
 impl Case {
     /// Evaluates the verdict table and all gates.

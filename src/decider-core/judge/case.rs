@@ -5,11 +5,11 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::census::Peers;
-use crate::failover::core::{
+use crate::{
     Approval, Cause, Decider, Devices, Heartbeat, History, Host, HostCrash, HostRecord, Listing,
     Mode, Policy, Power, ProbeResult, ServiceReport, Stakes, Storage, Timer, between, seconds,
 };
-use crate::model::{UtcTime, is_same_host};
+use ha_model::{UtcTime, is_same_host};
 
 /// Maximum age of the evidence on which an effect may be based.
 pub(crate) const EVIDENCE_AGE_MAX: Duration = seconds(3);

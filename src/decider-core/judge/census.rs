@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::memory::notable::Notable;
-use crate::failover::core::memory::outages::has_companion;
-use crate::failover::core::memory::storage_loss::Losses;
-use crate::failover::core::memory::watch::Watch;
-use crate::failover::core::{
+use crate::memory::notable::Notable;
+use crate::memory::outages::has_companion;
+use crate::memory::storage_loss::Losses;
+use crate::memory::watch::Watch;
+use crate::{
     Facts, Gateway, Host, HostRecord, Incident, Phase, State, Storage, Timer, Verdict, seconds,
     seek,
 };
-use crate::model::UtcTime;
-use crate::model::storage_probe::backend;
+use ha_model::UtcTime;
+use ha_model::storage_probe::backend;
 
 /// Storage is lost after this many consecutive failed rounds.
 pub(crate) const LOST_ROUNDS: u32 = 3;

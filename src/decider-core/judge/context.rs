@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use super::case::{Case, NovaView};
 use super::census::Census;
-use crate::failover::core::memory::faulty_paths::FaultyPaths;
-use crate::failover::core::memory::outages::has_companion;
-use crate::failover::core::memory::targets::matching_reserves;
-use crate::failover::core::memory::watch::Watch;
-use crate::failover::core::survey::tenancy::{Fences, Tenancy};
-use crate::failover::core::{
+use crate::memory::faulty_paths::FaultyPaths;
+use crate::memory::outages::has_companion;
+use crate::memory::targets::matching_reserves;
+use crate::memory::watch::Watch;
+use crate::survey::tenancy::{Fences, Tenancy};
+use crate::{
     Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer, seconds,
 };
 

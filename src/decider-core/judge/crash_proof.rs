@@ -6,10 +6,8 @@
 use std::time::Duration;
 
 use super::case::Case;
-use crate::failover::core::memory::requests::Finished;
-use crate::failover::core::{
-    Action, BmcLog, CrashKind, HostCrash, LogEntry, LogMark, Timer, seconds,
-};
+use crate::memory::requests::Finished;
+use crate::{Action, BmcLog, CrashKind, HostCrash, LogEntry, LogMark, Timer, seconds};
 
 /// How much older than the last sign of its host a crash may appear. The signs reach the decider a few seconds late,
 /// and the log's timestamps have whole seconds.

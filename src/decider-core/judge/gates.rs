@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
-use crate::failover::core::{
-    Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict, seconds,
-};
+use crate::{Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict, seconds};
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
 /// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::case::{Case, KdumpWait};
-use crate::failover::core::{Grace, KDUMP_WAIT, Verdict, seconds};
+use crate::{Grace, KDUMP_WAIT, Verdict, seconds};
 
 /// The grace period for hosts that are the last to recover from a shared outage of a storage service or path. NFS and
 /// iSCSI clients can wait a minute or more between retries.

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use crate::failover::core::{
+use crate::{
     DeviceProblem, Devices, Facts, Host, HostRecord, LevelCheck, LogMark, Power, StorageLevel,
     Timer, Verification, seconds,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 const CHECK_EVERY: Duration = seconds(3600);
 const RECHECK_PROBLEM_EVERY: Duration = seconds(300);
@@ -265,7 +265,7 @@ fn uuids_match(check: &LevelCheck, host: &Host) -> Option<bool> {
 }
 
 /// Whether a BMC's UUID is a host's system UUID, in any byte order; None if either is malformed.
-pub(crate) fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
+pub fn is_same_uuid(of_bmc: &str, of_host: &str) -> Option<bool> {
     Some(byte_orders(of_bmc)?.contains(&bytes(of_host)?))
 }
 

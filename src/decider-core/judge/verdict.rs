@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::case::Case;
 use super::census::LOST_ROUNDS;
-use crate::failover::core::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
-use crate::model::UtcTime;
-use crate::model::storage_probe::backend;
+use crate::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
+use ha_model::UtcTime;
+use ha_model::storage_probe::backend;
 
 /// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several
 /// seconds apart.

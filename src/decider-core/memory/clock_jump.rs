@@ -3,8 +3,8 @@
 //! Each becomes the current time, so a wait starts again once instead of lasting for the length of the jump. An approval
 //! from the future stays invalid, and past fences and restarts keep counting against their limits.
 
-use crate::failover::core::{Incident, Ledger};
-use crate::model::UtcTime;
+use crate::{Incident, Ledger};
+use ha_model::UtcTime;
 
 pub(crate) fn clamp(incident: &mut Incident, now: UtcTime) {
     let clamp = |time: &mut UtcTime| *time = now.min(*time);

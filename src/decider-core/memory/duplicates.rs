@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::failover::core::{Action, Duplicates, Timer, seconds};
-use crate::model::UtcTime;
+use crate::{Action, Duplicates, Timer, seconds};
+use ha_model::UtcTime;
 
 /// The interval between searches among the guests that have just started.
 const SEARCH_INTERVAL: Duration = seconds(2);

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::failover::core::{Gateway, Host, Timer, seconds};
-use crate::model::UtcTime;
+use crate::{Gateway, Host, Timer, seconds};
+use ha_model::UtcTime;
 
 /// A path counts as working again once it has had no loss for this long.
 const STABLE_AFTER: Duration = seconds(60);

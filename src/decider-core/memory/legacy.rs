@@ -2,7 +2,7 @@
 //!
 //! These texts are part of that release's storage format. Do not update them when the current messages change.
 
-use crate::failover::core::{Entry, Goal, Hold, Incident, InstanceState, Phase, Stored};
+use crate::{Entry, Goal, Hold, Incident, InstanceState, Phase, Stored};
 
 const OFF_MESSAGES: [&str; 2] = [
     "reported power off while the host was running; checking again",

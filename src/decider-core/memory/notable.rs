@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::failover::core::{Decider, Facts, Host, Storage};
-use crate::model::{UtcTime, is_same_host};
+use crate::{Decider, Facts, Host, Storage};
+use ha_model::{UtcTime, is_same_host};
 
 /// The hosts that are unhealthy or were read recently, and the cluster sizes.
 pub(crate) struct Notable<'a> {

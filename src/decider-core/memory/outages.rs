@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{Timer, between, seconds};
-use crate::model::UtcTime;
+use crate::data::timer::{Timer, between, seconds};
+use ha_model::UtcTime;
 
 /// Failures that start within this interval are assumed to have a common cause.
 const TOGETHER: Duration = seconds(15);

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::mem::discriminant;
 use std::time::Duration;
 
-use crate::failover::core::{
+use crate::{
     Action, CELL_WAIT, Failure, FailureKind, KDUMP_WAIT, Outcome, Policy, Reply, Request, Timer,
     seconds,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// How long to wait for a reply beyond the executor's own timeout.
 const REPLY_SLACK: Duration = seconds(10);

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::requests::Finished;
 use super::targets::Targets;
-use crate::failover::core::{Host, Service, Timer, between, seek};
-use crate::model::UtcTime;
+use crate::{Host, Service, Timer, between, seek};
+use ha_model::UtcTime;
 
 /// The prefix of the `disabled_reason` that nova-compute sets when it disables itself after losing its libvirt
 /// connection.

@@ -8,8 +8,8 @@ use super::outages::Returns;
 use super::requests::Requests;
 use super::services::Services;
 use super::watch::Watch;
-use crate::failover::core::{Crash, Stored};
-use crate::model::UtcTime;
+use crate::{Crash, Stored};
+use ha_model::UtcTime;
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]

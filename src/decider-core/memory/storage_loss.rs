@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::failover::core::{Gateway, Host, Storage};
-use crate::model::UtcTime;
-use crate::model::storage_probe::{
+use crate::{Gateway, Host, Storage};
+use ha_model::UtcTime;
+use ha_model::storage_probe::{
     self, ANY_STORAGE, LOCAL_DISK, ProbeKind, SHARED_DISKS, UNKNOWN_DISK, backend, is_ping,
 };
 

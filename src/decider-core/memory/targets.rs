@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use crate::failover::core::{Guest, Host, Hosting, Service, seek};
+use crate::{Guest, Host, Hosting, Service, seek};
 
 /// The hosts that are up and enabled, grouped by cell and storage. The group with the key None holds the hosts that
 /// have no agent.
@@ -158,7 +158,7 @@ impl<'a> Candidates<'a> {
 }
 
 impl Service {
-    pub(crate) fn is_reserved(&self) -> bool {
+    pub fn is_reserved(&self) -> bool {
         let reason = self.disabled_reason.as_deref().filter(|_| !self.is_enabled);
         reason.is_some_and(|it| it.to_ascii_lowercase().contains("reserved"))
             && self.is_up

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::failover::core::data::timer::{between, seconds};
-use crate::model::UtcTime;
+use crate::data::timer::{between, seconds};
+use ha_model::UtcTime;
 
 /// How long a wait must last to be journalled. Shorter waits are ordinary request latency.
 const LOG_AFTER: Duration = seconds(5);

@@ -9,11 +9,11 @@ use super::faulty_paths::FaultyPaths;
 use super::requests::Finished;
 use super::storage_loss::Losses;
 use super::waits::Waits;
-use crate::failover::core::{
+use crate::{
     Action, BmcLog, CephCluster, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX, Power,
     Preflight, Resources, Survey, Verdict, between,
 };
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The volatile state of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]

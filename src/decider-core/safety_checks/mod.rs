@@ -16,7 +16,7 @@ use super::memory::watch::Watch;
 use super::survey::tenancy::{Fences, Tenancy};
 use super::turn::Turn;
 use super::*;
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 const NOW: UtcTime = UtcTime::from_unix_micros(1_800_000_000_000_000);
 

@@ -4,8 +4,8 @@
 //! it in the same place. Otherwise Nova silently rebuilds the disk from the image.
 
 use super::obstacle::Obstacle;
-use crate::failover::core::{Guest, Policy, Server};
-use crate::model::storage_probe::{LOCAL_DISK, is_shared};
+use crate::{Guest, Policy, Server};
+use ha_model::storage_probe::{LOCAL_DISK, is_shared};
 
 /// The prefixes of `nova_storage` entries that denote shared storage.
 const SHARED_STORES: [&str; 4] = ["rbd:", "nfs:", "cephfs:", "glusterfs:"];

@@ -1,10 +1,8 @@
 //! Infers from Nova and the agents whether an instance's owner wants it to run.
 
 use super::tenancy::Tenancy;
-use crate::failover::core::{
-    Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between,
-};
-use crate::model::{UtcTime, is_same_host};
+use crate::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
+use ha_model::{UtcTime, is_same_host};
 
 /// The states in which Nova expects no guest.
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
@@ -61,13 +59,13 @@ impl<'a> Tenancy<'a> {
 }
 
 impl Guest {
-    pub(crate) fn is_active(&self) -> bool {
+    pub fn is_active(&self) -> bool {
         self.state != GuestState::Stopped
     }
 }
 
 impl Server {
-    pub(crate) fn is_stopped_or_stopping(&self) -> bool {
+    pub fn is_stopped_or_stopping(&self) -> bool {
         self.vm_state == "stopped" || self.task() == "powering-off"
     }
 

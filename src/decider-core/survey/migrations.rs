@@ -5,8 +5,8 @@
 //! state is consistent with it.
 
 use super::tenancy::Tenancy;
-use crate::failover::core::{Guest, Migration, Server};
-use crate::model::UtcTime;
+use crate::{Guest, Migration, Server};
+use ha_model::UtcTime;
 
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
@@ -24,7 +24,7 @@ impl Migration {
         FAILURES.contains(&self.status.as_str())
     }
 
-    pub(crate) fn has_succeeded(&self) -> bool {
+    pub fn has_succeeded(&self) -> bool {
         SUCCESSES.contains(&self.status.as_str())
     }
 
@@ -235,9 +235,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::failover::core::memory::targets::Targets;
-    use crate::failover::core::survey::tenancy::Fences;
-    use crate::failover::core::{Policy, Stored};
+    use crate::memory::targets::Targets;
+    use crate::survey::tenancy::Fences;
+    use crate::{Policy, Stored};
 
     #[test]
     fn an_instance_has_moved_only_when_migration_host_and_task_agree() {

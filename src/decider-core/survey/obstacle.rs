@@ -1,6 +1,6 @@
 //! Defines the obstacles that prevent an instance's evacuation, and the remedy for each.
 
-use crate::failover::core::{Access, Right};
+use crate::{Access, Right};
 
 /// Why an instance cannot be evacuated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

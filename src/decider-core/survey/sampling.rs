@@ -1,7 +1,7 @@
 //! Decides which permissions an evacuation needs, and on which instances they are tested.
 
 use super::disks;
-use crate::failover::core::{Guest, Policy, Right, Sample, Samples, Server};
+use crate::{Guest, Policy, Right, Sample, Samples, Server};
 
 /// Maximum number of instances on which a permission is tested. With a single sample, one tenant's broken volume or
 /// port would fail the test for all instances.
@@ -48,7 +48,7 @@ pub(crate) fn samples<'a>(
 }
 
 /// Chooses instances for each right that can be tested without the agents' reports of their disks.
-pub(crate) fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
+pub fn all_samples<'a>(servers: impl Iterator<Item = &'a Server> + Clone) -> Samples {
     let instances = servers.clone().map(|it| (it, None));
     let mut samples = samples(instances, &Policy::default(), true);
     servers.for_each(|it| add(samples.entry(Right::Migrate).or_default(), it));

@@ -1,6 +1,6 @@
 //! Decides which instances are selected for evacuation. An exclusion from any source overrides all inclusions.
 
-use crate::failover::core::{MarkSource, Policy, Server};
+use crate::{MarkSource, Policy, Server};
 
 /// The metadata key that the InstanceHA service uses to mark evacuable instances.
 pub const MARK_KEY: &str = "evacuable";

@@ -8,14 +8,14 @@ use serde::{Deserialize, Serialize};
 use super::obstacle::Obstacle;
 use super::selection::{OptOut, boolean};
 use super::{disks, sampling};
-use crate::failover::core::memory::services::Services;
-use crate::failover::core::memory::storage_loss::LostDisks;
-use crate::failover::core::memory::targets::{Candidates, Fit, Targets};
-use crate::failover::core::{
+use crate::memory::services::Services;
+use crate::memory::storage_loss::LostDisks;
+use crate::memory::targets::{Candidates, Fit, Targets};
+use crate::{
     Entry, FencedBy, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy,
     Preflight, Prospect, Right, Samples, Server, Stored, Survey,
 };
-use crate::model::{UtcTime, is_same_host};
+use ha_model::{UtcTime, is_same_host};
 
 const PRIORITY_KEY: &str = "ha_priority";
 

@@ -13,21 +13,15 @@
     clippy::indexing_slicing
 )]
 
-#[path = "../tests/quick/decider/fleet/mod.rs"]
-mod fleet;
-#[allow(dead_code)] // Only the scenarios and crash tests use the remaining items.
-#[path = "../tests/quick/decider/world/mod.rs"]
-mod world;
-
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::failover::core::{HostRecord, Outcome, step};
+use ha_decider_core::{HostRecord, Outcome, step};
 use nix::time::{ClockId, clock_gettime};
 
-use self::fleet::{Mix, Site, simulate};
-use self::world::trace::Trace;
-use self::world::{World, utc};
+use ha_decider_sim::fleet::{Mix, Site, simulate};
+use ha_decider_sim::world::trace::Trace;
+use ha_decider_sim::world::{World, utc};
 
 const HOSTS: usize = 10_000;
 const STEP_LIMIT_MS: f64 = 10.0;

@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::failover::core::{Incident, Phase};
 use fastrand::Rng;
+use ha_decider_core::{Incident, Phase};
 
-use super::super::world::faults::HostFault;
-use super::super::world::machine::Machine;
-use super::super::world::trace::Trace;
-use super::super::world::{Seconds, World, seconds};
 use super::mix::Fault;
 use super::operator::{self, Operator};
 use super::oracle::Oracle;
 use super::tally::Tally;
+use crate::world::faults::HostFault;
+use crate::world::machine::Machine;
+use crate::world::trace::Trace;
+use crate::world::{Seconds, World, seconds};
 
 /// Time limit after the last fault has ended. By then, every guest must be running or an operator must have been
 /// alerted.

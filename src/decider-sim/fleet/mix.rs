@@ -4,8 +4,8 @@ use std::ops::RangeInclusive;
 
 use fastrand::Rng;
 
-use super::super::world::Seconds;
-use super::super::world::cloud::Cloud;
+use crate::world::Seconds;
+use crate::world::cloud::Cloud;
 
 /// Hosts per rack. A rack shares a switch, and two neighbours share a power feed.
 pub(super) const RACK: usize = 4;
@@ -17,7 +17,7 @@ const TAIL: f64 = 1.25;
 
 /// The fault rates and durations of a simulation.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Mix {
+pub struct Mix {
     pub name: &'static str,
     /// The mean duration of a host's network outage in seconds. Shared outages last 30 times as long.
     pub mean_outage: f64,
@@ -30,14 +30,14 @@ pub(crate) struct Mix {
 }
 
 impl Mix {
-    pub(crate) const ORDINARY: Mix = Mix {
+    pub const ORDINARY: Mix = Mix {
         name: "ordinary",
         mean_outage: 1.0,
         failure_factor: 1.0,
         coincidence: 0.05,
         activity: 0.1,
     };
-    pub(crate) const HOSTILE: Mix = Mix {
+    pub const HOSTILE: Mix = Mix {
         name: "hostile",
         mean_outage: 10.0,
         failure_factor: 30.0,

@@ -15,11 +15,11 @@ use std::ops::RangeInclusive;
 use fastrand::Rng;
 
 use self::episode::Episode;
-pub(crate) use self::mix::Mix;
+pub use self::mix::Mix;
 use self::mix::whole_seconds;
-pub(crate) use self::tally::Tally;
-use super::world::trace::Trace;
-use super::world::{Seconds, World};
+pub use self::tally::Tally;
+use crate::world::trace::Trace;
+use crate::world::{Seconds, World};
 
 const YEAR: f64 = 365.25 * 86_400.0;
 /// The number of compute hosts. Two controllers probe them, and run a decider each.
@@ -33,15 +33,15 @@ const LEAD_IN: RangeInclusive<Seconds> = 3..=32;
 
 /// How the compute hosts of a cloud can be fenced.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Site {
+pub struct Site {
     pub name: &'static str,
     /// The script lines that describe each host.
     words: &'static [&'static str],
 }
 
 impl Site {
-    pub(crate) const OUTLETS: Site = Site::new("outlets", &["levels bmc,pdu"]);
-    pub(crate) const WITH_BLOCKLIST: [Site; 3] = [
+    pub const OUTLETS: Site = Site::new("outlets", &["levels bmc,pdu"]);
+    pub const WITH_BLOCKLIST: [Site; 3] = [
         Site::new("bmc-only", &["ceph-level", "ceph-login"]),
         Site::new(
             "converged",
@@ -56,7 +56,7 @@ impl Site {
 }
 
 /// Simulates at least this many host-years. The same arguments give the same result.
-pub(crate) fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
+pub fn simulate(seed: u64, site: Site, mix: Mix, host_years: f64) -> Tally {
     println!(
         "seed {seed}, {} cloud, {} mix: {mix:?}",
         site.name, mix.name

@@ -3,16 +3,16 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::failover::core::{Incident, NeedCode, Phase};
 use fastrand::Rng;
+use ha_decider_core::{Incident, NeedCode, Phase};
 
-use super::super::world::faults::HostFault;
-use super::super::world::machine::Run;
-use super::super::world::nova::Instance;
-use super::super::world::tenant::Intent;
-use super::super::world::trace::Trace;
-use super::super::world::{Seconds, World};
 use super::oracle::Oracle;
+use crate::world::faults::HostFault;
+use crate::world::machine::Run;
+use crate::world::nova::Instance;
+use crate::world::tenant::Intent;
+use crate::world::trace::Trace;
+use crate::world::{Seconds, World};
 
 /// The operator's delay before responding to an alert, and between repeated attempts.
 pub(super) const DELAY: Seconds = 600;

@@ -3,10 +3,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::world::World;
-use super::super::world::faults::{CloudFault, HostFault};
-use super::super::world::tenant::Intent;
-use super::super::world::trace::Trace;
+use crate::world::World;
+use crate::world::faults::{CloudFault, HostFault};
+use crate::world::tenant::Intent;
+use crate::world::trace::Trace;
 
 /// How many seconds a working decider may take to list a crash.
 const LISTED_WITHIN: u32 = 10;

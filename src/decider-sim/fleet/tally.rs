@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use ceilometer_ha::failover::core::NeedCode;
+use ha_decider_core::NeedCode;
 
-use super::super::world::Seconds;
-use super::super::world::trace::Trace;
 use super::mix::KINDS;
+use crate::world::Seconds;
+use crate::world::trace::Trace;
 
 /// Maximum number of problems that are recorded with their full log.
 const LOGS_MAX: usize = 20;
 
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub struct Tally {
     pub host_years: f64,
     pub steps: u64,
     pub faults: BTreeMap<&'static str, u64>,

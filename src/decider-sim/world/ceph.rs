@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use ceilometer_ha::failover::core::{Action, CephCluster, Failure, FailureKind, Outcome};
+use ha_decider_core::{Action, CephCluster, Failure, FailureKind, Outcome};
 
 use super::cloud::Cloud;
 use super::faults::CloudFault;
@@ -17,7 +17,7 @@ const OSD: &str = "10.0.255.2";
 pub(crate) const OSD_GRACE: Seconds = 29;
 
 impl Cloud {
-    pub(crate) fn ceph(&self) -> Result<CephCluster, Failure> {
+    pub fn ceph(&self) -> Result<CephCluster, Failure> {
         if self.faults.has(CloudFault::CephUnreachable) {
             return Err(failure(FailureKind::Unknown, "ceph main: timed out"));
         }
@@ -32,7 +32,7 @@ impl Cloud {
     }
 
     /// Inspects the cluster in the device check of a host.
-    pub(crate) fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
+    pub fn check_ceph(&self, host: &Machine) -> Result<CephCluster, Failure> {
         let is_client = |it: &Machine| it.guests.keys().any(|id| it.may_run(id));
         Ok(CephCluster {
             clients: is_client(host).then(|| self.addresses(is_client)),
@@ -41,12 +41,12 @@ impl Cloud {
     }
 
     /// The addresses that the matching hosts use for Ceph.
-    pub(crate) fn addresses(&self, matches: impl Fn(&Machine) -> bool) -> BTreeSet<IpAddr> {
+    pub fn addresses(&self, matches: impl Fn(&Machine) -> bool) -> BTreeSet<IpAddr> {
         let machines = self.machines.values().filter(|it| matches(it));
         machines.filter_map(|it| it.ips().next()).collect()
     }
 
-    pub(crate) fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
+    pub fn call_ceph(&mut self, action: &Action) -> Result<Outcome, Failure> {
         let cluster = self.ceph()?;
         match action {
             Action::InspectCeph { .. } => return Ok(Outcome::Ceph(cluster)),
@@ -65,7 +65,7 @@ impl Cloud {
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn is_blocklisted(&self, host: &str) -> bool {
+    pub fn is_blocklisted(&self, host: &str) -> bool {
         !self.blocklist.is_empty()
             && self.machines[host]
                 .ips()
@@ -74,7 +74,7 @@ impl Cloud {
     }
 
     /// Whether a guest process exists on the host that could write to one of the instance's disks.
-    pub(crate) fn may_write(&self, host: &str, instance: &str) -> bool {
+    pub fn may_write(&self, host: &str, instance: &str) -> bool {
         let is_only_on_main = || {
             self.nova.instances.get(instance).is_some_and(|it| {
                 let is_rbd = |disks: &Vec<String>| disks.iter().all(|it| it.starts_with("rbd:"));
@@ -85,7 +85,7 @@ impl Cloud {
         self.machines[host].may_run(instance) && !(self.is_blocklisted(host) && is_only_on_main())
     }
 
-    pub(crate) fn hosts_writing(&self, instance: &str) -> Vec<&str> {
+    pub fn hosts_writing(&self, instance: &str) -> Vec<&str> {
         let mut hosts = self.hosts_running(instance);
         hosts.retain(|host| self.may_write(host, instance));
         hosts

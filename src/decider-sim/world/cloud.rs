@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Access, Action, CELL_WAIT, CRASH_AGE_MAX, Crash, Failure, FailureKind, Guest, KDUMP_WAIT,
     LevelCheck, LogEntry, Outcome, Policy, Power, Preflight, Request, Resources, Right, Samples,
     Survey,
@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Seconds = 5;
 pub(super) const SLOW_BMC: Seconds = 15;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Cloud {
+pub struct Cloud {
     pub now: Seconds,
     pub machines: Machines,
     pub nova: Nova,
@@ -34,11 +34,11 @@ pub(crate) struct Cloud {
 }
 
 /// The result of an action, and how long it takes to arrive.
-pub(crate) type Performed = (Result<Outcome, Failure>, Seconds);
+pub type Performed = (Result<Outcome, Failure>, Seconds);
 
 impl Cloud {
     /// Advances the hosts and Nova, and returns the hosts that have booted.
-    pub(crate) fn advance(&mut self, by: Seconds) -> Vec<String> {
+    pub fn advance(&mut self, by: Seconds) -> Vec<String> {
         let before = self.now;
         self.now += by;
         self.nova.now = self.now;
@@ -57,18 +57,18 @@ impl Cloud {
         booted
     }
 
-    pub(crate) fn collect(&mut self) {
+    pub fn collect(&mut self) {
         self.collector.tick(&self.machines, &self.faults, self.now);
     }
 
     /// The hosts on which a guest process of this instance exists.
-    pub(crate) fn hosts_running(&self, instance: &str) -> Vec<&str> {
+    pub fn hosts_running(&self, instance: &str) -> Vec<&str> {
         let hosts = self.machines.iter().filter(|(_, it)| it.may_run(instance));
         hosts.map(|(name, _)| name.as_str()).collect()
     }
 
     /// Whether a compute host works, reports and takes new instances.
-    pub(crate) fn is_in_service(&self, host: &str) -> bool {
+    pub fn is_in_service(&self, host: &str) -> bool {
         let (machine, service) = (&self.machines[host], &self.nova.services[host]);
         let is_reporting = machine.sends_readings() && !machine.is_nova_compute_starting;
         machine.is_working()
@@ -78,7 +78,7 @@ impl Cloud {
     }
 
     /// Performs an action that was sent `age` seconds ago; None if it has to wait longer.
-    pub(crate) fn perform(
+    pub fn perform(
         &mut self,
         policy: &Policy,
         request: &Request,
@@ -379,7 +379,7 @@ impl Cloud {
 }
 
 /// Returns the result of a Nova call that timed out.
-pub(crate) fn timed_out(policy: &Policy) -> Performed {
+pub fn timed_out(policy: &Policy) -> Performed {
     let failure = failure(FailureKind::Unknown, "Nova: timed out");
     (Err(failure), seconds(policy.api_timeout) - 1)
 }

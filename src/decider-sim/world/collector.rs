@@ -3,11 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Duplicates, Excuse, Gateway, Guest, GuestDevices, GuestList, GuestState, Heartbeat, Host,
     Hosting, Probe, ProbeResult, SHUTDOWN_SLACK, Storage,
 };
-use ceilometer_ha::model::UtcTime;
+use ha_model::UtcTime;
 
 use super::faults::{CloudFault, Faults, HostFault};
 use super::machine::Machine;
@@ -23,7 +23,7 @@ const GUEST_VALIDITY: Seconds = 3 * POLL_INTERVAL;
 const REBOOT_EXCUSE: Seconds = 15 * 60;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Collector {
+pub struct Collector {
     pub hosts: BTreeMap<String, Record>,
     /// How far the database's clock is ahead of the simulation's.
     pub clock_offset: Seconds,
@@ -31,7 +31,7 @@ pub(crate) struct Collector {
 
 /// The database's record of one host.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Record {
+pub struct Record {
     pub evidence: Host,
     received_at: Seconds,
     /// The start of the host's current silence. This is the time of its last reading, or the last second in which no
@@ -68,7 +68,7 @@ struct Moment {
 }
 
 impl Collector {
-    pub(crate) fn tick(&mut self, machines: &Machines, faults: &Faults<CloudFault>, now: Seconds) {
+    pub fn tick(&mut self, machines: &Machines, faults: &Faults<CloudFault>, now: Seconds) {
         let count = |is: &dyn Fn(&Machine) -> bool| machines.values().filter(|it| is(it)).count();
         let moment = Moment {
             now,
@@ -100,7 +100,7 @@ impl Collector {
     }
 
     /// The reports of one host's agent, and all other reports of the given instances.
-    pub(crate) fn guests(&self, host: &str, instances: &[&str]) -> Vec<Guest> {
+    pub fn guests(&self, host: &str, instances: &[&str]) -> Vec<Guest> {
         let mut found = Vec::new();
         for (name, record) in &self.hosts {
             for (instance, (state, since)) in &record.guests {
@@ -125,7 +125,7 @@ impl Collector {
         found
     }
 
-    pub(crate) fn duplicates(&self) -> Duplicates {
+    pub fn duplicates(&self) -> Duplicates {
         let mut running = Vec::new();
         for (host, record) in self.hosts.iter().filter(|(_, it)| it.are_guests_current) {
             let guests = record.guests.iter();
@@ -142,7 +142,7 @@ impl Collector {
             .collect()
     }
 
-    pub(crate) fn guest_list(&self, host: &str) -> GuestList {
+    pub fn guest_list(&self, host: &str) -> GuestList {
         let (record, guests) = (&self.hosts[host], self.guests(host, &[]));
         GuestList {
             is_complete: record.are_guests_current,
@@ -152,7 +152,7 @@ impl Collector {
     }
 
     /// When each agent last listed all its guests.
-    pub(crate) fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
+    pub fn polled_at(&self, now: Seconds) -> BTreeMap<String, UtcTime> {
         let at = utc(now - now.rem_euclid(POLL_INTERVAL) + self.clock_offset);
         let current = self.hosts.iter().filter(|(_, it)| it.are_guests_current);
         current.map(|(name, _)| (name.clone(), at)).collect()

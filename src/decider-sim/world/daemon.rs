@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{Hash, Hasher};
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Command, Decider, Facts, Lease, POWER_OFF_PERIOD, Policy, Report, Request, State, Stored,
 };
 
@@ -16,7 +16,7 @@ pub(crate) const LEASE_TIME: Seconds = 10;
 
 /// The decider's tables.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Database {
+pub struct Database {
     pub stored: Stored,
     /// The commands that have not been answered.
     pub commands: Vec<Command>,
@@ -29,7 +29,7 @@ pub(crate) struct Database {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Daemon {
+pub struct Daemon {
     pub facts: Facts,
     /// The core's state; None until it has been loaded from the database.
     pub state: Option<State>,
@@ -50,7 +50,7 @@ pub(crate) struct Daemon {
 
 /// A step whose actions have not been started.
 #[derive(Debug, Clone)]
-pub(crate) struct Pending {
+pub struct Pending {
     pub actions: Vec<Request>,
     /// The step's report; None once it has been committed.
     pub report: Option<Report>,
@@ -65,7 +65,7 @@ impl Pending {
     }
 
     /// Whether the step has anything to commit.
-    pub(crate) fn is_journalled(&self) -> bool {
+    pub fn is_journalled(&self) -> bool {
         let is_empty =
             |it: &Report| it.events.is_empty() && it.writes.is_empty() && it.answers.is_empty();
         !self.report.as_ref().is_none_or(is_empty)
@@ -88,13 +88,13 @@ impl Hash for Pending {
 
 impl Database {
     /// Whether this token allows an effect now.
-    pub(crate) fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
+    pub fn is_held_by(&self, token: Option<u64>, now: Seconds) -> bool {
         token == Some(self.token) && now < self.expires_at
     }
 }
 
 impl Daemon {
-    pub(crate) fn new(host: &str, now: Seconds) -> Self {
+    pub fn new(host: &str, now: Seconds) -> Self {
         let decider = Decider {
             host: host.to_owned(),
             lease: None,
@@ -125,24 +125,24 @@ impl Daemon {
         }
     }
 
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         &self.facts.decider.host
     }
 
     /// Whether the daemon runs and reaches the database.
-    pub(crate) fn is_working(&self, cloud: &Cloud) -> bool {
+    pub fn is_working(&self, cloud: &Cloud) -> bool {
         let has_database = !cloud.faults.has(CloudFault::DatabaseDown);
         cloud.now >= self.idle_until && has_database && cloud.machines[self.host()].is_connected()
     }
 
     /// Crashes the daemon, which loses all its in-memory state.
-    pub(crate) fn crash(&mut self, until: Seconds) {
+    pub fn crash(&mut self, until: Seconds) {
         self.discard();
         self.powered_off.clear();
         (self.token, self.last_read, self.idle_until) = (None, None, until);
     }
 
-    pub(crate) fn discard(&mut self) {
+    pub fn discard(&mut self) {
         self.generation += 1;
         (self.state, self.pending) = (None, None);
         self.facts.replies.clear();
@@ -150,14 +150,14 @@ impl Daemon {
     }
 
     /// Advances the time of the last read, so that skipped time does not look like a gap in the evidence.
-    pub(crate) fn skip(&mut self, by: Seconds) {
+    pub fn skip(&mut self, by: Seconds) {
         if let Some((at, _)) = &mut self.last_read {
             *at += by;
         }
     }
 
     /// Renews the lease, or acquires it if it is free. Returns whether it was newly acquired.
-    pub(crate) fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
+    pub fn renew(&mut self, database: &mut Database, policy: &Policy, now: Seconds) -> bool {
         if self.token != Some(database.token) {
             self.token = None;
         }
@@ -177,7 +177,7 @@ impl Daemon {
     }
 
     /// Updates the facts. Like the real daemon, it reads only the hosts that changed or that the core relies on.
-    pub(crate) fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
+    pub fn read(&mut self, cloud: &Cloud, database: &Database, standbys: Vec<String>) {
         let (now, offset) = (cloud.now, cloud.collector.clock_offset);
         let (clock, decider) = (utc(now + offset), &mut self.facts.decider);
         let settled_at = utc(database.settled_at + offset);

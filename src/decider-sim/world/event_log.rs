@@ -1,6 +1,6 @@
 //! Models a BMC's IPMI event log.
 
-use ceilometer_ha::failover::core::{BmcLog, LogEntry};
+use ha_decider_core::{BmcLog, LogEntry};
 
 use super::Seconds;
 
@@ -8,7 +8,7 @@ use super::Seconds;
 const CAPACITY: usize = 8;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct EventLog {
+pub struct EventLog {
     entries: Vec<LogEntry>,
     last_id: u16,
     clock_offset: Seconds,
@@ -17,7 +17,7 @@ pub(crate) struct EventLog {
 
 impl EventLog {
     /// Runs the words after `bmc-log` in a script line.
-    pub(crate) fn change(&mut self, words: &[&str], now: Seconds) {
+    pub fn change(&mut self, words: &[&str], now: Seconds) {
         match *words {
             ["cleared"] => (self.entries, self.last_id) = (Vec::new(), 0),
             ["wraps"] => (0..CAPACITY).for_each(|_| self.add("fan", now)),
@@ -73,7 +73,7 @@ impl EventLog {
         }
     }
 
-    pub(crate) fn read(&self, from: u16, now: Seconds) -> BmcLog {
+    pub fn read(&self, from: u16, now: Seconds) -> BmcLog {
         let start = match from {
             LogEntry::FIRST => Some(0),
             LogEntry::LAST => self.entries.len().checked_sub(1),

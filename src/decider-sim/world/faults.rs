@@ -4,10 +4,10 @@ macro_rules! faults {
     ($($(#[$doc:meta])* $list:ident { $($(#[$about:meta])* $member:ident = $name:literal,)+ })+) => {$(
         $(#[$doc])*
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-        pub(crate) enum $list { $($(#[$about])* $member,)+ }
+        pub enum $list { $($(#[$about])* $member,)+ }
 
         impl $list {
-            pub(crate) fn parse(name: &str) -> Option<Self> {
+            pub fn parse(name: &str) -> Option<Self> {
                 match name {
                     $($name => Some($list::$member),)+
                     _ => None,
@@ -154,7 +154,7 @@ faults! {
 
 /// The active faults. A fault that was activated several times stays active until every activation has ended.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Faults<F>(Vec<F>);
+pub struct Faults<F>(Vec<F>);
 
 impl<F> Default for Faults<F> {
     fn default() -> Self {
@@ -163,15 +163,15 @@ impl<F> Default for Faults<F> {
 }
 
 impl<F: Copy + Ord> Faults<F> {
-    pub(crate) fn has(&self, fault: F) -> bool {
+    pub fn has(&self, fault: F) -> bool {
         self.0.contains(&fault)
     }
 
-    pub(crate) fn has_any(&self, faults: &[F]) -> bool {
+    pub fn has_any(&self, faults: &[F]) -> bool {
         self.0.iter().any(|fault| faults.contains(fault))
     }
 
-    pub(crate) fn set(&mut self, fault: F, is_active: bool) {
+    pub fn set(&mut self, fault: F, is_active: bool) {
         match (is_active, self.0.binary_search(&fault)) {
             (true, Ok(at) | Err(at)) => self.0.insert(at, fault),
             (false, Ok(at)) => drop(self.0.remove(at)),
@@ -179,7 +179,7 @@ impl<F: Copy + Ord> Faults<F> {
         }
     }
 
-    pub(crate) fn clear(&mut self, faults: &[F]) {
+    pub fn clear(&mut self, faults: &[F]) {
         self.0.retain(|fault| !faults.contains(fault));
     }
 }

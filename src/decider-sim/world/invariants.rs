@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Action, Basis, EventKind, Facts, Failure, FailureKind, FencedBy, Incident, InstanceState,
     Lease, Mode, Order, Outcome, Policy, Report, Request, State, Stored, step,
 };
-use ceilometer_ha::model::UtcTime;
+use ha_model::UtcTime;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,7 +23,7 @@ const FENCE_AGE_MAX: Seconds = 15;
 const HEALTHY_AFTER: Seconds = 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) enum Rule {
+pub enum Rule {
     /// A host is forced down or evacuated only if its fence is confirmed and it really is off or blocklisted.
     Fence,
     /// No two hosts can write to the disks of one instance.
@@ -48,7 +48,7 @@ pub(crate) enum Rule {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Auditor {
+pub struct Auditor {
     pub violations: BTreeMap<Rule, String>,
     /// The instances that must not be evacuated again. Each value is the total number of migrations at the time of the
     /// request.
@@ -64,7 +64,7 @@ pub(crate) struct Auditor {
 }
 
 /// Round-trips a value through JSON, as the database does.
-pub(crate) fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
+pub fn through_json<T: Serialize + DeserializeOwned>(value: &T) -> T {
     serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
 }
 
@@ -76,7 +76,7 @@ impl Auditor {
     }
 
     /// Checks a step's result against its input.
-    pub(crate) fn step(
+    pub fn step(
         &mut self,
         policy: &Policy,
         facts: &Facts,
@@ -168,7 +168,7 @@ impl Auditor {
 
     /// Reruns a step that had effects, each time with one precondition for acting removed, and checks that no forbidden
     /// effect is sent.
-    pub(crate) fn without_permission(
+    pub fn without_permission(
         &mut self,
         policy: &Policy,
         state: &State,
@@ -197,13 +197,7 @@ impl Auditor {
     }
 
     /// Checks an effect when the executor sends it.
-    pub(crate) fn sending(
-        &mut self,
-        policy: &Policy,
-        cloud: &Cloud,
-        stored: &Stored,
-        request: &Request,
-    ) {
+    pub fn sending(&mut self, policy: &Policy, cloud: &Cloud, stored: &Stored, request: &Request) {
         if let Action::SetMaintenance { is_on } = request.action {
             let is_recorded = stored
                 .hosts
@@ -307,7 +301,7 @@ impl Auditor {
     }
 
     /// Checks an effect when it reaches Nova.
-    pub(crate) fn arriving(&mut self, cloud: &Cloud, request: &Request) {
+    pub fn arriving(&mut self, cloud: &Cloud, request: &Request) {
         if let Action::Evacuate { instance, .. }
         | Action::Start { instance }
         | Action::Reboot { instance } = &request.action
@@ -334,7 +328,7 @@ impl Auditor {
     }
 
     /// Checks a power-off request when it reaches its fence device.
-    pub(crate) fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
+    pub fn switching_off(&mut self, cloud: &Cloud, stored: &Stored, request: &Request) {
         let (Action::PowerOff { level }, host) = (&request.action, &request.host) else {
             return;
         };
@@ -369,7 +363,7 @@ impl Auditor {
     }
 
     /// Records the true result of an action, whether or not the decider receives it.
-    pub(crate) fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
+    pub fn performed(&mut self, request: &Request, result: &Result<Outcome, Failure>) {
         if let (Action::Evacuate { instance, .. }, Err(failure)) = (&request.action, result)
             && failure.kind != FailureKind::Unknown
         {
@@ -377,7 +371,7 @@ impl Auditor {
         }
     }
 
-    pub(crate) fn cloud(&mut self, cloud: &Cloud) {
+    pub fn cloud(&mut self, cloud: &Cloud) {
         let damaged = &cloud.nova.damaged;
         self.require(damaged.is_empty(), Rule::Harm, || {
             format!("a former host has damaged the disks of {damaged:?}")
@@ -511,6 +505,6 @@ impl Auditor {
     }
 }
 
-pub(crate) fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
+pub fn effects(actions: &[Request]) -> impl Iterator<Item = &Request> {
     actions.iter().filter(|request| request.action.is_effect())
 }

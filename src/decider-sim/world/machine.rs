@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use ceilometer_ha::failover::core::{Devices, Excuse, GuestState, Hosting, Power};
+use ha_decider_core::{Devices, Excuse, GuestState, Hosting, Power};
 
 use super::Seconds;
 use super::event_log::EventLog;
@@ -18,7 +18,7 @@ const KDUMP_DELAY: Seconds = 20;
 const KDUMP_INTERVAL: Seconds = 10;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Run {
+pub enum Run {
     Off,
     Booting { until: Seconds },
     Up { since: Seconds },
@@ -26,7 +26,7 @@ pub(crate) enum Run {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Machine {
+pub struct Machine {
     /// The host's index, which determines its system UUID and when it reports to Nova.
     pub index: u32,
     pub cluster: String,
@@ -74,7 +74,7 @@ pub(crate) struct Machine {
 }
 
 impl Machine {
-    pub(crate) fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
+    pub fn new(index: u32, is_compute: bool, now: Seconds) -> Self {
         let levels = is_compute.then(|| "bmc".to_owned());
         Machine {
             index,
@@ -115,17 +115,17 @@ impl Machine {
         }
     }
 
-    pub(crate) fn system_uuid(&self) -> String {
+    pub fn system_uuid(&self) -> String {
         format!("0a0b0c0d-1a1b-2a2b-8000-{:012x}", self.index)
     }
 
-    pub(crate) fn ips(&self) -> impl Iterator<Item = IpAddr> {
+    pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         let addresses = self.addresses.iter();
         addresses.map(|it| it.split('/').next().unwrap().parse().unwrap())
     }
 
     /// The system UUID that a fence level reports.
-    pub(crate) fn uuid_at(&self, level: &str) -> Option<String> {
+    pub fn uuid_at(&self, level: &str) -> Option<String> {
         if level != "bmc" || self.faults.has(BmcWithoutUuid) {
             None
         } else if self.faults.has(BmcMiswired) {
@@ -139,30 +139,30 @@ impl Machine {
         }
     }
 
-    pub(crate) fn runs_daemons(&self) -> bool {
+    pub fn runs_daemons(&self) -> bool {
         matches!(self.run, Run::Up { .. }) && !self.faults.has_any(&[Hung, Frozen])
     }
 
     /// Whether the host runs and its own path to the storage works, so that its guests can work.
-    pub(crate) fn is_working(&self) -> bool {
+    pub fn is_working(&self) -> bool {
         self.runs_daemons() && !self.faults.has(StorageCut)
     }
 
     /// Whether the host's daemons reach the control plane.
-    pub(crate) fn is_connected(&self) -> bool {
+    pub fn is_connected(&self) -> bool {
         self.runs_daemons() && !self.faults.has(ManagementCut)
     }
 
-    pub(crate) fn sends_readings(&self) -> bool {
+    pub fn sends_readings(&self) -> bool {
         self.is_connected() && !self.faults.has_any(&[AgentCrashed, AgentStopped])
     }
 
-    pub(crate) fn reaches_nova(&self) -> bool {
+    pub fn reaches_nova(&self) -> bool {
         self.is_connected() && !self.faults.has(NovaComputeStopped)
     }
 
     /// Whether pings pass on the management network and on the storage network.
-    pub(crate) fn networks(&self, now: Seconds) -> [bool; 2] {
+    pub fn networks(&self, now: Seconds) -> [bool; 2] {
         let has_kernel = match self.run {
             Run::Up { .. } => !self.faults.has(Frozen),
             Run::Dumping { since, .. } => {
@@ -178,13 +178,13 @@ impl Machine {
 
     /// Whether a guest process exists. A guest on a frozen or isolated host counts, because it can resume writing at
     /// any time.
-    pub(crate) fn may_run(&self, instance: &str) -> bool {
+    pub fn may_run(&self, instance: &str) -> bool {
         let state = self.guests.get(instance);
         state.is_some_and(|state| *state != GuestState::Stopped)
             && !self.incoming.contains(instance)
     }
 
-    pub(crate) fn sends_kdump_notice(&self, now: Seconds) -> bool {
+    pub fn sends_kdump_notice(&self, now: Seconds) -> bool {
         let Run::Dumping { since, .. } = self.run else {
             return false;
         };
@@ -192,7 +192,7 @@ impl Machine {
     }
 
     /// Stops the running kernel, which also stops all guests and clears all software faults.
-    pub(crate) fn halt(&mut self, next: Run) {
+    pub fn halt(&mut self, next: Run) {
         self.run = next;
         self.crashed.clear();
         for id in std::mem::take(&mut self.incoming) {
@@ -205,7 +205,7 @@ impl Machine {
         self.faults.clear(&software);
     }
 
-    pub(crate) fn power_on(&mut self, now: Seconds) {
+    pub fn power_on(&mut self, now: Seconds) {
         if self.run == Run::Off && self.has_mains() {
             let until = now + BOOT_TIME;
             self.run = Run::Booting { until };
@@ -213,7 +213,7 @@ impl Machine {
     }
 
     /// Advances one second, and returns whether the host has just booted.
-    pub(crate) fn tick(&mut self, now: Seconds) -> bool {
+    pub fn tick(&mut self, now: Seconds) -> bool {
         if !self.is_working() || self.storage_probes.loses_a_service() {
             self.troubled_at = now;
         }
@@ -246,7 +246,7 @@ impl Machine {
     }
 
     /// Returns the power state that a fence level reports; None if the level cannot be reached.
-    pub(crate) fn power_at(&self, level: &str) -> Option<Power> {
+    pub fn power_at(&self, level: &str) -> Option<Power> {
         let is_off = if level != "bmc" {
             (!self.faults.has(PduDead)).then_some(self.is_outlet_off)?
         } else if !self.has_mains() || self.faults.has_any(&[BmcDead, BmcHangs]) {
@@ -260,7 +260,7 @@ impl Machine {
     }
 
     /// Powers the host on or off through a reachable fence level.
-    pub(crate) fn switch(&mut self, level: &str, power: Power, now: Seconds) {
+    pub fn switch(&mut self, level: &str, power: Power, now: Seconds) {
         let is_off = power == Power::Off;
         if level != "bmc" {
             self.is_outlet_off = is_off;

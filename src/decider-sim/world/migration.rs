@@ -1,6 +1,6 @@
 //! Models Nova's live and cold migrations, including what the real cloud does when one of their hosts dies.
 
-use ceilometer_ha::failover::core::{Failure, GuestState};
+use ha_decider_core::{Failure, GuestState};
 
 use super::faults::InstanceFault;
 use super::nova::{Nova, not_found, refused};
@@ -26,7 +26,7 @@ pub(super) struct Transfer {
 }
 
 impl Nova {
-    pub(crate) fn migrate(
+    pub fn migrate(
         &mut self,
         (id, target, is_live): (&str, Option<String>, bool),
         machines: &Machines,
@@ -73,7 +73,7 @@ impl Nova {
         });
     }
 
-    pub(crate) fn confirm(&mut self, id: &str) -> Result<(), Failure> {
+    pub fn confirm(&mut self, id: &str) -> Result<(), Failure> {
         let mut rows = self.migrations.iter_mut();
         let row = rows.rfind(|it| it.instance == id && it.status == "finished");
         row.ok_or_else(|| refused("409 Instance has not been resized".to_owned()))?
@@ -82,7 +82,7 @@ impl Nova {
         Ok(())
     }
 
-    pub(crate) fn remove_leftovers(&mut self, id: &str) -> Result<(), Failure> {
+    pub fn remove_leftovers(&mut self, id: &str) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         instance.has_leftovers = false;
         Ok(())

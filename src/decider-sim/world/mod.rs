@@ -4,29 +4,29 @@
 //! and [`World::act`]. An action takes effect in the next second, and its reply usually arrives in that second too.
 
 mod ceph;
-pub(crate) mod cloud;
+pub mod cloud;
 mod collector;
 mod daemon;
 mod event_log;
-pub(crate) mod faults;
-pub(crate) mod invariants;
-pub(crate) mod machine;
+pub mod faults;
+pub mod invariants;
+pub mod machine;
 mod migration;
-pub(crate) mod nova;
+pub mod nova;
 mod queue;
-pub(crate) mod script;
+pub mod script;
 mod storage_probes;
-pub(crate) mod tenant;
-pub(crate) mod trace;
+pub mod tenant;
+pub mod trace;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Action, Decision, Facts, Failure, FailureKind, Mode, Outcome, Policy, Reply, Report, Request,
     Response, State, Write, step,
 };
-use ceilometer_ha::model::UtcTime;
+use ha_model::UtcTime;
 
 use self::cloud::Cloud;
 use self::daemon::{Daemon, Database, LEASE_TIME, Pending};
@@ -36,7 +36,7 @@ use self::machine::Machine;
 use self::trace::Trace;
 
 /// Simulated time. A test begins at 0.
-pub(crate) type Seconds = i64;
+pub type Seconds = i64;
 type Machines = BTreeMap<String, Machine>;
 type Step<'a> = &'a mut dyn FnMut(&Policy, State, &Facts, UtcTime) -> Decision;
 
@@ -46,7 +46,7 @@ const EPOCH: Seconds = 1_893_456_000;
 const WARM_UP: Seconds = 70;
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct World {
+pub struct World {
     pub policy: Policy,
     pub cloud: Cloud,
     pub database: Database,
@@ -61,7 +61,7 @@ pub(crate) struct World {
 
 /// An action in progress. It continues if its decider crashes.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Call {
+pub struct Call {
     pub request: Request,
     /// The index and generation of the daemon that waits for the reply; None if the reply is lost.
     pub sender: Option<(usize, u32)>,
@@ -74,19 +74,19 @@ pub(crate) struct Call {
 
 /// The point within a step at which the leader is interrupted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CrashPoint {
+pub enum CrashPoint {
     BeforeCommit,
     AfterCommit,
     AfterActions,
 }
 
 impl CrashPoint {
-    pub(crate) const ALL: [Self; 3] = [Self::BeforeCommit, Self::AfterCommit, Self::AfterActions];
+    pub const ALL: [Self; 3] = [Self::BeforeCommit, Self::AfterCommit, Self::AfterActions];
 }
 
 impl World {
     /// Builds a cloud in `auto` mode from script lines, and runs it until just before time 0.
-    pub(crate) fn new<'a>(lines: impl IntoIterator<Item = &'a str>, trace: &mut Trace) -> Self {
+    pub fn new<'a>(lines: impl IntoIterator<Item = &'a str>, trace: &mut Trace) -> Self {
         let mut world = World {
             policy: Policy {
                 mode: Mode::Auto,
@@ -112,26 +112,26 @@ impl World {
         world
     }
 
-    pub(crate) fn now(&self) -> Seconds {
+    pub fn now(&self) -> Seconds {
         self.cloud.now
     }
 
-    pub(crate) fn schedule(&mut self, at: Seconds, line: &str) {
+    pub fn schedule(&mut self, at: Seconds, line: &str) {
         self.timeline.entry(at).or_default().push(line.to_owned());
     }
 
-    pub(crate) fn run_until(&mut self, end: Seconds, trace: &mut Trace) {
+    pub fn run_until(&mut self, end: Seconds, trace: &mut Trace) {
         while self.now() < end {
             self.tick(trace);
         }
     }
 
-    pub(crate) fn tick(&mut self, trace: &mut Trace) {
+    pub fn tick(&mut self, trace: &mut Trace) {
         self.tick_with(trace, &mut step);
     }
 
     /// Like [`World::tick`], with a wrapper around `step`.
-    pub(crate) fn tick_with(&mut self, trace: &mut Trace, step: Step<'_>) {
+    pub fn tick_with(&mut self, trace: &mut Trace, step: Step<'_>) {
         self.decide_with(trace, step);
         self.commit(trace);
         self.act(trace);
@@ -139,7 +139,7 @@ impl World {
 
     /// Runs the stages of the current second that remain after [`World::decide`], and runs a script line at the given
     /// point.
-    pub(crate) fn interrupt(&mut self, point: CrashPoint, line: &str, trace: &mut Trace) {
+    pub fn interrupt(&mut self, point: CrashPoint, line: &str, trace: &mut Trace) {
         if point != CrashPoint::BeforeCommit {
             self.commit(trace);
         }
@@ -153,21 +153,21 @@ impl World {
     }
 
     /// Jumps over time in which nothing changes.
-    pub(crate) fn skip(&mut self, by: Seconds) {
+    pub fn skip(&mut self, by: Seconds) {
         self.cloud.advance(by);
         self.database.expires_at += by;
         self.daemons.iter_mut().for_each(|daemon| daemon.skip(by));
     }
 
     /// The index of the daemon that holds the lease.
-    pub(crate) fn leader(&self) -> Option<usize> {
+    pub fn leader(&self) -> Option<usize> {
         let holds = |daemon: &Daemon| self.database.is_held_by(daemon.token, self.now());
         self.daemons.iter().position(holds)
     }
 
     /// Returns the leader's uncompleted step between [`World::decide`] and [`World::act`]. Returns None if the leader
     /// is stalled.
-    pub(crate) fn pending(&self) -> Option<&Pending> {
+    pub fn pending(&self) -> Option<&Pending> {
         let leader = &self.daemons[self.leader()?];
         leader
             .pending
@@ -176,7 +176,7 @@ impl World {
     }
 
     /// Advances the cloud by a second, and lets every decider take a step.
-    pub(crate) fn decide(&mut self, trace: &mut Trace) {
+    pub fn decide(&mut self, trace: &mut Trace) {
         self.decide_with(trace, &mut step);
     }
 
@@ -212,7 +212,7 @@ impl World {
     }
 
     /// Commits the leader's step. A decider without the lease cannot commit, and discards its state.
-    pub(crate) fn commit(&mut self, trace: &mut Trace) {
+    pub fn commit(&mut self, trace: &mut Trace) {
         for index in 0..self.daemons.len() {
             let daemon = &mut self.daemons[index];
             if self.cloud.now < daemon.idle_until {
@@ -238,7 +238,7 @@ impl World {
     }
 
     /// Starts the committed actions. The executor checks the lease before each effect.
-    pub(crate) fn act(&mut self, trace: &mut Trace) {
+    pub fn act(&mut self, trace: &mut Trace) {
         let now = self.now();
         for (index, daemon) in self.daemons.iter_mut().enumerate() {
             let pending = daemon.pending.take_if(|_| now >= daemon.idle_until);
@@ -367,11 +367,11 @@ impl World {
     }
 }
 
-pub(crate) fn utc(time: Seconds) -> UtcTime {
+pub fn utc(time: Seconds) -> UtcTime {
     UtcTime::from_unix_micros((EPOCH + time) * 1_000_000)
 }
 
-pub(crate) fn seconds(duration: Duration) -> Seconds {
+pub fn seconds(duration: Duration) -> Seconds {
     duration.as_secs().try_into().unwrap()
 }
 

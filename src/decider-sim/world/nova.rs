@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Failure, FailureKind, Group, GuestState, Inventory, Migration, Server, Service,
 };
 
@@ -25,7 +25,7 @@ const SPAWN_TIME: Seconds = 4;
 const RECENT_MIGRATIONS: usize = 100;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Nova {
+pub struct Nova {
     pub now: Seconds,
     pub deleted: BTreeSet<String>,
     pub services: BTreeMap<String, ComputeService>,
@@ -43,7 +43,7 @@ pub(crate) struct Nova {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct ComputeService {
+pub struct ComputeService {
     /// The reason why the service is disabled; None if it is enabled.
     pub disabled: Option<String>,
     pub is_forced_down: bool,
@@ -55,7 +55,7 @@ pub(crate) struct ComputeService {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Instance {
+pub struct Instance {
     pub server: Server,
     pub owner: Owner,
     pub disks: Option<Vec<String>>,
@@ -72,11 +72,11 @@ pub(crate) struct Instance {
 }
 
 impl ComputeService {
-    pub(crate) fn is_up(&self, now: Seconds) -> bool {
+    pub fn is_up(&self, now: Seconds) -> bool {
         !self.is_forced_down && now - self.reported_at <= SERVICE_DOWN_TIME
     }
 
-    pub(crate) fn listed(&self, host: &str, now: Seconds) -> Service {
+    pub fn listed(&self, host: &str, now: Seconds) -> Service {
         Service {
             id: host.to_owned(),
             host: host.to_owned(),
@@ -103,17 +103,17 @@ impl Instance {
         self.owner.launched_at = Some(now);
     }
 
-    pub(crate) fn is_on_ceph(&self) -> bool {
+    pub fn is_on_ceph(&self) -> bool {
         self.disks.iter().flatten().all(|it| it.starts_with("rbd:"))
     }
 
-    pub(crate) fn host(&self) -> &str {
+    pub fn host(&self) -> &str {
         self.server.host.as_deref().unwrap_or_default()
     }
 }
 
 /// Whether Nova is still working on a migration.
-pub(crate) fn is_open(migration: &Migration) -> bool {
+pub fn is_open(migration: &Migration) -> bool {
     ![
         "done",
         "completed",
@@ -130,12 +130,12 @@ fn is_from(migration: &Migration, host: &str) -> bool {
 }
 
 impl Nova {
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.moving.is_empty() && self.transfers.is_empty()
     }
 
     /// Whether Nova is working on an evacuation of this instance, regardless of its records.
-    pub(crate) fn is_moving(&self, id: &str) -> bool {
+    pub fn is_moving(&self, id: &str) -> bool {
         let mut rows = self
             .moving
             .iter()
@@ -156,7 +156,7 @@ impl Nova {
     }
 
     /// Advances from `before` to `now`.
-    pub(crate) fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
+    pub fn tick(&mut self, machines: &mut Machines, before: Seconds, now: Seconds) {
         let mut restarted = Vec::new();
         let mut all = machines.iter();
         for (host, service) in &mut self.services {
@@ -209,7 +209,7 @@ impl Nova {
     }
 
     /// Marks the instances whose guests are down as stopped.
-    pub(crate) fn synchronise(&mut self, host: &str, machine: &mut Machine) {
+    pub fn synchronise(&mut self, host: &str, machine: &mut Machine) {
         let was_starting = std::mem::take(&mut machine.is_nova_compute_starting);
         for row in self
             .migrations
@@ -365,7 +365,7 @@ impl Nova {
             .cloned()
     }
 
-    pub(crate) fn inventory(
+    pub fn inventory(
         &self,
         host: &str,
         further: &[String],
@@ -400,7 +400,7 @@ impl Nova {
     }
 
     /// Adds a row to `os-migrations`.
-    pub(crate) fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
+    pub fn add_migration(&mut self, instance: &str, kind: &str, status: &str) {
         self.migrations.push(Migration {
             id: self.migrations.len() as u64 + 1,
             instance: instance.to_owned(),
@@ -413,7 +413,7 @@ impl Nova {
     }
 
     /// Starts an evacuation. Like Nova, it accepts a second one while the first is running.
-    pub(crate) fn evacuate(
+    pub fn evacuate(
         &mut self,
         id: &str,
         target: Option<String>,
@@ -449,12 +449,7 @@ impl Nova {
         Ok(())
     }
 
-    pub(crate) fn force_down(
-        &mut self,
-        host: &str,
-        is_down: bool,
-        now: Seconds,
-    ) -> Result<(), Failure> {
+    pub fn force_down(&mut self, host: &str, is_down: bool, now: Seconds) -> Result<(), Failure> {
         let is_done = |it: &Migration| is_from(it, host) && it.status == "done";
         if !is_down && self.migrations.iter().any(is_done) {
             return Err(refused(
@@ -466,12 +461,12 @@ impl Nova {
         Ok(())
     }
 
-    pub(crate) fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
+    pub fn set_disabled(&mut self, host: &str, reason: Option<String>, now: Seconds) {
         let service = self.services.get_mut(host).unwrap();
         (service.disabled, service.updated_at) = (reason, now);
     }
 
-    pub(crate) fn start(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+    pub fn start(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         let instance = self.instances.get_mut(id).ok_or_else(|| not_found(id))?;
         let state = &instance.server.vm_state;
         if state != "stopped" || instance.server.task_state.is_some() {
@@ -482,7 +477,7 @@ impl Nova {
         self.request(id, "start", machines)
     }
 
-    pub(crate) fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+    pub fn stop(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         self.request(id, "stop", machines)?;
         self.instances
             .get_mut(id)
@@ -493,7 +488,7 @@ impl Nova {
     }
 
     /// A hard reboot, which also starts a stopped instance.
-    pub(crate) fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
+    pub fn reboot(&mut self, id: &str, machines: &mut Machines) -> Result<(), Failure> {
         self.request(id, "reboot", machines)
     }
 

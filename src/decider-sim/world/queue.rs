@@ -1,7 +1,7 @@
 //! Models the message queue of each nova-compute. A request waits there until its host takes it, wherever the instance
 //! is by then. The effects follow Nova's compute manager; `docs/reference/decider.md` lists them.
 
-use ceilometer_ha::failover::core::{GuestState, Queued};
+use ha_decider_core::{GuestState, Queued};
 
 use super::Machines;
 use super::nova::Nova;

@@ -1,6 +1,9 @@
 //! Runs the script lines that set up and change a simulated cloud. `tests/fixtures/scenarios/README.md` lists them.
 
-use ceilometer_ha::failover::core::{
+use std::any::Any;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use ha_decider_core::{
     Command, DrainOrder, DrillOrder, Excuse, Group, GuestState, Order, Power, Resources, Server,
     StorageLevel,
 };
@@ -23,12 +26,16 @@ const STANDARD_CLOUD: [&str; 4] = [
 
 impl World {
     /// Runs `SUBJECTS VERB ARGUMENTS`, or `SUBJECTS FAULT` followed by nothing, `ends` or `for SECONDS`.
-    pub(crate) fn run_line(&mut self, line: &str) {
+    pub fn run_line(&mut self, line: &str) {
+        with_line(line, || self.run_words(line));
+    }
+
+    fn run_words(&mut self, line: &str) {
         let words = Vec::from_iter(line.split_whitespace());
         match words[..] {
-            ["standard"] => STANDARD_CLOUD.iter().for_each(|line| self.run_line(line)),
+            ["standard"] => STANDARD_CLOUD.iter().for_each(|line| self.run_words(line)),
             [subjects, fault, "for", duration] => {
-                self.run_line(&format!("{subjects} {fault}"));
+                self.run_words(&format!("{subjects} {fault}"));
                 self.schedule(
                     self.now() + time(duration),
                     &format!("{subjects} {fault} ends"),
@@ -148,6 +155,11 @@ impl World {
     }
 
     fn change_host(&mut self, host: &str, words: &[&str]) {
+        let is_new = matches!(words, ["compute" | "controller"]);
+        assert!(
+            is_new || self.cloud.machines.contains_key(host),
+            "no host {host}"
+        );
         let (now, nova) = (self.now(), &mut self.cloud.nova);
         match *words {
             [kind @ ("compute" | "controller")] => {
@@ -203,14 +215,7 @@ impl World {
                     self.change_host(host, &[&[fault], rest].concat());
                 }
             }
-            _ => {
-                let machine = self.cloud.machines.get_mut(host);
-                change_machine(
-                    machine.unwrap_or_else(|| panic!("no host {host}")),
-                    words,
-                    now,
-                );
-            }
+            _ => change_machine(self.cloud.machines.get_mut(host).unwrap(), words, now),
         }
     }
 
@@ -223,7 +228,7 @@ impl World {
         let mut set_guest = |host: &str, state| {
             machines
                 .get_mut(host)
-                .unwrap()
+                .unwrap_or_else(|| panic!("no host {host}"))
                 .guests
                 .insert(id.to_owned(), state)
         };
@@ -461,7 +466,21 @@ fn list(text: &str) -> Vec<String> {
     text.split(',').map(str::to_owned).collect()
 }
 
-pub(crate) fn time(text: &str) -> Seconds {
+pub fn time(text: &str) -> Seconds {
     text.parse()
         .unwrap_or_else(|_| panic!("{text:?} is not a number of seconds"))
+}
+
+/// Runs one line of a script, and adds that line to the message of any panic.
+pub(crate) fn with_line<T>(line: &str, run: impl FnOnce() -> T) -> T {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| {
+        let message = format!("cannot run `{line}`: {}", panic_message(&*panic));
+        resume_unwind(Box::new(message))
+    })
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or(panic.downcast_ref::<&str>().copied())
+        .unwrap_or("the simulation failed")
 }

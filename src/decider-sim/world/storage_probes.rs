@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use ceilometer_ha::failover::core::{Gateway, Host, Storage};
-use ceilometer_ha::model::UtcTime;
+use ha_decider_core::{Gateway, Host, Storage};
+use ha_model::UtcTime;
 
 /// A host's storage probes other than the gateway ping.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct StorageProbes {
+pub struct StorageProbes {
     /// The name of each probe, and the backing storage of each path.
     probes: Vec<(String, Option<String>)>,
     /// The active conditions: `loses:NAME`, `misses:NAME`, `loses:ping` and `skips-veto`.
@@ -16,7 +16,7 @@ pub(crate) struct StorageProbes {
 
 impl StorageProbes {
     /// Runs a script line. Returns false if the line is not about storage probes.
-    pub(crate) fn change(&mut self, words: &[&str]) -> bool {
+    pub fn change(&mut self, words: &[&str]) -> bool {
         let is_condition = |word: &str| word.contains(':') || word == "skips-veto";
         match *words {
             ["probes", name] => self.probes.push((name.to_owned(), None)),
@@ -32,17 +32,17 @@ impl StorageProbes {
         true
     }
 
-    pub(crate) fn loses_pings(&self) -> bool {
+    pub fn loses_pings(&self) -> bool {
         self.has("loses", "ping")
     }
 
-    pub(crate) fn loses_a_service(&self) -> bool {
+    pub fn loses_a_service(&self) -> bool {
         !self.conditions.is_empty() && self.probes.iter().any(|(name, _)| self.has("loses", name))
     }
 
     /// Adds the probe results to `host` and updates `host.storage`, which on entry reflects only the pings. `before` is
     /// the previous storage verdict.
-    pub(crate) fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
+    pub fn measure(&self, host: &mut Host, before: Storage, is_cut: bool, now: UtcTime) {
         host.gateways
             .resize_with(self.probes.len() + 1, Gateway::default);
         let is_ping_lost = host.gateways[0].is_lost;

@@ -1,6 +1,6 @@
 //! Models what an instance's owner wants, and the owner's and administrator's ordinary requests to Nova.
 
-use ceilometer_ha::failover::core::GuestState;
+use ha_decider_core::GuestState;
 
 use super::faults::InstanceFault;
 use super::nova::{Instance, Nova};
@@ -17,7 +17,7 @@ const RACE: Seconds = 12;
 
 /// What an instance's owner wants. The decider cannot read it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
-pub(crate) enum Intent {
+pub enum Intent {
     #[default]
     Runs,
     Off,
@@ -26,7 +26,7 @@ pub(crate) enum Intent {
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Owner {
+pub struct Owner {
     pub intent: Intent,
     /// When the owner sent a start or stop that the host has not executed.
     pending_since: Option<Seconds>,

@@ -1,6 +1,6 @@
 //! Records a run as a human-readable log, and as short facts that do not depend on the wording of messages.
 
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Action, Answer, Assessment, DrainReport, DrillReport, Event, EventKind, Incident, Opener,
     Request, Response,
 };
@@ -8,7 +8,7 @@ use ceilometer_ha::failover::core::{
 use super::Seconds;
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Trace {
+pub struct Trace {
     pub log: Vec<(Seconds, String)>,
     /// Short facts such as `n1 power_off bmc`; `tests/fixtures/scenarios/README.md` lists them.
     pub facts: Vec<(Seconds, String)>,
@@ -16,16 +16,16 @@ pub(crate) struct Trace {
 
 impl Trace {
     /// Logs something that the simulation did.
-    pub(crate) fn note(&mut self, now: Seconds, text: &str) {
+    pub fn note(&mut self, now: Seconds, text: &str) {
         self.log.push((now, format!("* {text}")));
     }
 
-    pub(crate) fn fact(&mut self, now: Seconds, fact: String) {
+    pub fn fact(&mut self, now: Seconds, fact: String) {
         self.facts.push((now, fact));
     }
 
     /// The times of the facts that start with these words.
-    pub(crate) fn times(&self, words: &str) -> Vec<Seconds> {
+    pub fn times(&self, words: &str) -> Vec<Seconds> {
         let matching = self
             .facts
             .iter()
@@ -34,14 +34,14 @@ impl Trace {
     }
 
     /// The log from time 0 on.
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         let lines = self.log.iter().filter(|(at, _)| *at >= 0);
         lines
             .map(|(at, line)| format!("{at:>5} {line}\n"))
             .collect()
     }
 
-    pub(crate) fn event(&mut self, now: Seconds, event: &Event) {
+    pub fn event(&mut self, now: Seconds, event: &Event) {
         let Event {
             host,
             kind,
@@ -70,7 +70,7 @@ impl Trace {
     }
 
     /// Records how a stored incident changed.
-    pub(crate) fn incident(&mut self, now: Seconds, old: Option<&Incident>, new: &Incident) {
+    pub fn incident(&mut self, now: Seconds, old: Option<&Incident>, new: &Incident) {
         let host = &new.host;
         let old = old.filter(|old| old.id == new.id);
         if old.is_none() {
@@ -109,7 +109,7 @@ impl Trace {
         }
     }
 
-    pub(crate) fn answer(&mut self, now: Seconds, answer: &Answer) {
+    pub fn answer(&mut self, now: Seconds, answer: &Answer) {
         let (word, text) = match &answer.response {
             Response::Done(text) => ("done", text),
             Response::Refused(text) => ("refused", text),
@@ -126,7 +126,7 @@ impl Trace {
     }
 
     /// Records an action that the executor started.
-    pub(crate) fn action(&mut self, now: Seconds, request: &Request) {
+    pub fn action(&mut self, now: Seconds, request: &Request) {
         let (host, name) = (&request.host, request.action.name());
         let fact = match &request.action {
             Action::PowerOff { level } | Action::PowerOn { level } => {
@@ -241,7 +241,7 @@ impl Trace {
     }
 }
 
-pub(crate) fn starts_with_words(fact: &str, words: &str) -> bool {
+pub fn starts_with_words(fact: &str, words: &str) -> bool {
     let rest = fact.strip_prefix(words);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
 }

@@ -1,10 +1,10 @@
 //! Runs whole incidents, kills the decider at every step that writes to the journal, and checks how each incident ends.
 
-use ceilometer_ha::failover::core::Action;
+use ha_decider_core::Action;
 
-use super::scenario::final_facts;
-use super::world::trace::{Trace, starts_with_words};
-use super::world::{CrashPoint, Seconds, World};
+use ha_decider_sim::scenario::final_facts;
+use ha_decider_sim::world::trace::{Trace, starts_with_words};
+use ha_decider_sim::world::{CrashPoint, Seconds, World};
 
 /// A small cloud with short waits, because each incident runs about a hundred times.
 const CLOUD: [&str; 10] = [

@@ -1,10 +1,15 @@
 //! Tests the decider's pure core against a simulated cloud: scenarios, crashes, model checking and simulation.
+// Test helpers may panic, like the tests themselves.
+#![allow(
+    clippy::unwrap_used,
+    clippy::expect_used,
+    clippy::panic,
+    clippy::indexing_slicing
+)]
 
 mod crashes;
-mod fleet;
 mod model;
-mod scenario;
 mod scenarios;
 mod simulation;
+mod tool;
 mod upgrade;
-mod world;

@@ -4,15 +4,15 @@
 //! From each state, the run either proceeds normally or gets an injected fault (a mishap). The search covers every
 //! placement of up to `Check::mishaps` faults. Between the faults, time and the cloud advance deterministically.
 
-use ceilometer_ha::failover::core::{Action, InstanceState, NeedCode, Phase};
+use ha_decider_core::{Action, InstanceState, NeedCode, Phase};
 use stateright::{Checker, Model, Property};
 
-use super::world::cloud::timed_out;
-use super::world::faults::HostFault;
-use super::world::invariants::Rule;
-use super::world::machine::Run;
-use super::world::trace::Trace;
-use super::world::{Call, CrashPoint, Seconds, World, seconds};
+use ha_decider_sim::world::cloud::timed_out;
+use ha_decider_sim::world::faults::HostFault;
+use ha_decider_sim::world::invariants::Rule;
+use ha_decider_sim::world::machine::Run;
+use ha_decider_sim::world::trace::Trace;
+use ha_decider_sim::world::{Call, CrashPoint, Seconds, World, seconds};
 
 const CLOUD: [&str; 12] = [
     "c1,c2 controller",

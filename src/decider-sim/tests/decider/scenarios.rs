@@ -1,11 +1,12 @@
 //! Runs the scenario files. With `BLESS=1`, the expected log is rewritten in each scenario that meets its expectations.
 
 use std::fs;
+use std::path::{Path, PathBuf};
 
-use ceilometer_ha::failover::core::{Ending, Gate, InstanceState, NeedCode, Verdict};
+use ha_decider_core::{Ending, Gate, InstanceState, NeedCode, Verdict};
 
-use super::scenario::Scenario;
-use super::world::trace::{Trace, starts_with_words};
+use ha_decider_sim::scenario::{Outcome, Scenario};
+use ha_decider_sim::world::trace::starts_with_words;
 
 /// Defines one test for each group of scenario files that share a name prefix.
 macro_rules! groups {
@@ -20,45 +21,62 @@ macro_rules! groups {
 
 groups!(verdict gate host instance command drill guest incident small benign limit blocklist crash drain degraded reserve queue duplicate);
 
+/// The paths of all scenarios whose file name starts with this text.
+fn named(prefix: &str) -> Vec<PathBuf> {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/scenarios");
+    let entries = fs::read_dir(directory).unwrap();
+    let mut paths = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
+    paths.retain(|path| name(path).starts_with(prefix) && path.extension().unwrap() == "txt");
+    paths.sort();
+    assert!(!paths.is_empty(), "no scenario is named {prefix}*.txt");
+    paths
+}
+
+fn name(path: &Path) -> &str {
+    path.file_stem().unwrap().to_str().unwrap()
+}
+
+fn load(path: &Path) -> Scenario {
+    Scenario::load(path).unwrap_or_else(|error| panic!("{}: {error}", name(path)))
+}
+
 fn check(prefix: &str) {
     let mut failures = Vec::new();
-    for scenario in Scenario::named(prefix) {
-        let mut trace = Trace::default();
-        let (mut world, end) = scenario.start(&mut trace);
-        world.run_until(end, &mut trace);
-        let (mut problems, log) = (scenario.problems(&world, &trace), trace.text());
+    for path in named(prefix) {
+        let scenario = load(&path);
+        let Outcome { mut problems, log } = scenario.run();
         if problems.is_empty() && log != scenario.log {
             if std::env::var_os("BLESS").is_some() {
-                fs::write(&scenario.path, format!("{}\nlog:\n{log}", scenario.head)).unwrap();
+                fs::write(&path, format!("{}\nlog:\n{log}", scenario.head)).unwrap();
             } else {
                 problems.push("the log differs; run with BLESS=1 and review the change".to_owned());
             }
         }
         if !problems.is_empty() {
-            failures.push(format!(
-                "{}: {}\n{log}",
-                scenario.name(),
-                problems.join("\n  ")
-            ));
+            failures.push(format!("{}: {}\n{log}", name(&path), problems.join("\n  ")));
         }
     }
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
 #[test]
-fn every_scenario_file_belongs_to_a_test_group() {
-    for scenario in Scenario::named("") {
-        let group = scenario.name().split('-').next().unwrap();
-        assert!(GROUPS.contains(&group), "{} is never run", scenario.name());
+fn every_scenario_file_has_a_test_group_an_intent_and_an_expectation() {
+    for path in named("") {
+        let (name, scenario) = (name(&path), load(&path));
+        let group = name.split('-').next().unwrap();
+        assert!(GROUPS.contains(&group), "{name} is never run");
+        assert!(
+            scenario.head.starts_with("# "),
+            "{name} does not state its intent"
+        );
+        assert!(!scenario.expectations.is_empty(), "{name} expects nothing");
     }
 }
 
 #[test]
 fn scenarios_cover_every_verdict_row_gate_and_state() {
-    let scenarios = Scenario::named("");
-    let lines = scenarios
-        .iter()
-        .flat_map(|scenario| scenario.section("expect"));
+    let scenarios = Vec::from_iter(named("").iter().map(|path| load(path)));
+    let lines = scenarios.iter().flat_map(|scenario| &scenario.expectations);
     let positive = lines.filter(|line| !line.starts_with("never "));
     let expected = Vec::from_iter(positive.filter_map(|line| line.splitn(3, ' ').nth(2)));
     let mut wanted = Vec::from_iter((1..=10).map(|row| format!("row {row}")));

@@ -1,10 +1,10 @@
 //! Runs short seeded simulations; `benches/decider.rs` runs long ones. `SEED=N` selects another seed.
 
-use ceilometer_ha::failover::core::step;
+use ha_decider_core::step;
 
-use super::fleet::{Mix, Site, Tally, simulate};
-use super::world::World;
-use super::world::trace::Trace;
+use ha_decider_sim::fleet::{Mix, Site, Tally, simulate};
+use ha_decider_sim::world::World;
+use ha_decider_sim::world::trace::Trace;
 
 #[test]
 fn no_healthy_host_is_fenced_at_ordinary_fault_rates() {

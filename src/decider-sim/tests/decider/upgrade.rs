@@ -5,13 +5,13 @@
 
 use std::path::Path;
 
-use ceilometer_ha::failover::core::{Hold, Phase, Request, State, Stored};
+use ha_decider_core::{Hold, Phase, Request, State, Stored};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::scenario::final_facts;
-use super::world::trace::{Trace, starts_with_words};
-use super::world::{Call, Seconds, World};
+use ha_decider_sim::scenario::final_facts;
+use ha_decider_sim::world::trace::{Trace, starts_with_words};
+use ha_decider_sim::world::{Call, Seconds, World};
 
 const END: Seconds = 1000;
 
@@ -44,7 +44,7 @@ fn open_incidents_of_release_0_5_resume() {
 
 /// Returns the phases that were resumed.
 fn resume_all(release: &str) -> Vec<Phase> {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/releases");
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/releases");
     let text = std::fs::read_to_string(root.join(release).join("decider-records.jsonl")).unwrap();
     let (mut run, mut phases) = (None, Vec::new());
     for line in text.lines() {
@@ -122,7 +122,7 @@ fn resume(name: &str, mut world: World) {
 
 #[test]
 fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
-    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
     let mut incident: Value = serde_json::from_str(text).unwrap();
     let instances = incident["instances"].as_object().unwrap();
     let mut pending = instances.values().next().unwrap().clone();
@@ -145,7 +145,7 @@ fn upgrade_keeps_a_pending_start_and_the_time_of_io_errors() {
 
 #[test]
 fn upgrade_converts_legacy_messages_to_typed_fields() {
-    let text = include_str!("../../fixtures/releases/b795a27f-incident.json");
+    let text = include_str!("../../../../tests/fixtures/releases/b795a27f-incident.json");
     let mut incident: Value = serde_json::from_str(text).unwrap();
     let instances = incident["instances"].as_object().unwrap();
     let template = instances.values().next().unwrap().clone();
