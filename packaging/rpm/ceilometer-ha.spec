@@ -65,6 +65,8 @@ user, sysctl settings, Pacemaker resource agents and the manual.
 
 %package -n ceilometer-polling-ha
 Summary:        Compute-node high availability: agent
+# The crates virt and virt-sys are linked statically. THIRD-PARTY-LICENSES has their license.
+License:        Apache-2.0 AND LGPL-2.1-only
 Requires:       %{name}-common = %{version}-%{release}
 Recommends:     cyrus-sasl-md5 cyrus-sasl-scram
 Suggests:       ipmitool

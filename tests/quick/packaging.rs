@@ -172,6 +172,25 @@ fn resource_agents_default_to_each_daemons_health_url() {
 }
 
 #[test]
+fn the_agents_packages_declare_its_lgpl_crates() {
+    let (policy, copyright) = (
+        read(".config/deny.toml"),
+        read("packaging/debian/copyright"),
+    );
+    let exceptions = policy.lines().filter(|line| line.contains("LGPL"));
+    let crates = Vec::from_iter(exceptions.filter_map(|line| line.split('"').nth(1)));
+    assert_eq!(crates, ["virt", "virt-sys"]);
+    assert!(crates.iter().all(|name| copyright.contains(name)));
+    assert!(copyright.contains("\nLicense: LGPL-2.1\n"));
+    let spec = read("packaging/rpm/ceilometer-ha.spec");
+    let mut packages = spec.split("%package ");
+    let agent = packages
+        .find(|it| it.starts_with("-n ceilometer-polling-ha"))
+        .unwrap();
+    assert!(agent.contains("\nLicense:        Apache-2.0 AND LGPL-2.1-only\n"));
+}
+
+#[test]
 fn the_rpm_spec_has_the_version_of_the_debian_packages() {
     let spec = read("packaging/rpm/ceilometer-ha.spec");
     let tag = |name: &str| {
