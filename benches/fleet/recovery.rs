@@ -16,7 +16,7 @@ pub(super) fn measure(run: Run) {
     let _fleet = controllers.start_fleet(&options);
     sleep(START);
     time_recovery(&controllers, run.hosts, "the last host started");
-    (controllers.backend).interrupt(&controllers.sites[0], OUTAGE);
+    controllers.backend.interrupt(&controllers.sites[0], OUTAGE);
     time_recovery(&controllers, run.hosts, "the database returned");
     println!(
         "  peak memory in MB: {:?}; dropped {}",

@@ -61,7 +61,9 @@ impl OverdueSearch {
         values: Vec<SqlValue>,
     ) -> Result<Vec<T>, StoreError> {
         let Some(doubtful) = &self.0 else {
-            return (session.fetch_all(OPERATION, AssertSqlSafe(text), values)).await;
+            return session
+                .fetch_all(OPERATION, AssertSqlSafe(text), values)
+                .await;
         };
         let names = Vec::from_iter(doubtful.agents.iter().map(String::as_str));
         let text = format!("{text} AND agent.observer IN (*)");

@@ -49,8 +49,12 @@ pub(super) fn run(
     if let Some(drain) = incident.as_mut().and_then(|it| it.drain.as_mut()) {
         case.record.has_maintenance |= std::mem::take(&mut drain.has_set_maintenance);
     }
-    (case.decider.powered_off).extend(output.report.powered_off.iter().cloned());
-    let is_inherited = (incident.as_ref()).is_some_and(|it| context.is_inherited(state, it));
+    case.decider
+        .powered_off
+        .extend(output.report.powered_off.iter().cloned());
+    let is_inherited = incident
+        .as_ref()
+        .is_some_and(|it| context.is_inherited(state, it));
     let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
     let survey = watch.survey().cloned();
     let fences = Fences {
@@ -109,7 +113,10 @@ pub(super) fn run(
     explain(&mut turn, incident.as_ref(), commands, output);
     let is_watched = summarize(&mut turn, incident.as_ref(), &mut output.report);
 
-    (output.report.powered_off).extend(turn.has_powered_off.then(|| name.to_owned()));
+    output
+        .report
+        .powered_off
+        .extend(turn.has_powered_off.then(|| name.to_owned()));
     output.listing_interval = turn.listing_interval;
     let (case, watch, events, report) = (turn.case, turn.watch, turn.events, &mut output.report);
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
@@ -151,7 +158,9 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
         report.relied_on.extend(witnesses.chain([name]).cloned());
     }
     if report.previews.len() < PREVIEWS_MAX {
-        (report.previews).extend(incident.and_then(|one| preview(turn, one)));
+        report
+            .previews
+            .extend(incident.and_then(|one| preview(turn, one)));
     }
     // The watch is dropped when its incident closes.
     let is_suspect = !watch.faulty_paths.is_empty() || watch.service_down_at.is_some();
@@ -194,7 +203,7 @@ fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
         host: incident.host.clone(),
         at: turn.timer.now,
         assessment: turn.case.assess(),
-        instances: (turn.tenancy()).map_or(Vec::new(), Tenancy::prospects),
+        instances: turn.tenancy().map_or(Vec::new(), Tenancy::prospects),
     })
 }
 
@@ -253,7 +262,9 @@ fn explain(
             assessment: turn.case.assess(),
             incident: incident.cloned(),
         };
-        (output.responses).push((command.id, Response::Explanation(Box::new(report))));
+        output
+            .responses
+            .push((command.id, Response::Explanation(Box::new(report))));
     }
 }
 
@@ -269,7 +280,10 @@ fn store(
         if case.record.is_fenced_or_abandoned() {
             state.fenced_or_abandoned.insert(case.name.clone());
         }
-        (state.stored.hosts).insert(case.name.clone(), case.record.clone());
+        state
+            .stored
+            .hosts
+            .insert(case.name.clone(), case.record.clone());
         report.write_host(&case.name, &case.record);
     }
     let Some(incident) = incident else { return };

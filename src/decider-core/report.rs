@@ -37,7 +37,8 @@ pub struct Report {
 
 impl Report {
     pub(super) fn write_host(&mut self, name: &str, record: &HostRecord) {
-        (self.writes).push(Write::Host(name.to_owned(), record.clone().into()));
+        self.writes
+            .push(Write::Host(name.to_owned(), record.clone().into()));
     }
 }
 

@@ -121,7 +121,9 @@ fn track_modes(policy: &Policy, state: &mut State, hosts: &[(&String, &Host)], n
     let auto_since = &mut state.stored.fleet.auto_since;
     auto_since.retain(|cluster, _| policy.mode_of(cluster) == Mode::Auto);
     // The clock may have been set back.
-    (auto_since.values_mut()).for_each(|since| *since = now.min(*since));
+    auto_since
+        .values_mut()
+        .for_each(|since| *since = now.min(*since));
     let mut seen = BTreeSet::new();
     for (_, host) in hosts {
         if seen.insert(host.cluster_key()) && policy.mode_of(&host.cluster) == Mode::Auto {
@@ -151,7 +153,9 @@ fn receive(
     match request.action {
         Action::ListServices => {
             let listing = finished.narrow(Outcome::try_as_services_ref);
-            return (state.services).record(listing, &facts.hosts, policy.nova_report_interval);
+            return state
+                .services
+                .record(listing, &facts.hosts, policy.nova_report_interval);
         }
         Action::ListCrashes => {
             let crashes = finished.narrow(Outcome::try_as_crashes_ref).result;
@@ -207,11 +211,19 @@ fn agenda<'a>(
         let is_degraded = policy.drain_mode.is_some() && host.lost_paths().next().is_some();
         host.is_compute && (!host.is_healthy() || host.excuse.is_some() || is_degraded)
             || state.fenced_or_abandoned.contains(*name)
-                && (state.stored.hosts.get(*name)).is_some_and(|it| it.is_abandoned)
+                && state
+                    .stored
+                    .hosts
+                    .get(*name)
+                    .is_some_and(|it| it.is_abandoned)
     };
     let names = notable.iter().filter(needs_turn).map(|(name, _)| *name);
-    let names = (names.chain(state.watches.keys())).chain(state.stored.incidents.keys());
-    let names = (names.chain(&state.services.evacuable)).chain(&state.unfinished);
+    let names = names
+        .chain(state.watches.keys())
+        .chain(state.stored.incidents.keys());
+    let names = names
+        .chain(&state.services.evacuable)
+        .chain(&state.unfinished);
     let names = names.chain(state.new_crashes().map(|crash| &crash.host));
     let names = names.chain(state.duplicates.hosts());
     let names = BTreeSet::from_iter(names).into_iter().cloned();
@@ -310,7 +322,9 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
         state.devices_searched_from = next.unwrap_or_default();
     }
     for (name, _) in due {
-        (state.requests).send(name, None, Action::CheckDevices, timer.now);
+        state
+            .requests
+            .send(name, None, Action::CheckDevices, timer.now);
     }
 }
 

@@ -227,7 +227,8 @@ impl<'a> Turn<'a> {
     /// A request belongs to the host's incident, like its journal entry, even if that incident has not caused it.
     fn send(&mut self, action: Action) {
         let incident = self.case.incident.as_ref().map(|it| it.id);
-        (self.requests).send(&self.case.name, incident, action, self.timer.now);
+        self.requests
+            .send(&self.case.name, incident, action, self.timer.now);
     }
 
     pub(super) fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
@@ -253,7 +254,8 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
-        (self.fresh(self.watch.power.get(level), POWER_AGE_MAX)).copied()
+        self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
+            .copied()
     }
 
     pub(super) fn poll_bmc_log(&mut self, pace: Pace) {
@@ -311,7 +313,11 @@ impl<'a> Turn<'a> {
     /// The host's guests, if they were read recently and no earlier than `since`.
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
         let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
-        let read = (self.watch.guests.as_ref()).filter(|it| self.timer.age(it.sent_at) <= age_max);
+        let read = self
+            .watch
+            .guests
+            .as_ref()
+            .filter(|it| self.timer.age(it.sent_at) <= age_max);
         read?.result.as_ref().ok()
     }
 
@@ -322,7 +328,8 @@ impl<'a> Turn<'a> {
 
     /// The latest survey, if it is recent enough to act on.
     pub(super) fn fresh_tenancy(&self) -> Option<Tenancy<'a>> {
-        (self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)).and(self.surveyed)
+        self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)
+            .and(self.surveyed)
     }
 
     /// Periodically retests the permissions that the host's instances need.
@@ -342,7 +349,7 @@ impl<'a> Turn<'a> {
     /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
     /// permissions, and does so even on an empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
-        let samples = (self.tenancy()).map(|it| it.samples(is_drill));
+        let samples = self.tenancy().map(|it| it.samples(is_drill));
         let samples = samples.unwrap_or_default();
         if is_drill || !samples.is_empty() {
             self.read(Action::CheckRights { samples }, Pace::URGENT);
@@ -369,6 +376,7 @@ impl<'a> Turn<'a> {
     /// Returns the host's service, if the listing is recent and shows all of the decider's changes.
     pub(super) fn fresh_service(&self) -> Option<&'a Service> {
         let is_recent = self.services.listing?.is_recent(self.timer, NOVA_AGE_MAX);
-        (self.service()).filter(|_| is_recent && self.services.shows_own_changes())
+        self.service()
+            .filter(|_| is_recent && self.services.shows_own_changes())
     }
 }

@@ -66,7 +66,9 @@ impl From<&CredentialSettings> for Credentials {
         }
         let reference = |name: &str, domain: &Option<String>, domain_id: &str| Reference::Name {
             name: name.to_owned(),
-            domain: (domain.clone()).map_or_else(|| Named::Id(domain_id.to_owned()), Named::Name),
+            domain: domain
+                .clone()
+                .map_or_else(|| Named::Id(domain_id.to_owned()), Named::Name),
         };
         Credentials::Password {
             user: reference(

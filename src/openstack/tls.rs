@@ -36,7 +36,8 @@ pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
         .with_safe_default_protocol_versions()
         .map_err(|error| unusable(Path::new("TLS"), error))?;
     let builder = match files {
-        Some(files) => (builder.dangerous())
+        Some(files) => builder
+            .dangerous()
             .with_custom_certificate_verifier(Arc::new(trust(files.ca.as_deref())?)),
         None => builder.with_root_certificates(RootCertStore::empty()),
     };

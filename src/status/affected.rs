@@ -51,7 +51,10 @@ impl Resident {
         instances.map(|row| Resident {
             uuid: printable(&row.resource_id),
             name: row.metadata.get("name").and_then(text_of),
-            disks: (row.metadata.contains_key("disks")).then(|| texts(Some(row), "disks")),
+            disks: row
+                .metadata
+                .contains_key("disks")
+                .then(|| texts(Some(row), "disks")),
             since: row.since,
             is_shut_off: is_shut_off(row),
             has_io_error: trouble_of(row) == Some(Trouble::IoError),
@@ -121,7 +124,9 @@ impl Impact {
                 None => {}
             }
         }
-        (impact.affected_instances).sort_by(|a, b| a.label().cmp(b.label()));
+        impact
+            .affected_instances
+            .sort_by(|a, b| a.label().cmp(b.label()));
         impact
     }
 }

@@ -175,12 +175,13 @@ impl HostDetails {
             system_uuid: text(info, "system_uuid"),
             addresses: texts(info, "addresses"),
             storage_network_paths,
-            mtu_failures: (mtu.map(|row| MtuFailure {
-                gateway: text(Some(row), "gateway").unwrap_or_default(),
-                mtu: text(Some(row), "mtu").and_then(|mtu| mtu.parse().ok()),
-                since: row.since,
-            }))
-            .collect(),
+            mtu_failures: mtu
+                .map(|row| MtuFailure {
+                    gateway: text(Some(row), "gateway").unwrap_or_default(),
+                    mtu: text(Some(row), "mtu").and_then(|mtu| mtu.parse().ok()),
+                    since: row.since,
+                })
+                .collect(),
             ..HostDetails::default()
         }
     }
@@ -209,7 +210,10 @@ impl HostDetails {
 
     /// Whether the instance with this UUID depends on storage that has failed.
     pub(crate) fn is_affected(&self, uuid: &str) -> bool {
-        (self.impact.affected_instances.iter()).any(|one| one.uuid == uuid)
+        self.impact
+            .affected_instances
+            .iter()
+            .any(|one| one.uuid == uuid)
     }
 
     /// Whether the host is silent or dead.

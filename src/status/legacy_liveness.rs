@@ -28,7 +28,8 @@ pub(super) fn derived_liveness(fleet: &FleetView) -> LivenessRows {
     });
     let observers = observers.filter(|it| !it.is_host);
     let hosts = fleet.hosts.iter().filter(|host| host.is_silent());
-    (hosts.map(|it| row(&it.host, &it.outside)))
+    hosts
+        .map(|it| row(&it.host, &it.outside))
         .chain(observers.map(|it| row(&it.observer, &it.outside)))
         .collect()
 }

@@ -50,7 +50,9 @@ pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProb
         host: None,
         cluster: None,
         details: &none,
-        is_whole_fleet_unknown: (fleet.hosts.iter())
+        is_whole_fleet_unknown: fleet
+            .hosts
+            .iter()
             .all(|host| host.storage.verdict == StorageState::Unknown),
         duplicate_seconds: duplicate_seconds(&fleet.hosts),
         is_collector_blamed: fleet.collectors.iter().any(|one| one.trouble.is_some()),
@@ -243,7 +245,8 @@ impl Problems<'_> {
             let lost = host.gateways.iter().filter(|gateway| gateway.is_lost());
             for gateway in lost.filter(|gateway| !dead.contains(gateway.address.as_str())) {
                 let since = Some(self.now.before(gateway.held_seconds));
-                let caveat = (host.contradiction(gateway))
+                let caveat = host
+                    .contradiction(gateway)
                     .map(|one| tr!(self.language, "evidence-ping-vetoed", name = &one.address));
                 let code = ProblemCode::of_lost_gateway(&gateway.address, caveat.is_some());
                 let evidence = [Some(gateway.status_words(self.language)), caveat];

@@ -359,7 +359,9 @@ fn upgrade_under_load_keeps_readings_state_and_configuration() {
     wait_for_accepted(&deployment.node, count(&deployment.node) + 20);
     assert_eq!(deployment.node.run(&format!("cat {CONFIG}")), config);
     // The controller's pipeline file was not edited, so dpkg has replaced it.
-    let replaced = (deployment.controller).run("cat /etc/ceilometer/pipeline_ha.yaml*");
+    let replaced = deployment
+        .controller
+        .run("cat /etc/ceilometer/pipeline_ha.yaml*");
     let shipped = include_str!("../../pipeline_ha.yaml");
     let kept_format = shipped.replace("- udp://?format=compact\n", "- udp://\n");
     assert_eq!(replaced.trim(), kept_format.trim());

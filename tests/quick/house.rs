@@ -57,7 +57,9 @@ fn files_below(folder: &Path, extension: &str) -> Vec<PathBuf> {
 /// Removes comments and `#[cfg(test)]` items from formatted source code.
 fn without_tests(text: &str) -> String {
     let mut code = Vec::new();
-    let mut lines = (text.lines()).filter(|line| !line.trim_start().starts_with("//"));
+    let mut lines = text
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"));
     while let Some(line) = lines.next() {
         let Some(indent) = line.strip_suffix("#[cfg(test)]") else {
             code.push(line);

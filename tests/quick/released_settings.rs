@@ -40,7 +40,9 @@ fn code_in(path: &Path) -> String {
     if !matches!(extension, Some("yml" | "j2" | "py")) {
         return String::new();
     }
-    (fs::read_to_string(path).unwrap().split_inclusive('\n'))
+    fs::read_to_string(path)
+        .unwrap()
+        .split_inclusive('\n')
         .filter(|line| !line.trim_start().starts_with('#'))
         .collect()
 }

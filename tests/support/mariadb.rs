@@ -279,7 +279,8 @@ impl Cluster {
         let [.., high, low] = std::process::id().to_be_bytes();
         let addresses = (1..=3).map(|node| format!("127.{}.{low}.{}", high | 0x80, first + node));
         let addresses: Vec<String> = addresses.collect();
-        let group: Vec<String> = (addresses.iter())
+        let group: Vec<String> = addresses
+            .iter()
             .map(|address| format!("{address}:{GROUP_PORT}"))
             .collect();
         let programs = install_helpers(own.path());
@@ -324,7 +325,8 @@ impl Cluster {
 
     /// The database URL for `[database] connection`, listing these nodes in order.
     pub fn url(&self, nodes: &[usize]) -> String {
-        let hosts: Vec<&str> = (nodes.iter())
+        let hosts: Vec<&str> = nodes
+            .iter()
             .map(|node| self.addresses[*node].as_str())
             .collect();
         url_at(&hosts.join(","))

@@ -478,7 +478,8 @@ fn url_on(port: u16) -> String {
 
 /// The `transport_url` of a cluster.
 pub fn url_of_cluster(members: &[Server]) -> String {
-    let logins: Vec<String> = (members.iter())
+    let logins: Vec<String> = members
+        .iter()
         .map(|member| format!("{USER}:{PASSWORD_IN_URL}@127.0.0.1:{}", member.ports.amqp))
         .collect();
     format!("rabbit://{}/{VHOST}", logins.join(","))

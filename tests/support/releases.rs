@@ -19,7 +19,8 @@ pub fn fixture(release: &str, name: &str) -> String {
 
 /// The commits of the releases that recorded this file.
 pub fn releases_with(name: &str) -> BTreeSet<String> {
-    let releases: BTreeSet<String> = (fs::read_dir(DIRECTORY).unwrap())
+    let releases: BTreeSet<String> = fs::read_dir(DIRECTORY)
+        .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .filter(|release| fixture_path(release, name).exists())
         .collect();
@@ -51,7 +52,8 @@ pub fn field_lines(prefix: String, value: &Json) -> Vec<String> {
 
 /// Lists a scrape's metric families as the recordings do, which identify a daemon by its default port.
 pub fn metric_lines(port: u16, scrape: &str) -> Vec<String> {
-    (scrape.lines())
+    scrape
+        .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next())
         .map(|name| format!("metric {port} {name}"))
         .collect()

@@ -99,7 +99,8 @@ impl Listener {
         traffic: Option<Traffic>,
         own: Period,
     ) -> Option<Listener> {
-        let (received_at, timeout) = (traffic.map(|it| (it.received_at, it.timeout)))
+        let (received_at, timeout) = traffic
+            .map(|it| (it.received_at, it.timeout))
             .or(before.map(|it| (it.received_at, it.timeout)))?;
         let witnessed = traffic.and_then(|it| it.witnessed);
         let seen = traffic.map_or(0, |it| it.hosts);

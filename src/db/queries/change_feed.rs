@@ -86,15 +86,19 @@ impl ChangeFeed {
             newest
         });
         let rows = match floor < newest {
-            true => (session.fetch_all(operation, CHANGES, values![floor, newest])).await?,
+            true => {
+                session
+                    .fetch_all(operation, CHANGES, values![floor, newest])
+                    .await?
+            }
             false => Vec::new(),
         };
         self.compare_changes(rows, &mut changed);
         self.floor = Some(match session.engine() {
             Engine::Sqlite => newest,
-            Engine::Mysql => {
-                (self.settled(UtcTime::from_unix_micros(now), newest)).unwrap_or(floor)
-            }
+            Engine::Mysql => self
+                .settled(UtcTime::from_unix_micros(now), newest)
+                .unwrap_or(floor),
         });
 
         self.overdue.prepare(session, now).await?;

@@ -47,7 +47,9 @@ impl Checkpoints {
         if self.running.take_if(|it| it.is_finished()).is_some() {
             let _ = sqlx::raw_sql(COPY).execute(writer).await;
         } else if self.running.is_none()
-            && (log_pages(writer).await).is_ok_and(|pages| pages >= self.start_at_pages)
+            && log_pages(writer)
+                .await
+                .is_ok_and(|pages| pages >= self.start_at_pages)
         {
             let options = self.options.clone();
             self.running = Some(tokio::spawn(async move {

@@ -161,8 +161,9 @@ pub(crate) async fn read_reception(
     let mut others: Vec<(String, i64)> = session.fetch_all(operation, text, vec![]).await?;
     let own = others.iter().position(|it| it.0 == listener.collector);
     let previous = own.map(|index| others.swap_remove(index).1);
-    let (running, stopped): (Vec<_>, Vec<_>) =
-        (others.into_iter()).partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
+    let (running, stopped): (Vec<_>, Vec<_>) = others
+        .into_iter()
+        .partition(|(_, sent_at)| *sent_at >= now - HEARTBEAT_GAP_MICROS);
     // A collector that is late itself would take an overload for stopped collectors and idle paths, and prolong it.
     let stopped = (previous >= Some(now - HEARTBEAT_GAP_MICROS)).then_some(stopped);
     let read = read_liveness(session, listener, stopped, now).await;

@@ -140,7 +140,10 @@ fn is_dispensable(
 }
 
 fn is_datagram(row: &Row<'_>) -> bool {
-    (row.received.path.as_deref()).is_some_and(|path| path.starts_with("udp:"))
+    row.received
+        .path
+        .as_deref()
+        .is_some_and(|path| path.starts_with("udp:"))
 }
 
 struct ForeignRow(String, ForeignHost);

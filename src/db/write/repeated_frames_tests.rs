@@ -121,9 +121,10 @@ impl Agent {
         // arrivals, so that jitter cannot affect the result.
         let emit = |seconds: u64, samples| {
             let mut all = Vec::new();
-            (self.emitter).emit(Duration::from_millis(seconds * 1000 + 167), samples, |it| {
-                all = it;
-            });
+            self.emitter
+                .emit(Duration::from_millis(seconds * 1000 + 167), samples, |it| {
+                    all = it;
+                });
             all
         };
         let rtt = about(format!("{host}/g"), own(meters::GATEWAY_RTT, tick.rtt, 0));

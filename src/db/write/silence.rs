@@ -41,7 +41,9 @@ impl FromRow for Overdue {
         let host = OverdueHost {
             last_seen: seen.into_iter().flatten().max().unwrap_or_default(),
             timeout,
-            proof: (since.zip(until)).map(|(since, until)| Silence { since, until }),
+            proof: since
+                .zip(until)
+                .map(|(since, until)| Silence { since, until }),
         };
         Ok(Overdue {
             name,

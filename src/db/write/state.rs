@@ -231,7 +231,7 @@ impl Transaction {
                 changes.by_state.push((key, change));
             }
         }
-        self.first_samples = (self.first_samples).reduced_to(changes.history.firsts_left());
+        self.first_samples = self.first_samples.reduced_to(changes.history.firsts_left());
         changes.by_state.sort_by_key(|(key, _)| *key);
         self.remember_lists(polls.others, &changes.by_state);
         Ok(changes)

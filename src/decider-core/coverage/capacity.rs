@@ -41,8 +41,9 @@ impl<'a> Spare<'a> {
         };
         let providers = HostNames::from_iter(free.keys().map(String::as_str));
         let (mut targets, mut unmatched) = (Vec::new(), Vec::new());
-        for (name, service) in
-            (services.iter()).filter(|(_, it)| it.is_target() || it.is_reserved())
+        for (name, service) in services
+            .iter()
+            .filter(|(_, it)| it.is_target() || it.is_reserved())
         {
             match providers.resolve(&service.host) {
                 Resolved::Host(provider) => {
@@ -80,8 +81,9 @@ impl<'a> Spare<'a> {
     /// Describes a host for the estimate of its cluster's headroom. Call it before `place`.
     pub(super) fn member(&self, host: &str, residents: &[Resident<'_>]) -> Member {
         let is_healthy = self.agents.get(host).is_some_and(Host::is_healthy);
-        let evacuable =
-            (residents.iter()).filter(|it| worst(&it.findings) != Protection::Unprotected);
+        let evacuable = residents
+            .iter()
+            .filter(|it| worst(&it.findings) != Protection::Unprotected);
         let free = self.free.get(host).filter(|_| is_healthy);
         Member {
             free: free.copied().unwrap_or_default(),
@@ -114,7 +116,9 @@ impl<'a> Spare<'a> {
                 "by an estimate from Placement, no other host would have {} vCPUs and {} MiB left for it",
                 size.cpus, size.memory_mb
             );
-            (resident.findings).push(Reason::NoCapacityEstimated.because(message));
+            resident
+                .findings
+                .push(Reason::NoCapacityEstimated.because(message));
         }
     }
 }

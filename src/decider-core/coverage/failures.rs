@@ -58,12 +58,18 @@ impl HostFailure {
 pub fn outcomes(hosts: &[HostRow]) -> [FailureOutcome; 3] {
     HostFailure::ALL.map(|failure| {
         let (mut recovered, mut reasons) = (0, BTreeMap::new());
-        let all = (hosts.iter()).flat_map(|it| it.instances.iter().map(move |one| (it, one)));
+        let all = hosts
+            .iter()
+            .flat_map(|it| it.instances.iter().map(move |one| (it, one)));
         for (host, instance) in all {
-            if (instance.findings.iter()).any(|it| it.reason == Reason::OptedOut) {
+            if instance
+                .findings
+                .iter()
+                .any(|it| it.reason == Reason::OptedOut)
+            {
                 continue;
             }
-            let obstacles = (host.findings.iter().chain(&instance.findings)).filter(|it| {
+            let obstacles = host.findings.iter().chain(&instance.findings).filter(|it| {
                 it.effect != Protection::Protected || failure.is_stopped_by(it.reason)
             });
             match obstacles.map(|it| it.reason).min() {

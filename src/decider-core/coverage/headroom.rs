@@ -24,7 +24,11 @@ pub(super) fn by_cluster(clusters: BTreeMap<String, Vec<Member>>) -> BTreeMap<St
 /// Fails the largest hosts first, and counts them while the others have room for all their instances.
 fn failures(mut members: Vec<Member>) -> usize {
     members.sort_by_cached_key(|it| {
-        let load = (it.load.iter().map(|size| size.memory_mb)).fold(0, u64::saturating_add);
+        let load = it
+            .load
+            .iter()
+            .map(|size| size.memory_mb)
+            .fold(0, u64::saturating_add);
         Reverse((load.saturating_add(it.free.memory_mb), load))
     });
     let loaded = Vec::from_iter(members.iter().filter(|it| !it.load.is_empty()));
@@ -38,7 +42,8 @@ fn failures(mut members: Vec<Member>) -> usize {
             let mut free = Vec::from_iter(others.map(|it| it.free));
             let mut load = Vec::from_iter(failed.iter().flat_map(|it| &it.load));
             load.sort_by_key(|size| Reverse(size.memory_mb));
-            (load.into_iter()).all(|size| free.iter_mut().any(|it| it.take(*size)))
+            load.into_iter()
+                .all(|size| free.iter_mut().any(|it| it.take(*size)))
         })
     };
     let counts = 1..members.len().min(FAILURES_MAX + 1);

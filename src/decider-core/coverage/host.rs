@@ -67,7 +67,9 @@ fn no_incident(case: &Case) -> Option<Finding> {
     match (found.verdict, case.host.excuse) {
         (Verdict::NotEvaluated, Some(_)) => Some(Reason::Excused.because(message)),
         (Verdict::NotEvaluated, None) => Some(Reason::AgentUntrusted.because(message)),
-        _ => (case.record.is_abandoned)
+        _ => case
+            .record
+            .is_abandoned
             .then(|| Reason::Abandoned.because("the host's last incident was abandoned")),
     }
 }
@@ -116,7 +118,11 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
     if case.levels().chain(sole).next().is_none() {
         return Vec::new();
     }
-    let reason = match (case.levels().chain(sole)).all(|it| problems.contains_key(it)) {
+    let reason = match case
+        .levels()
+        .chain(sole)
+        .all(|it| problems.contains_key(it))
+    {
         true => Reason::FenceDeviceFailing,
         false => Reason::FenceLevelUnusable,
     };
@@ -138,7 +144,9 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
         ));
     }
     let means = WithoutBmc::of(&case.host, &case.devices, &case.record);
-    let has_bmc = (case.levels()).any(|it| !case.record.device_problems.contains_key(it));
+    let has_bmc = case
+        .levels()
+        .any(|it| !case.record.device_problems.contains_key(it));
     let message = "if the host's BMC loses power with it, nothing can confirm a fence";
     (means == WithoutBmc::Nothing && has_bmc).then(|| Reason::BmcOnly.because(message))
 }
@@ -148,7 +156,9 @@ fn limits_of_levels(case: &Case) -> Option<Finding> {
 fn storage_failure(case: &Case, host: &Host, closed: &[GateReport]) -> Option<Finding> {
     let has_benefit = |closed: &[GateReport]| closed.iter().all(|it| it.gate != Gate::Benefit);
     let for_storage = closed_gates(case, Verdict::FailedStorage);
-    let role_gate = (for_storage.iter()).find(|it| it.cause == Some(Cause::RoleDown));
+    let role_gate = for_storage
+        .iter()
+        .find(|it| it.cause == Some(Cause::RoleDown));
     if host.is_silent() && !host.is_agent_stopped && host.excuse.is_none() {
         let message = "the agent is silent, so a loss of storage would go unnoticed";
         Some(Reason::AgentSilent.because(message))

@@ -117,7 +117,11 @@ impl<'a> Reports<'a> {
         let Input { state, facts, .. } = self.input;
         let blocked = blocker(server, tenancy, None);
         findings.extend(blocked.map(|why| Reason::InstanceBlocked.because(why)));
-        if (state.stored.fleet).is_repeated(&server.id, None, facts.decider.read_at) {
+        if state
+            .stored
+            .fleet
+            .is_repeated(&server.id, None, facts.decider.read_at)
+        {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }
         findings.extend(never_started(workload));
@@ -203,7 +207,9 @@ fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
     let message =
         "libvirt starts it when its host boots, so it would run twice after an evacuation";
     let guest = tenancy.own_guest(&server.id)?;
-    (guest.starts_on_boot).then(|| Reason::StartsOnBoot.because(message))
+    guest
+        .starts_on_boot
+        .then(|| Reason::StartsOnBoot.because(message))
 }
 
 /// Reports an instance that has never started. A real failover would learn this only when Nova refuses the evacuation.

@@ -48,7 +48,9 @@ use ha_model::{HostNames, Resolved};
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
     let guests: HashMap<&str, &Guest> = guests.iter().map(|it| (&*it.instance, it)).collect();
     let workloads = cloud.workloads.iter().filter(|it| !it.is_bare_metal);
-    let servers = (workloads.map(|it| &it.server)).filter(|it| it.host.is_some());
+    let servers = workloads
+        .map(|it| &it.server)
+        .filter(|it| it.host.is_some());
     let instances = servers.map(|server| (server, guests.get(&*server.id).copied()));
     sampling::samples(instances, policy, true)
 }
@@ -79,7 +81,11 @@ pub fn assess(input: &Input) -> Coverage {
         let workloads = workloads.remove(&name).unwrap_or_default();
         let (mut residents, stakes) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
-            if let Some(host) = (facts.hosts.get(&name)).filter(|_| services.contains_key(&name)) {
+            if let Some(host) = facts
+                .hosts
+                .get(&name)
+                .filter(|_| services.contains_key(&name))
+            {
                 let members = clusters.entry(host.cluster.clone()).or_default();
                 members.push(spare.member(&name, &residents));
             }
@@ -106,7 +112,9 @@ pub fn add_incidents(summary: &mut Summary, rows: &mut [HostRow], open: &[Incide
         if let Some(incident) = open.get(&row.host) {
             row.findings = vec![host::open_incident(incident)];
             row.protection = worst(&row.findings);
-            (row.instances.iter_mut()).for_each(|it| it.protection = row.protection);
+            row.instances
+                .iter_mut()
+                .for_each(|it| it.protection = row.protection);
         }
     }
     if !open.is_empty() {
@@ -203,7 +211,11 @@ fn summarize(input: &Input, hosts: &[HostRow], capacity_caveat: Option<Finding>)
         (Right::Start, "guests stay off after their host reboots"),
         (Right::Actions, "some failed evacuations are noticed late"),
     ] {
-        let problem = (input.preflight.rights.get(&right)).and_then(|it| it.problem(right));
+        let problem = input
+            .preflight
+            .rights
+            .get(&right)
+            .and_then(|it| it.problem(right));
         findings.extend(problem.map(|it| Reason::LimitedRights.because(format!("{it}; {effect}"))));
     }
     if input.cloud.catalog.contains("instance-ha") {

@@ -9,7 +9,11 @@ pub(super) fn findings(input: &Input) -> Vec<Finding> {
     let (policy, facts, cloud) = (&input.policy, &input.facts, &input.cloud);
     let mut findings = Vec::new();
     let clusters = BTreeSet::from_iter(facts.hosts.values().map(|host| &host.cluster));
-    for name in (policy.cluster_modes.keys()).filter(|it| !clusters.contains(it)) {
+    for name in policy
+        .cluster_modes
+        .keys()
+        .filter(|it| !clusters.contains(it))
+    {
         let similar = clusters.iter().find(|it| it.eq_ignore_ascii_case(name));
         let hint = similar.map_or(String::new(), |it| {
             format!("; the hosts of {it:?} are in {} mode", policy.mode_of(it))

@@ -366,7 +366,9 @@ impl Incident {
 
     /// Whether Nova has put the instance on another host.
     pub(crate) fn has_moved(&self, id: &str) -> bool {
-        (self.instances.get(id)).is_some_and(|it| it.destination.is_some())
+        self.instances
+            .get(id)
+            .is_some_and(|it| it.destination.is_some())
     }
 
     /// Whether the incident is a drain, in any phase, and not a failure.

@@ -15,8 +15,10 @@ const WITNESSES: usize = 2;
 /// Opens an incident if the host alone has lacked a path for long enough.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     let (case, timer) = (&turn.case, turn.timer);
-    let is_declined =
-        (case.record.drain_declined_at).is_some_and(|at| timer.is_within(at, DECLINED_FOR));
+    let is_declined = case
+        .record
+        .drain_declined_at
+        .is_some_and(|at| timer.is_within(at, DECLINED_FOR));
     if case.policy.drain_mode.is_none()
         || turn.finding.verdict != Verdict::Healthy
         || turn.service().is_none()
@@ -24,7 +26,10 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     {
         return None;
     }
-    let lasting = (turn.watch.faulty_paths).lasting(case.policy.drain_after, timer);
+    let lasting = turn
+        .watch
+        .faulty_paths
+        .lasting(case.policy.drain_after, timer);
     let paths = BTreeSet::from_iter(lasting.filter(|it| is_own_fault(turn, it)).cloned());
     if paths.is_empty() {
         return None;

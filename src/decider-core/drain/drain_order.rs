@@ -60,7 +60,11 @@ fn refusal(turn: &Turn<'_>, order: &DrainOrder, incident: Option<&Incident>) -> 
     } else if turn.is_unknown_to_nova() {
         Some(format!("Nova lists no service for {name}"))
     } else {
-        let error = (case.nova.error.as_ref()).filter(|_| turn.service().is_none());
+        let error = case
+            .nova
+            .error
+            .as_ref()
+            .filter(|_| turn.service().is_none());
         error.map(|error| format!("OpenStack is unavailable: {error}"))
     }
 }

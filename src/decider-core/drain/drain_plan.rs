@@ -41,9 +41,13 @@ pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
     let Some(tenancy) = turn.tenancy() else {
         return true;
     };
-    let residents = (tenancy.residents()).map(|it| (it, tenancy.own_guest(&it.id)));
+    let residents = tenancy
+        .residents()
+        .map(|it| (it, tenancy.own_guest(&it.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
-    let is_complete = (turn.watch.preflight())
+    let is_complete = turn
+        .watch
+        .preflight()
         .is_none_or(|tested| samples.keys().all(|it| tested.rights.contains_key(it)));
     let is_tested = is_complete && is_recent(turn, turn.watch.rights.as_ref());
     if !is_tested {
@@ -80,7 +84,10 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
             detail: outcome.1,
         });
     }
-    let must_move = (report.instances.iter()).any(|it| it.state != State::OptedOut);
+    let must_move = report
+        .instances
+        .iter()
+        .any(|it| it.state != State::OptedOut);
     report.unknown_capacity = room.err().filter(|_| must_move);
     let warning = |it: &Preflight| it.objection(Right::CleanUp)?.problem(Right::CleanUp);
     report.warning = tenancy.preflight.filter(|_| must_move).and_then(warning);
@@ -102,7 +109,11 @@ fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
 
 /// The free resources of each host of the cluster that could receive instances, or why they are unknown.
 fn free_capacity(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Result<Vec<Resources>, String> {
-    let read = (turn.watch.room.as_ref()).ok_or("Placement has not answered")?;
+    let read = turn
+        .watch
+        .room
+        .as_ref()
+        .ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let providers = HostNames::from_iter(free.keys().map(String::as_str));
     let targets = tenancy.candidates().all().filter(|target| {

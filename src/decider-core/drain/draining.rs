@@ -97,7 +97,12 @@ pub(crate) fn end(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
 
 /// The `degraded` phase: starts the drain if the mode, the other hosts and their capacity allow it.
 fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    let Some(mode) = (turn.case.policy.drain_mode).map(|it| it.min(turn.case.mode())) else {
+    let Some(mode) = turn
+        .case
+        .policy
+        .drain_mode
+        .map(|it| it.min(turn.case.mode()))
+    else {
         return end(turn, incident, "not started, since drain_mode is off");
     };
     if !turn.case.host.is_degraded(&drain.paths, turn.timer) {
@@ -106,7 +111,11 @@ fn consider(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
     if drain.would_start_at.is_some() && mode == Mode::Observe {
         return;
     }
-    if !(drain.paths.iter()).any(|path| degradation::is_own_fault(turn, path)) {
+    if !drain
+        .paths
+        .iter()
+        .any(|path| degradation::is_own_fault(turn, path))
+    {
         return turn.wait("too few other hosts report a stable path");
     }
     let is_busy = |it: &Incident| it.cluster == incident.cluster && it.phase == Phase::Draining;
@@ -159,9 +168,14 @@ fn is_excess(turn: &Turn<'_>, incident: &Incident) -> bool {
 
 /// Returns why the decider does not start this drain by itself.
 fn objection(report: &DrainReport) -> Option<String> {
-    let lacks_room = (report.instances.iter()).any(|it| it.state == InstanceState::NoCapacity);
+    let lacks_room = report
+        .instances
+        .iter()
+        .any(|it| it.state == InstanceState::NoCapacity);
     let unknown = report.unknown_capacity.as_ref();
-    (report.problem.clone())
+    report
+        .problem
+        .clone()
         .or(report.warning.clone())
         .or(unknown.map(|why| format!("the free capacity is unknown: {why}")))
         .or(lacks_room.then(|| "the other hosts have no room for its instances".to_owned()))
@@ -169,7 +183,12 @@ fn objection(report: &DrainReport) -> Option<String> {
 
 /// The `draining` phase: closes the host to new instances, moves the others, and starts its maintenance.
 fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
-    if drain.by.is_none() && (drain.paths.iter()).all(|path| degradation::has_spread(turn, path)) {
+    if drain.by.is_none()
+        && drain
+            .paths
+            .iter()
+            .all(|path| degradation::has_spread(turn, path))
+    {
         let why = "stopped, since other hosts lack the path too";
         return end(turn, incident, why);
     }
@@ -204,7 +223,11 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 
 /// The `drained` phase: waits for the operator, unless a guest starts on the host.
 fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let listed_at = (turn.watch.guests.as_ref()).map_or(incident.phase_since, |it| it.at);
+    let listed_at = turn
+        .watch
+        .guests
+        .as_ref()
+        .map_or(incident.phase_since, |it| it.at);
     if turn.timer.age(listed_at) >= REVIEW_INTERVAL {
         turn.read(Action::ListGuests, Pace::Routine(REVIEW_INTERVAL));
     }

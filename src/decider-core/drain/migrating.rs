@@ -101,7 +101,10 @@ fn halt_on_error(incident: &mut Incident, tenancy: Tenancy<'_>) {
         return;
     };
     let (id, name, host) = (&server.id, &server.name, &incident.host);
-    let cause = (server.fault.as_ref()).map_or(String::new(), |it| format!(" ({it})"));
+    let cause = server
+        .fault
+        .as_ref()
+        .map_or(String::new(), |it| format!(" ({it})"));
     incident.drain.get_or_insert_default().halt.get_or_insert_with(|| format!(
         "the drain has stopped, since a migration left {name} in error{cause}; see `openstack server event list {id}` and \
          nova-compute's log on {host}. If the guest runs only where Nova has it, run `openstack server set --state active \

@@ -90,7 +90,10 @@ impl HostRecord {
     /// A configured address that neither the agent nor an operator has confirmed as the host's.
     pub(crate) fn unconfirmed(&self, level: &StorageLevel, host: &Host) -> Option<IpAddr> {
         let is_confirmed = self.is_verified(&level.id, host)
-            && (self.verified.get(&level.id)).is_some_and(|it| it.by.is_some());
+            && self
+                .verified
+                .get(&level.id)
+                .is_some_and(|it| it.by.is_some());
         level.unreported(host).filter(|_| !is_confirmed)
     }
 }

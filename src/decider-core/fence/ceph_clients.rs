@@ -21,7 +21,11 @@ pub(crate) fn evict(turn: &mut Turn<'_>) {
         return;
     }
     let mut addresses = BTreeSet::from_iter(reported(&case.host).map(|it| it.address()));
-    let others = (turn.facts.hosts.iter()).filter(|(name, _)| **name != case.name);
+    let others = turn
+        .facts
+        .hosts
+        .iter()
+        .filter(|(name, _)| **name != case.name);
     for subnet in others.flat_map(|(_, host)| reported(host)) {
         addresses.remove(&subnet.address());
     }

@@ -103,7 +103,10 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     // try, so it keeps waiting.
     let is_rehearsal =
         incident.drill.is_some() && incident.fenced_at.is_none() && incident.blocklist.is_none();
-    let is_unknown = (ended.result.as_ref()).is_err_and(|it| it.kind == FailureKind::Unknown);
+    let is_unknown = ended
+        .result
+        .as_ref()
+        .is_err_and(|it| it.kind == FailureKind::Unknown);
     let failure = match &ended.result {
         Err(failure) if !(is_rehearsal && is_unknown) => failure.message.clone(),
         result => match obstacle(turn, &level, mark) {
@@ -224,7 +227,9 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     }
     incident.fenced_at.get_or_insert(at);
     let entries = incident.ledger.values_mut();
-    (entries.filter(|it| it.goal == Goal::Running)).for_each(|it| it.set(Goal::Start, at));
+    entries
+        .filter(|it| it.goal == Goal::Running)
+        .for_each(|it| it.set(Goal::Start, at));
     turn.watch.confirmed_at = Some(at);
     let why = match &by {
         FencedBy::Level(level) => {
@@ -249,8 +254,11 @@ pub(crate) fn watched_level(turn: &Turn<'_>, incident: &Incident) -> Option<Stri
 
 /// Returns any evidence that the host is running. Reads from before the current phase do not count.
 pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Option<String> {
-    let has_reported =
-        (turn.case.nova.report()).is_some_and(|it| it.after.id > turn.watch.phase_mark);
+    let has_reported = turn
+        .case
+        .nova
+        .report()
+        .is_some_and(|it| it.after.id > turn.watch.phase_mark);
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
@@ -290,7 +298,9 @@ impl Turn<'_> {
     /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
     /// returned to service since.
     pub(crate) fn is_fence_recent(&self) -> bool {
-        (self.watch.confirmed_at).is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
+        self.watch
+            .confirmed_at
+            .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }
 
     /// Ends a drill whose host is still running. The `releasing` phase then powers on every level that the drill

@@ -48,7 +48,10 @@ pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageL
 
 /// Whether the incident is a drill of the storage level.
 pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
-    (incident.drill.as_ref()).is_some_and(|it| turn.case.devices.is_storage_level(&it.level))
+    incident
+        .drill
+        .as_ref()
+        .is_some_and(|it| turn.case.devices.is_storage_level(&it.level))
 }
 
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
@@ -287,7 +290,12 @@ fn unblocked_address(turn: &Turn<'_>, blocklist: &Blocklist) -> Option<IpAddr> {
     let level = turn.case.devices.storage.as_ref();
     let clients = level.map_or(BTreeSet::new(), |level| level.clients(&turn.case.host));
     let new = clients.difference(&blocklist.addresses).next();
-    let removed = || (blocklist.addresses.difference(turn.fresh_blocklist()?)).next();
+    let removed = || {
+        blocklist
+            .addresses
+            .difference(turn.fresh_blocklist()?)
+            .next()
+    };
     new.or_else(removed).copied()
 }
 

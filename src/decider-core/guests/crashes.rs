@@ -39,7 +39,8 @@ impl HostRecord {
         is_restarted: bool,
         timer: Timer,
     ) {
-        (self.crashes).retain(|it| timer.is_within(it.at, RATE_PERIOD));
+        self.crashes
+            .retain(|it| timer.is_within(it.at, RATE_PERIOD));
         let instance = instance.to_owned();
         self.crashes.push(PastCrash {
             instance,
@@ -56,7 +57,9 @@ pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &
     for crash in crashes.iter().filter(|it| !is_owed(&it.instance)) {
         let (id, record) = (&crash.instance, &mut turn.case.record);
         record.note_crash(id, crash.at, false, turn.timer);
-        (record.ledger).insert(id.clone(), Entry::crashed(turn.timer.now));
+        record
+            .ledger
+            .insert(id.clone(), Entry::crashed(turn.timer.now));
         if incident.is_none() && !turn.case.host.is_healthy() {
             let message = format!("{id} crashed and stays down until its host is healthy");
             turn.log(EventKind::Crash, message);
@@ -68,7 +71,9 @@ pub(crate) fn enter(turn: &mut Turn<'_>, incident: Option<&Incident>, crashes: &
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let timer = turn.timer;
     // The host's own incident takes over a restart that is under way. Another host's incident waits for it.
-    (turn.case.record.ledger)
+    turn.case
+        .record
+        .ledger
         .retain(|id, _| incident.and_then(|it| it.goal(id)) != Some(Goal::Start));
     if turn.case.record.ledger.is_empty() {
         return;
@@ -77,7 +82,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let tenancy = turn.fresh_tenancy();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
         let is_read = turn.watch.surveyed.contains(&id)
-            && (turn.watch.survey.as_ref()).is_some_and(|it| it.sent_at >= entry.since);
+            && turn
+                .watch
+                .survey
+                .as_ref()
+                .is_some_and(|it| it.sent_at >= entry.since);
         let tenancy = tenancy.filter(|_| is_read);
         let server = tenancy.and_then(|it| it.server(&id));
         let progress = match (server, tenancy) {
@@ -87,8 +96,11 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
             (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),
         };
-        let age =
-            timer.held((turn.watch.healthy_since).map_or(entry.since, |at| at.max(entry.since)));
+        let age = timer.held(
+            turn.watch
+                .healthy_since
+                .map_or(entry.since, |at| at.max(entry.since)),
+        );
         let outcome = match progress {
             Progress::Reached if entry.goal == Goal::Done => "runs again".to_owned(),
             Progress::Reached => "is not restarted: its owner has stopped it".to_owned(),

@@ -90,7 +90,9 @@ fn evacuate(
     let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
     let avoided = may_name.then(|| avoided_hosts(turn, id, tenancy));
     let target = choose_target(turn, incident, id, &avoided.unwrap_or_default(), tenancy);
-    let to = (target.as_ref()).map_or(String::new(), |host| format!(" to {host}"));
+    let to = target
+        .as_ref()
+        .map_or(String::new(), |host| format!(" to {host}"));
     let action = Action::Evacuate {
         instance: id.clone(),
         target: target.clone(),
@@ -143,7 +145,9 @@ fn find_hold(
     let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
     let is_repeated = !instance.is_approved
         && incident.drill.is_none()
-        && (turn.fleet).is_repeated(&server.id, Some(incident.id), turn.timer.now);
+        && turn
+            .fleet
+            .is_repeated(&server.id, Some(incident.id), turn.timer.now);
     if let Some(why) = blocklist.and_then(|it| storage_fence::withholds(it, tenancy, &server.id)) {
         Some((Hold::Withheld, why))
     } else if let Some(why) = guard::objection_after_fence(turn, incident, server, tenancy) {
@@ -171,13 +175,19 @@ fn wait(
         false => fencing::holds(turn, incident),
     };
     let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
-    let in_progress = (incident.instances.values())
+    let in_progress = incident
+        .instances
+        .values()
         .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
     if !is_fenced {
         Some("the fence has not been confirmed again")
     } else if !turn.are_rights_recent() || !tenancy.is_checked(server) {
         Some("the decider's rights have not been tested")
-    } else if (incident.ledger.get(&server.id)).is_some_and(|it| it.is_in_doubt(server)) {
+    } else if incident
+        .ledger
+        .get(&server.id)
+        .is_some_and(|it| it.is_in_doubt(server))
+    {
         Some("Nova has not shown who has stopped an instance")
     } else if timer.age(instance.since) < REFUSAL_PAUSE * instance.refusals {
         Some("a refused request is repeated after a pause")
@@ -208,7 +218,8 @@ fn awaits_higher_priority(
     let is_coming = |one: &Instance| {
         (one.is_held_by(None) || one.is_in_flight() || one.state == State::Moved)
             && one.running_at.is_none()
-            && (one.requested_at)
+            && one
+                .requested_at
                 .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
     };
     let mut others = tenancy.servers.iter();
@@ -264,7 +275,9 @@ pub(crate) fn choose_target(
     };
     let rank = |target: &&Target| {
         let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
-        let attempts = (tenancy.evacuations_of(id)).filter(|row| is_it(&row.destination));
+        let attempts = tenancy
+            .evacuations_of(id)
+            .filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));
         let fit = (is_elsewhere(target), is_avoided(target));
         (!is_healthy(target), attempts.count(), fit, arrivals.count())

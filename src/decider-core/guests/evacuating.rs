@@ -86,8 +86,11 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     turn.poll_power(&level, Pace::Urgent(interval.max(seconds(2))));
     let is_by_level =
         matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
-    let is_unreadable =
-        (turn.watch.power.get(&level)).is_some_and(|reading| reading.result.is_err());
+    let is_unreadable = turn
+        .watch
+        .power
+        .get(&level)
+        .is_some_and(|reading| reading.result.is_err());
     if is_by_level && is_planned && is_unreadable && quiet_for >= UNCONFIRMED_MAX {
         let why = format!("{level} no longer confirms that the host is off");
         fencing::repeat(turn, incident, &why);
@@ -113,7 +116,9 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let now = turn.timer.now;
     // A failure has interrupted these migrations of a drain.
     incident.instances.retain(|_, one| !one.is_cold);
-    let floor = *(incident.migration_floor).get_or_insert(tenancy.last_evacuation());
+    let floor = *incident
+        .migration_floor
+        .get_or_insert(tenancy.last_evacuation());
     for server in tenancy.residents() {
         let unresolved = tenancy.unresolved_evacuation(server);
         let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
@@ -134,8 +139,14 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
 
 fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     let targets = turn.case.nova.targets;
-    let has_new_target = (turn.watch.targets.replace(targets)).is_some_and(|it| targets > it);
-    let staying = (tenancy.residents()).filter(|it| stays(turn, incident, it, tenancy));
+    let has_new_target = turn
+        .watch
+        .targets
+        .replace(targets)
+        .is_some_and(|it| targets > it);
+    let staying = tenancy
+        .residents()
+        .filter(|it| stays(turn, incident, it, tenancy));
     let staying = BTreeSet::from_iter(staying.map(|it| &it.id));
     for (id, instance) in &mut incident.instances {
         let change = match tenancy.server(id) {
@@ -152,7 +163,10 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             None => Some((State::Deleted, String::new())),
         };
         instances::apply(turn, (id, instance), change);
-        let has_reserve = (incident.reserves.iter()).any(|it| it.is_untried_by(instance));
+        let has_reserve = incident
+            .reserves
+            .iter()
+            .any(|it| it.is_untried_by(instance));
         if instance.is_retry_due((id, tenancy), has_new_target || has_reserve, turn.timer) {
             let change = instance.retry(id, tenancy);
             instances::apply(turn, (id, instance), change);
@@ -177,7 +191,12 @@ fn is_complete(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) -
         |id: &String| incident.instances.contains_key(id) || turn.watch.surveyed.contains(id);
     let is_settled = !incident.owes_evacuated_guests()
         && tenancy.own_guests().all(|it| is_accounted(&it.instance));
-    let id = (turn.watch.survey.as_ref().map(|it| it.id)).filter(|_| is_settled);
+    let id = turn
+        .watch
+        .survey
+        .as_ref()
+        .map(|it| it.id)
+        .filter(|_| is_settled);
     let first = turn.watch.settled_survey.or(id).filter(|_| is_settled);
     turn.watch.settled_survey = first;
     first != id

@@ -18,7 +18,7 @@ pub(crate) fn objection(
     let is_blocklisted = incident.is_some_and(Incident::is_storage_fenced);
     let home = tenancy.guest_at_home(server);
     // An instance leaves only a fenced host, so that host's outdated report shows no copy.
-    let left_behind = (tenancy.own_guest(&server.id)).filter(|it| {
+    let left_behind = tenancy.own_guest(&server.id).filter(|it| {
         !tenancy.is_here(server) && it.is_current && it.is_active() && !is_blocklisted
     });
     let mut copies = tenancy.copies(&server.id).filter(|it| Some(*it) != home);
@@ -34,7 +34,8 @@ pub(crate) fn objection(
         // A host without an agent never lists its guests. A rollback that Nova and the source agree on has to do.
         let is_rolled_back =
             server.vm_state == "active" && home.is_some_and(|it| it.state == GuestState::Running);
-        let mut hosts = (tenancy.stray_hosts(server, given_up))
+        let mut hosts = tenancy
+            .stray_hosts(server, given_up)
             .filter(|it| !is_rolled_back || has_agent(turn, it));
         let host = hosts.find(is_unchecked)?;
         Some(format!(
@@ -50,7 +51,10 @@ pub(crate) fn objection_after_fence(
     server: &Server,
     tenancy: Tenancy<'_>,
 ) -> Option<String> {
-    let since = (incident.fence.as_ref()).map_or(incident.phase_since, |it| it.at);
+    let since = incident
+        .fence
+        .as_ref()
+        .map_or(incident.phase_since, |it| it.at);
     objection(turn, Some(incident), (server, tenancy), since)
 }
 
@@ -103,10 +107,17 @@ fn may_run_guests(turn: &Turn<'_>, nova_host: &str, tenancy: Tenancy<'_>) -> boo
     };
     let record = tenancy.fences.records.get(name);
     let was_fenced = record.is_some_and(|it| !it.fences.is_empty());
-    let is_gone = (turn.facts.hosts.get(name)).is_none_or(|it| was_fenced && it.is_silent());
+    let is_gone = turn
+        .facts
+        .hosts
+        .get(name)
+        .is_none_or(|it| was_fenced && it.is_silent());
     !(tenancy.is_fenced_off(nova_host) || history.service.is_forced_down && is_gone)
 }
 
 fn has_agent(turn: &Turn<'_>, nova_host: &str) -> bool {
-    (turn.facts.hosts.keys()).any(|it| is_same_host(it, nova_host))
+    turn.facts
+        .hosts
+        .keys()
+        .any(|it| is_same_host(it, nova_host))
 }

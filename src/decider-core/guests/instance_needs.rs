@@ -31,7 +31,11 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
             groups.entry(code).or_default().push(instance);
         }
     }
-    let is_unlisted = (turn.watch.survey.as_ref()).is_some_and(|survey| survey.result.is_err());
+    let is_unlisted = turn
+        .watch
+        .survey
+        .as_ref()
+        .is_some_and(|survey| survey.result.is_err());
     if is_unlisted && held(incident.changed_at()) >= BLOCKED_MAX {
         let message = "Nova does not list the host's instances; check Nova and the decider's role";
         turn.need(NeedCode::NovaRefuses, message);

@@ -54,7 +54,9 @@ impl Incident {
     /// Plans an instance, unless the incident knows it.
     pub(crate) fn add_instance(&mut self, server: &Server, migration_floor: u64, now: UtcTime) {
         let planned = || Instance::new(&server.name, server.priority(), migration_floor, now);
-        (self.instances.entry(server.id.clone())).or_insert_with(planned);
+        self.instances
+            .entry(server.id.clone())
+            .or_insert_with(planned);
     }
 }
 
@@ -183,7 +185,10 @@ impl Instance {
 
     fn compare_disks(&mut self, server: &Server, tenancy: Tenancy<'_>) -> Option<Change> {
         let (old, new) = (tenancy.own_guest(&server.id), tenancy.guest_at_home(server));
-        let host = (server.host.as_deref()).filter(|_| !self.are_disks_accepted)?;
+        let host = server
+            .host
+            .as_deref()
+            .filter(|_| !self.are_disks_accepted)?;
         match disks::compare(old, new, tenancy.policy) {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}

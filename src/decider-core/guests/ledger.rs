@@ -46,7 +46,9 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
     if running == Goal::Start {
         // A fenced host cannot complete the restarts of its crashed guests.
         let restarts = std::mem::take(&mut turn.case.record.ledger).into_keys();
-        (incident.ledger).extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
+        incident
+            .ledger
+            .extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
     }
     let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
     let servers = tenancy.servers.iter();
@@ -85,9 +87,14 @@ pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, no
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
 pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
     // If restarts are enabled, the host's own ledger has the crashes.
-    let tenancy = (turn.tenancy()).filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
-    let has_crashed =
-        |id: &str| (tenancy.and_then(|it| it.own_guest(id))).is_some_and(|it| it.has_crashed);
+    let tenancy = turn
+        .tenancy()
+        .filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
+    let has_crashed = |id: &str| {
+        tenancy
+            .and_then(|it| it.own_guest(id))
+            .is_some_and(|it| it.has_crashed)
+    };
     for (id, entry) in &mut incident.ledger {
         match entry.goal {
             Goal::Running if has_rebooted => entry.set(Goal::Start, turn.timer.now),
@@ -95,7 +102,9 @@ pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted
             _ => {}
         }
     }
-    (incident.ledger).retain(|_, entry| entry.is_due() && turn.case.mode() != Mode::Observe);
+    incident
+        .ledger
+        .retain(|_, entry| entry.is_due() && turn.case.mode() != Mode::Observe);
 }
 
 impl Entry {
@@ -128,7 +137,9 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     };
     let guests = tenancy.iter().flat_map(|it| it.own_guests());
     let incoming = tenancy.iter().flat_map(|it| it.open_arrivals());
-    let others = (guests.map(|it| &it.instance)).chain(incoming.map(|it| &it.instance));
+    let others = guests
+        .map(|it| &it.instance)
+        .chain(incoming.map(|it| &it.instance));
     let untracked = others.filter(|id| incident.is_none_or(|it| !it.instances.contains_key(*id)));
 
     let reviewed = instances().filter(|(_, one)| one.is_under_review(timer));
@@ -137,7 +148,9 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
         keep_next(&mut reviewed, &turn.watch.surveyed);
     }
     let unsettled = instances().filter(|(_, one)| !one.is_settled());
-    let watched = (unsettled.map(|(id, _)| id)).chain(entries().map(|(id, _)| id));
+    let watched = unsettled
+        .map(|(id, _)| id)
+        .chain(entries().map(|(id, _)| id));
     let further = BTreeSet::from_iter(watched.chain(reviewed).chain(untracked));
 
     let server = |id: &str| tenancy.and_then(|it| it.server(id));
@@ -148,7 +161,7 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     });
     let stopped =
         entries().filter(|(id, _)| server(id).is_some_and(Server::is_stopped_or_stopping));
-    let traced = (evacuated.map(|(id, _)| id)).chain(stopped.map(|(id, _)| id));
+    let traced = evacuated.map(|(id, _)| id).chain(stopped.map(|(id, _)| id));
     let traced = Vec::from_iter(BTreeSet::from_iter(traced.cloned()));
     let is_in_doubt = entries().any(|(id, it)| server(id).is_some_and(|one| it.is_in_doubt(one)));
     let pace = match is_in_doubt {

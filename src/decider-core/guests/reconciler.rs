@@ -63,7 +63,9 @@ pub(crate) enum Progress {
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let Some(tenancy) = turn.fresh_tenancy() else {
         let known = incident.needs.iter().filter(|_| incident.owes_guests());
-        return (turn.needs).extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
+        return turn
+            .needs
+            .extend(known.filter(|it| it.code == NeedCode::NotRunning).cloned());
     };
     let mut problems = Vec::new();
     for (id, mut entry) in incident.ledger.clone() {
@@ -194,7 +196,7 @@ fn was_halted_unseen(
         return false;
     };
     let moved_at = incident.instances.get(&guest.instance).map(|it| it.since);
-    let known_at = (entry.started_at.max(moved_at)).unwrap_or(since);
+    let known_at = entry.started_at.max(moved_at).unwrap_or(since);
     let settled_at = known_at.max(since).max(incident.opened_at);
     !guest.has_crashed
         && guest.since < turn.watch.since
@@ -229,8 +231,9 @@ fn start(
         return Progress::Blocked(why);
     }
     let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
-    let died_at =
-        (guest.map(|it| it.since)).filter(|it| entry.started_at.is_some_and(|at| *it > at));
+    let died_at = guest
+        .map(|it| it.since)
+        .filter(|it| entry.started_at.is_some_and(|at| *it > at));
     let is_restart = entry.is_crash || died_at.is_some();
     let has_crashed = is_restart && guest.is_some_and(|it| it.has_crashed);
     let is_launching = |at: UtcTime| timer.held(at) < LAUNCH_TIME;
@@ -272,7 +275,9 @@ fn start(
     if turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);
         if is_restart {
-            (turn.case.record).note_crash(&server.id, timer.now, true, timer);
+            turn.case
+                .record
+                .note_crash(&server.id, timer.now, true, timer);
         }
     }
     match failure {
@@ -354,7 +359,9 @@ fn reboot_rights(turn: &mut Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> 
     });
     let is_tested = tenancy.preflight.is_some() && age.is_some_and(|it| it <= RIGHTS_AGE_MAX);
     let waiting = Progress::Waiting("the decider's rights have not been tested");
-    (missing.map(Progress::Stuck)).or((!is_tested).then_some(waiting))
+    missing
+        .map(Progress::Stuck)
+        .or((!is_tested).then_some(waiting))
 }
 
 impl Instance {

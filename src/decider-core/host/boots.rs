@@ -43,7 +43,12 @@ pub(crate) fn track_boots(
             continue;
         }
         // A drain's maintenance is meant for an empty host.
-        let is_drained = || (stored.incidents.get(name)).is_some_and(|it| it.drain.is_some());
+        let is_drained = || {
+            stored
+                .incidents
+                .get(name)
+                .is_some_and(|it| it.drain.is_some())
+        };
         let is_left_to_operator = host.is_in_maintenance() && !is_drained()
             || record.is_some_and(|it| it.is_abandoned)
             || policy.mode_of(&host.cluster) == Mode::Observe

@@ -33,8 +33,10 @@ impl Watch {
         if self.boot_id.is_none() {
             self.boot_id.clone_from(&host.boot_id);
         }
-        let is_unreachable =
-            (host.probes.iter()).any(|it| matches!(it.result, ProbeResult::Down { .. }));
+        let is_unreachable = host
+            .probes
+            .iter()
+            .any(|it| matches!(it.result, ProbeResult::Down { .. }));
         self.may_have_rebooted = !host.is_alive()
             && (self.may_have_rebooted
                 || host.excuse == Some(Excuse::Reboot)
@@ -69,7 +71,9 @@ impl Watch {
         };
         // A new leader learns from the incident when the outage began.
         let inherited = incident.filter(|it| it.returned_at.is_none() && !it.is_draining());
-        let inherited = (inherited.map(|it| it.failed_at)).filter(|_| self.verdict.is_none());
+        let inherited = inherited
+            .map(|it| it.failed_at)
+            .filter(|_| self.verdict.is_none());
         self.down_since = self.down_since.or(inherited).or(since);
         None
     }
@@ -101,7 +105,11 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     };
     match turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some() {
         true => watch.service_down_at = Some(now),
-        false => _ = (watch.service_down_at).take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK),
+        false => {
+            _ = watch
+                .service_down_at
+                .take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK)
+        }
     }
     if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
         turn.case.record.is_abandoned = false;
@@ -120,7 +128,9 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
     let is_idle = turn.case.record.ledger.is_empty() && turn.watch.duplicates.is_empty();
     if turn.case.host.excuse.is_some() && incident.is_none() && is_idle {
-        (turn.watch.survey).take_if(|_| turn.watch.explaining_since.is_none());
+        turn.watch
+            .survey
+            .take_if(|_| turn.watch.explaining_since.is_none());
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
@@ -135,8 +145,15 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     }
     let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
     // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
-    let unreported = (turn.case.nova.history.as_ref()).filter(|it| it.report.is_none());
-    let start = (unreported.map(|it| it.still_since)).max(turn.case.nova.resumed_at);
+    let unreported = turn
+        .case
+        .nova
+        .history
+        .as_ref()
+        .filter(|it| it.report.is_none());
+    let start = unreported
+        .map(|it| it.still_since)
+        .max(turn.case.nova.resumed_at);
     let since = since.max(start.unwrap_or(since));
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);

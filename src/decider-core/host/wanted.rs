@@ -181,11 +181,19 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 /// Powers the levels on in reverse order, so that outlets are on before the BMC that they supply is contacted.
 pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_off = |it: &&Action| matches!(it, Action::PowerOff { .. });
-    if (turn.watch.attempts.keys().filter(is_off)).any(|it| turn.is_pending(it)) {
+    if turn
+        .watch
+        .attempts
+        .keys()
+        .filter(is_off)
+        .any(|it| turn.is_pending(it))
+    {
         return;
     }
     if incident.fence.take().is_some() && incident.levels_off.is_empty() {
-        (incident.levels_off).extend(turn.case.levels().next().cloned());
+        incident
+            .levels_off
+            .extend(turn.case.levels().next().cloned());
     }
     for level in incident.levels_off.clone().into_iter().rev() {
         let action = Action::PowerOn {

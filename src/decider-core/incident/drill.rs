@@ -176,7 +176,11 @@ fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
 }
 
 fn rights(turn: &Turn<'_>) -> Checked {
-    let rights = (turn.watch.rights.as_ref()).ok_or("Nova lists no service for this host")?;
+    let rights = turn
+        .watch
+        .rights
+        .as_ref()
+        .ok_or("Nova lists no service for this host")?;
     let tested = &rights.result.as_ref().map_err(ToString::to_string)?.rights;
     if let Some(problem) = tested.iter().find_map(|(right, it)| it.problem(*right)) {
         return Err(problem);
@@ -230,7 +234,9 @@ fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
     let servers = tenancy.residents().filter(|it| !chosen.contains(&it.id));
     let guests = tenancy.own_guests().filter(|it| it.is_active());
     let strays = guests.filter(|it| tenancy.resident(&it.instance).is_none());
-    let others = (servers.map(|it| &it.name)).chain(strays.map(|it| &it.instance));
+    let others = servers
+        .map(|it| &it.name)
+        .chain(strays.map(|it| &it.instance));
     match Vec::from_iter(others.map(String::as_str)).as_slice() {
         [] => Ok(()),
         others => Err(format!("not named for the drill: {}", name_list(others))),
@@ -245,7 +251,10 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         let why = "the host or Nova was not ready in time";
         return turn.abort_drill(incident, why.to_owned());
     }
-    if !(turn.fresh_service()).is_some_and(|it| it.is_disabled_for(incident.id)) {
+    if !turn
+        .fresh_service()
+        .is_some_and(|it| it.is_disabled_for(incident.id))
+    {
         turn.watch.survey = None;
         return;
     }

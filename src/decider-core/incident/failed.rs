@@ -36,7 +36,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(tenancy) = turn.tenancy() {
-        (incident.migration_floor).get_or_insert(tenancy.last_evacuation());
+        incident
+            .migration_floor
+            .get_or_insert(tenancy.last_evacuation());
         ledger::enter_guests(turn, incident, tenancy);
         let lost = turn.case.host.lost_disks();
         turn.case.stakes = Some(tenancy.stakes(&lost, Some(incident)));
@@ -56,9 +58,14 @@ impl Turn<'_> {
     /// the incident lets the decider recognise its own earlier changes in Nova.
     pub(crate) fn fail_again(&mut self, incident: &mut Incident, why: &str) {
         incident.boot_id.clone_from(&self.case.host.boot_id);
-        (incident.instances).retain(|_, one| one.is_cold && one.is_in_flight());
+        incident
+            .instances
+            .retain(|_, one| one.is_cold && one.is_in_flight());
         incident.ledger.retain(|_, entry| entry.goal == Goal::Start);
-        (incident.ledger.values_mut()).for_each(|it| *it = Entry::new(Goal::Start, it.since));
+        incident
+            .ledger
+            .values_mut()
+            .for_each(|it| *it = Entry::new(Goal::Start, it.since));
         incident.failed_at = self.failed_at();
         incident.drill = None;
         if !incident.resumes_drain() {

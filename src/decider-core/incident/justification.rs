@@ -115,7 +115,9 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 /// old guest, and only then can `forced_down` be cleared.
 fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
     let may_arrive = |it: &Instance| it.is_in_flight() || it.state == InstanceState::Unanswered;
-    let mut left = (tenancy.own_guests()).filter(|it| tenancy.resident(&it.instance).is_none());
+    let mut left = tenancy
+        .own_guests()
+        .filter(|it| tenancy.resident(&it.instance).is_none());
     let may_run = incident.any_instance(may_arrive) || left.any(|it| is_evacuated(incident, it));
     !tenancy.is_cleaned_up() || service.is_forced_down && may_run
 }

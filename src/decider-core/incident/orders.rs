@@ -70,7 +70,10 @@ fn compute_host(facts: &Facts, name: &str) -> Result<String, String> {
 
 /// Whether an approval would allow a fence or a drain, or the power-off of a blocklisted host.
 fn awaits_consent(incident: &Incident) -> bool {
-    let keeps_role = (incident.needs.iter()).any(|it| it.cause == Some(Cause::RoleDown));
+    let keeps_role = incident
+        .needs
+        .iter()
+        .any(|it| it.cause == Some(Cause::RoleDown));
     matches!(incident.phase, Phase::Failed | Phase::Degraded)
         || incident.is_storage_fenced() && keeps_role
 }
@@ -149,7 +152,8 @@ fn approve(
             "incident {id}: {verb} {host} is approved until {until} UTC"
         ));
     }
-    let tenancy = (turn.tenancy())
+    let tenancy = turn
+        .tenancy()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
     let can_start = incident.has_need(NeedCode::NotRunning);
     let is_returning = incident.is_returning_stranded();
@@ -234,8 +238,9 @@ fn recover(
         return Err(format!("{host} must stay off: {requests}; {remedy}"));
     }
     // The next phase checks again with a fresh survey.
-    if let Some(blocker) =
-        (turn.tenancy()).and_then(|it| recovering::power_on_blocker(&assured, it))
+    if let Some(blocker) = turn
+        .tenancy()
+        .and_then(|it| recovering::power_on_blocker(&assured, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));
     }

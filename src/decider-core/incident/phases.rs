@@ -195,7 +195,11 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     if let Some(level) = fencing::watched_level(turn, incident) {
         turn.poll_power(&level, Pace::Routine(backoff(waited).max(seconds(10))));
     }
-    let is_due = (turn.case.policy.auto_recover_after).is_some_and(|after| waited >= after);
+    let is_due = turn
+        .case
+        .policy
+        .auto_recover_after
+        .is_some_and(|after| waited >= after);
     if incident.drill.is_some() {
         // A blocklisted host must reboot, so it is powered off first if that is possible.
         if !incident.is_storage_fenced() || turn.watch.round.has_failed {
@@ -272,7 +276,9 @@ impl Turn<'_> {
     }
 
     pub(crate) fn has_rebooted(&self, boot_id: Option<&String>) -> bool {
-        (boot_id.zip(self.case.host.boot_id.as_ref())).is_some_and(|(then, now)| then != now)
+        boot_id
+            .zip(self.case.host.boot_id.as_ref())
+            .is_some_and(|(then, now)| then != now)
     }
 
     /// Whether this is the decider's own host and another decider can take over.

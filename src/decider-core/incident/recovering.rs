@@ -30,7 +30,10 @@ impl Incident {
 /// Powers the host on if all remaining instances can run on no other host. This is tried only once per incident.
 pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
     // Skip a fence that an operator confirmed, because that operator may be working on the machine.
-    let fence = (incident.fence.as_ref()).filter(|it| matches!(it.by, FencedBy::Level(_)));
+    let fence = incident
+        .fence
+        .as_ref()
+        .filter(|it| matches!(it.by, FencedBy::Level(_)));
     let delay = fence.zip(turn.case.policy.return_stranded_after);
     let is_due = delay.is_some_and(|(fence, delay)| turn.timer.held(fence.at) >= delay)
         && incident.phase == Phase::Evacuating
@@ -40,12 +43,16 @@ pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
         && turn.may_act();
     let is_stranded = |it: &Instance| it.state == InstanceState::Ineligible || it.lacks_room();
     let left = || incident.instances.values().filter(|one| !one.is_settled());
-    let is_wanted = (incident.instances.iter())
+    let is_wanted = incident
+        .instances
+        .iter()
         .any(|(id, one)| !one.is_settled() && incident.goal(id) == Some(Goal::Start));
     if !is_due || !is_wanted || !left().all(is_stranded) {
         return;
     }
-    if (turn.fresh_tenancy()).is_some_and(|it| power_on_blocker(incident, it).is_none())
+    if turn
+        .fresh_tenancy()
+        .is_some_and(|it| power_on_blocker(incident, it).is_none())
         && !would_start_copies(turn, incident)
     {
         incident.tried_return_at = Some(turn.timer.now);
@@ -61,7 +68,10 @@ pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bo
         it.host == incident.host && it.starts_on_boot && incident.has_moved(&it.instance)
     };
     let would_start = incident.blocklist.is_none()
-        && (turn.watch.survey()).is_none_or(|it| it.guests.iter().any(is_copy));
+        && turn
+            .watch
+            .survey()
+            .is_none_or(|it| it.guests.iter().any(is_copy));
     if would_start {
         turn.wait("the host stays off, since libvirt may start evacuated guests when it boots");
     }
@@ -71,7 +81,10 @@ pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bo
 /// Returns why the decider's own attempt to bring the host back should end, so that the evacuation continues.
 fn end_of_attempt(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let host = &turn.case.host;
-    let has_new_target = (turn.watch.targets).is_some_and(|it| turn.case.nova.targets > it);
+    let has_new_target = turn
+        .watch
+        .targets
+        .is_some_and(|it| turn.case.nova.targets > it);
     let can_move =
         incident.any_instance(|it| it.is_held_by(None) || has_new_target && it.lacks_room());
     if turn.timer.age(incident.phase_since) >= RETURN_TIMEOUT && !host.is_healthy() {

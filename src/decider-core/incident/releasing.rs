@@ -61,7 +61,10 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
         true => Ending::Recovered,
         false => Ending::Cancelled,
     };
-    if (turn.service()).is_some_and(|it| !it.is_enabled || it.is_forced_down) {
+    if turn
+        .service()
+        .is_some_and(|it| !it.is_enabled || it.is_forced_down)
+    {
         message += "; its Nova service stays disabled or forced down, as someone else left it";
     }
     turn.close(incident, ending, message);

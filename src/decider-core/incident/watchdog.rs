@@ -49,9 +49,13 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
     if !turn.needs.is_empty() || incident.needs.iter().any(|it| *it != need) {
         turn.watch.needed_at = Some(timer.now);
     }
-    let changed_at =
-        (incident.changed_at()).max(incident.returned_at.unwrap_or(incident.opened_at));
-    let is_resuming = (turn.watch.needed_at).is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
+    let changed_at = incident
+        .changed_at()
+        .max(incident.returned_at.unwrap_or(incident.opened_at));
+    let is_resuming = turn
+        .watch
+        .needed_at
+        .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
     if between(changed_at, timer.now) >= limit && !is_resuming {
         turn.needs.push(need);
     }
@@ -71,7 +75,10 @@ fn report_missing_fence(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     }
     let assessment = turn.case.assess();
-    let period = (assessment.grace.as_ref()).map_or(Duration::ZERO, |it| seconds(it.seconds));
+    let period = assessment
+        .grace
+        .as_ref()
+        .map_or(Duration::ZERO, |it| seconds(it.seconds));
     let is_under_way = match incident.phase {
         Phase::Fencing => !turn.timer.has_passed(incident.phase_since, UNFENCED_MAX),
         _ if assessment.grace.is_none() => false,

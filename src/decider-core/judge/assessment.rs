@@ -32,7 +32,9 @@ impl Case {
 impl Assessment {
     /// Whether the host has failed and its grace period has ended.
     pub fn is_due(&self) -> bool {
-        (self.grace.as_ref()).is_some_and(|grace| grace.remaining_seconds == 0)
+        self.grace
+            .as_ref()
+            .is_some_and(|grace| grace.remaining_seconds == 0)
     }
 
     pub fn closed_gates(&self) -> impl Iterator<Item = &GateReport> {

@@ -196,8 +196,15 @@ impl Case {
 
     /// Returns the usable power levels in order: first the level that a drill tests, then the verified levels.
     pub(crate) fn levels(&self) -> impl Iterator<Item = &String> {
-        let drilled = (self.incident.as_ref()).and_then(|it| it.drill_level.as_ref());
-        let levels = (self.devices.levels.iter()).filter(move |it| Some(*it) != drilled);
+        let drilled = self
+            .incident
+            .as_ref()
+            .and_then(|it| it.drill_level.as_ref());
+        let levels = self
+            .devices
+            .levels
+            .iter()
+            .filter(move |it| Some(*it) != drilled);
         let verified = levels.filter(|level| self.record.is_verified(level, &self.host));
         let is_usable =
             |it: &&String| !self.record.is_wrong(it) && !self.devices.is_storage_level(it);

@@ -243,7 +243,9 @@ impl<'a> Census<'a> {
             return;
         };
         let candidates = losses.iter().map(|(name, since)| {
-            let lost = (host.lost_gateways()).filter(|one| backend(&one.address) == name);
+            let lost = host
+                .lost_gateways()
+                .filter(|one| backend(&one.address) == name);
             (name, since, cluster.witnesses(host, lost, since))
         });
         let best = candidates.min_by_key(|(_, since, (witnesses, required))| {

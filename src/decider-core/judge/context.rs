@@ -73,13 +73,21 @@ impl Context<'_> {
         let tenancy = Tenancy::new((name, &host.hosting), reads, around);
         let stakes = tenancy.map(|it| it.stakes(&host.lost_disks(), incident));
         watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
-        let survey_error = (watch.survey.as_ref()).and_then(|it| it.result.as_ref().err());
+        let survey_error = watch
+            .survey
+            .as_ref()
+            .and_then(|it| it.result.as_ref().err());
         let error = state.nova_error().map(str::to_owned);
-        let level = (devices.levels.iter()).find(|level| record.is_verified(level, &host));
+        let level = devices
+            .levels
+            .iter()
+            .find(|level| record.is_verified(level, &host));
         let power = level.and_then(|level| watch.power.get(level));
         let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
         let mark = record.valid_log_mark(&host, &devices);
-        let crash = (mark.zip(watch.bmc_log.as_ref())).and_then(|(mark, it)| mark.crash(it, timer));
+        let crash = mark
+            .zip(watch.bmc_log.as_ref())
+            .and_then(|(mark, it)| mark.crash(it, timer));
         let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, (&host, it));
         let case = Case {
             at: timer.now,

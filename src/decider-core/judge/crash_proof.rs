@@ -37,7 +37,9 @@ impl LogMark {
 impl Case {
     /// Returns the recorded crash, unless a heartbeat, ping reply or Nova report is newer.
     pub(crate) fn proven_crash(&self) -> Option<CrashKind> {
-        let crash = (self.crash).filter(|_| self.host.is_silent() && !self.host.answers_pings())?;
+        let crash = self
+            .crash
+            .filter(|_| self.host.is_silent() && !self.host.answers_pings())?;
         let signs = self.last_signs().into_iter().chain(self.trouble_since());
         let quiet_for = signs.map(|at| self.timer().held(at)).min()?;
         (crash.age <= quiet_for + SIGN_DELAY).then_some(crash.kind)

@@ -272,7 +272,9 @@ fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
 /// be working.
 fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
-    let rescued = (stakes.recoverable).saturating_sub(stakes.independent + stakes.stopped);
+    let rescued = stakes
+        .recoverable
+        .saturating_sub(stakes.independent + stakes.stopped);
     match (stakes.unaffected, rescued) {
         (0, 0) => {
             let detail = format!("{detail}; none needs the lost storage");
@@ -312,7 +314,10 @@ fn operator(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 /// Fails if the evidence for a verdict is too weak to act on without approval.
 fn check_evidence(case: &Case, verdict: Verdict) -> Result<(), Closed> {
     let (observers, required) = (case.unreachable_since().len(), case.observers_required());
-    let is_probed_on_storage = (case.host.probes.iter())
+    let is_probed_on_storage = case
+        .host
+        .probes
+        .iter()
         .any(|it| matches!(it.result, ProbeResult::Down { on_storage, .. } if on_storage));
     match verdict {
         Verdict::FailedStorage | Verdict::Hung if case.devices.sole_storage().is_some() => {

@@ -34,7 +34,11 @@ pub(crate) fn grace(case: &Case, verdict: Verdict) -> Option<Grace> {
     if let Some(why) = shared_cause(case, verdict).filter(|_| case.approver().is_none()) {
         period = period.max(case.policy.domain_grace);
         notes = vec![format!("extended because {why}")];
-        if let Some(at) = (case.peers.returned_at).filter(|at| Some(*at) > case.trouble_since()) {
+        if let Some(at) = case
+            .peers
+            .returned_at
+            .filter(|at| Some(*at) > case.trouble_since())
+        {
             starts.push(at);
             notes.push("restarted when another host returned".to_owned());
         }
@@ -84,7 +88,10 @@ fn kdump(case: &Case, verdict: Verdict, held: Duration) -> Option<(Duration, &'s
             (held < case.policy.kdump_max).then_some((wait, "waiting for a kdump notice"))
         }
         KdumpWait::Dumping(since) => {
-            let wait = (case.policy.kdump_max).saturating_sub(case.timer().held(since));
+            let wait = case
+                .policy
+                .kdump_max
+                .saturating_sub(case.timer().held(since));
             (!wait.is_zero()).then_some((wait, "the host is writing a crash dump"))
         }
     }

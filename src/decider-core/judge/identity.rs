@@ -59,7 +59,9 @@ impl HostRecord {
     }
 
     pub(crate) fn is_wrong(&self, level: &str) -> bool {
-        (self.device_problems.get(level)).is_some_and(|problem| problem.is_wrong_device)
+        self.device_problems
+            .get(level)
+            .is_some_and(|problem| problem.is_wrong_device)
     }
 
     pub(crate) fn is_check_due(&self, host: &Host, devices: &Devices, timer: Timer) -> bool {
@@ -71,7 +73,10 @@ impl HostRecord {
         };
         timer.is_due(self.checked_at, period)
             || !self.checked.iter().eq(subject(host, devices))
-            || (self.log_mark.as_ref()).is_some_and(|it| it.boot_id != host.boot_id)
+            || self
+                .log_mark
+                .as_ref()
+                .is_some_and(|it| it.boot_id != host.boot_id)
     }
 
     /// Records the result of checking a running host's fence devices. Returns a description of each change.
@@ -94,7 +99,10 @@ impl HostRecord {
         let is_twin = |other: &&Host| other.system_uuid == host.system_uuid;
         let is_unique = || facts.hosts.values().filter(is_twin).count() == 1;
         let mut changes = Vec::new();
-        for check in (checks.iter()).filter(|it| devices.levels.contains(&it.level)) {
+        for check in checks
+            .iter()
+            .filter(|it| devices.levels.contains(&it.level))
+        {
             let level = &check.level;
             let owner = other_owner(check, host, facts);
             let problem = self.problem(check, owner);
@@ -139,7 +147,9 @@ impl HostRecord {
             None => check.power.clone().err(),
             Some(cluster) => level.problem((name, host), facts, cluster).or_else(|| {
                 let Some(address) = clients.intersection(&cluster.blocked).next() else {
-                    return (self.has_unlisted_clients).then(|| UNLISTED_CLIENTS.to_owned());
+                    return self
+                        .has_unlisted_clients
+                        .then(|| UNLISTED_CLIENTS.to_owned());
                 };
                 Some(format!(
                     "{address} is blocklisted, although the host has no incident"
@@ -166,7 +176,9 @@ impl HostRecord {
             self.unrelated_uuids.remove(level);
             return None;
         }
-        let known = (self.unrelated_uuids).insert(level.clone(), device_uuid.clone());
+        let known = self
+            .unrelated_uuids
+            .insert(level.clone(), device_uuid.clone());
         if known.as_ref() == Some(device_uuid) {
             return None;
         }
@@ -217,7 +229,9 @@ impl HostRecord {
         if problem.is_wrong_device {
             self.verified.remove(level);
         }
-        let old = (self.device_problems).insert(level.to_owned(), problem.clone());
+        let old = self
+            .device_problems
+            .insert(level.to_owned(), problem.clone());
         // Report only the first failure of an outage, because the error text may differ on every check.
         let is_new = old.is_none_or(|old| old.is_wrong_device != problem.is_wrong_device);
         is_new.then(|| format!("{level} failed its check: {}", problem.message))

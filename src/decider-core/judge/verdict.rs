@@ -165,7 +165,9 @@ fn agent_down(case: &Case) -> Option<(Verdict, String)> {
 
 /// Whether the host's Nova service has reported since its agent fell silent, and still reports.
 fn is_service_alive(case: &Case) -> bool {
-    (case.nova.report()).is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
+    case.nova
+        .report()
+        .is_some_and(|report| Some(report.after.sent_at) >= case.trouble_since())
         && case.service_still_for() < Some(case.stale_period())
 }
 
@@ -180,7 +182,10 @@ fn silence(case: &Case) -> String {
         0 => "no observer probes it".to_owned(),
         _ => format!("unreachable from {down} of {all} observers"),
     });
-    parts.extend((case.power).map(|it| format!("its fence device reports power {it}")));
+    parts.extend(
+        case.power
+            .map(|it| format!("its fence device reports power {it}")),
+    );
     parts.extend(case.proven_crash().map(|kind| kind.describe().to_owned()));
     parts.extend(service_evidence(case));
     parts.join("; ")

@@ -46,7 +46,9 @@ impl Gateway {
 
 impl Host {
     pub(crate) fn lost_paths(&self) -> impl Iterator<Item = &Gateway> {
-        (self.gateways.iter()).filter(|it| it.is_lost && !it.is_local())
+        self.gateways
+            .iter()
+            .filter(|it| it.is_lost && !it.is_local())
     }
 
     pub(crate) fn path(&self, address: &str) -> Option<&Gateway> {

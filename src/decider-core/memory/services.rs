@@ -120,7 +120,8 @@ impl Services {
         let reserved = services.iter().filter(|(_, it)| it.is_reserved());
         self.reserved = reserved.map(|(name, _)| name.clone()).collect();
         let has_target = services.values().any(Service::is_target);
-        let down = (services.iter())
+        let down = services
+            .iter()
             .filter(|(name, it)| has_target && !it.is_up && hosts.contains_key(*name));
         self.evacuable = down.map(|(name, _)| name.clone()).collect();
         for (name, report) in reporters.into_iter().rev().flatten() {
@@ -158,7 +159,9 @@ impl Services {
 
     fn match_agents(&mut self, hosts: &BTreeMap<String, Host>) {
         let mut services = self.by_host.iter().peekable();
-        let unknown = (hosts.keys()).filter(|name| seek(&mut services, name).is_none());
+        let unknown = hosts
+            .keys()
+            .filter(|name| seek(&mut services, name).is_none());
         self.unknown_agents = unknown.cloned().collect();
         let services = self.by_host.iter().map(|(name, it)| (name, &it.service));
         self.targets = Targets::new(services, hosts);
@@ -174,7 +177,9 @@ impl Services {
     }
 
     pub(crate) fn reserves(&self) -> impl Iterator<Item = (&String, &Service)> {
-        (self.reserved.iter()).filter_map(|name| Some((name, self.of(name)?)))
+        self.reserved
+            .iter()
+            .filter_map(|name| Some((name, self.of(name)?)))
     }
 
     /// The latest report of any other host's service.

@@ -44,8 +44,11 @@ impl State {
     /// The state of a new leader.
     pub fn restore(mut stored: Stored) -> State {
         legacy::upgrade(&mut stored);
-        let marked = (stored.hosts.iter()).filter(|(_, it)| it.is_fenced_or_abandoned());
-        let unfinished = (stored.hosts.iter()).filter(|(_, it)| it.has_work());
+        let marked = stored
+            .hosts
+            .iter()
+            .filter(|(_, it)| it.is_fenced_or_abandoned());
+        let unfinished = stored.hosts.iter().filter(|(_, it)| it.has_work());
         State {
             unfinished: unfinished.map(|(name, _)| name.clone()).collect(),
             fenced_or_abandoned: marked.map(|(name, _)| name.clone()).collect(),

@@ -46,7 +46,9 @@ impl Losses {
 impl Gateway {
     /// Whether the probe's target is on the host itself, and so shows nothing about shared storage.
     pub(crate) fn is_local(&self) -> bool {
-        (self.source.as_ref()).is_some_and(|source| source.starts_with(LOCAL_DISK))
+        self.source
+            .as_ref()
+            .is_some_and(|source| source.starts_with(LOCAL_DISK))
     }
 
     fn kind(&self) -> ProbeKind {
@@ -63,8 +65,10 @@ impl Host {
     /// If only pings indicate a storage loss, returns a service or path probe that still succeeds and so contradicts
     /// them.
     pub(crate) fn ping_veto(&self) -> Option<&Gateway> {
-        let mut responding =
-            (self.gateways.iter()).filter(|one| one.up_since.is_some() && !one.is_local());
+        let mut responding = self
+            .gateways
+            .iter()
+            .filter(|one| one.up_since.is_some() && !one.is_local());
         responding.find(|one| self.lost_storage.is_empty() && !is_ping(&one.address))
     }
 
@@ -99,11 +103,14 @@ impl Host {
     }
 
     fn has_lost_path(&self) -> bool {
-        (self.gateways.iter()).any(|one| one.is_lost && one.kind() == ProbeKind::Path)
+        self.gateways
+            .iter()
+            .any(|one| one.is_lost && one.kind() == ProbeKind::Path)
     }
 
     fn has_response(&self, kind: ProbeKind) -> bool {
-        (self.gateways.iter())
+        self.gateways
+            .iter()
             .any(|one| one.up_since.is_some() && !one.is_local() && one.kind() == kind)
     }
 
@@ -120,8 +127,10 @@ impl Host {
         if entries.contains(&ANY_STORAGE) {
             entries.retain(|entry| *entry != ANY_STORAGE);
             entries.extend(self.has_lost_path().then_some(UNKNOWN_DISK));
-            let is_ping_lost =
-                (self.gateways.iter()).any(|one| one.is_lost && is_ping(&one.address));
+            let is_ping_lost = self
+                .gateways
+                .iter()
+                .any(|one| one.is_lost && is_ping(&one.address));
             if is_ping_lost || self.lost_gateways().any(|one| one.kind() == ProbeKind::Tcp) {
                 let services = [ProbeKind::Ceph, ProbeKind::Nfs, ProbeKind::Iscsi].into_iter();
                 let unproven = services.filter(|kind| !self.has_response(*kind));
@@ -143,6 +152,8 @@ impl LostDisks<'_> {
     }
 
     pub(crate) fn contains(&self, disk: &str) -> bool {
-        (self.0.iter()).any(|lost| storage_probe::depends_on(disk, lost))
+        self.0
+            .iter()
+            .any(|lost| storage_probe::depends_on(disk, lost))
     }
 }

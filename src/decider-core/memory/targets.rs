@@ -188,7 +188,9 @@ pub(crate) fn matching_reserves<'a>(
             && hosts.get(*name).is_some_and(is_usable)
     }));
     found.sort_by_key(|(name, service)| {
-        let is_other_cluster = (hosts.get(*name)).is_none_or(|it| it.cluster != failed.cluster);
+        let is_other_cluster = hosts
+            .get(*name)
+            .is_none_or(|it| it.cluster != failed.cluster);
         let shared = service.shared_aggregates(failed_service);
         (is_other_cluster, Reverse(shared))
     });

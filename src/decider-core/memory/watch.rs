@@ -137,7 +137,8 @@ impl Watch {
                 let since = self.off_since.remove(&level).filter(|_| is_continued);
                 if reading.result == Ok(Power::Off) {
                     self.confirmed_at = Some(reading.at);
-                    (self.off_since).insert(level.clone(), since.unwrap_or(reading.at));
+                    self.off_since
+                        .insert(level.clone(), since.unwrap_or(reading.at));
                 }
                 self.power.insert(level, reading);
             }

@@ -98,7 +98,9 @@ fn gates_apply_while_any_level_is_left() {
 fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
     let send: Change = |it| {
         let level = "bmc".to_owned();
-        (it.watch.attempts).insert(Action::PowerOff { level }, Attempt::Pending);
+        it.watch
+            .attempts
+            .insert(Action::PowerOff { level }, Attempt::Pending);
     };
     let drill: Change = |it| {
         it.incident.drill = Some(Drill {

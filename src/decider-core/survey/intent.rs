@@ -19,8 +19,9 @@ impl<'a> Tenancy<'a> {
             // A `since` long after the failure, or from the first list after a boot, only marks the end of a gap.
             let is_near =
                 |at| between(guest.since, at).max(between(at, guest.since)) <= SHUTDOWN_SLACK;
-            let is_relisted =
-                (record.relisted_at).is_some_and(|at| guest.since <= at && is_near(at));
+            let is_relisted = record
+                .relisted_at
+                .is_some_and(|at| guest.since <= at && is_near(at));
             guest.is_active() || is_near(failed_at) && !is_relisted
         };
         server.vm_state == "active"

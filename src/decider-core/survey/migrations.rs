@@ -83,7 +83,9 @@ impl<'a> Tenancy<'a> {
         };
         // Nova can leave a record `done` or `accepted` although the instance has since come back, or is on its way.
         let is_superseded = |row: &Migration| {
-            let mut later = (self.migrations_of(&row.instance)).filter(|it| it.id > row.id);
+            let mut later = self
+                .migrations_of(&row.instance)
+                .filter(|it| it.id > row.id);
             later.any(|it| self.is_host(it.destination.as_deref()) && !it.has_failed())
         };
         let mut rows = self.evacuations_of(&guest.instance);
@@ -110,7 +112,10 @@ impl<'a> Tenancy<'a> {
             row.is_live()
                 && self.is_host(row.destination.as_deref())
                 && (row.is_open() || row.has_failed() && has_guest())
-                && (row.source.iter()).any(|host| self.fences.incident_on(host).is_some())
+                && row
+                    .source
+                    .iter()
+                    .any(|host| self.fences.incident_on(host).is_some())
         })
     }
 
@@ -124,7 +129,8 @@ impl<'a> Tenancy<'a> {
 
     /// Whether a migration of the instance has succeeded, not counting evacuations.
     pub(crate) fn was_migrated(self, id: &str) -> bool {
-        (self.migrations_of(id)).any(|row| row.has_succeeded() && !row.is_evacuation())
+        self.migrations_of(id)
+            .any(|row| row.has_succeeded() && !row.is_evacuation())
     }
 
     /// Returns the instance's last live migration, unless it or a later migration has succeeded.

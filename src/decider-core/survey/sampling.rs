@@ -23,7 +23,9 @@ pub(crate) fn needed(
         (Right::Images, server.image.is_some() && is_rebuilt),
         (Right::Keys, !server.volumes.is_empty() && is_encrypted),
     ];
-    (rights.into_iter()).filter_map(|(right, is)| is.then_some(right))
+    rights
+        .into_iter()
+        .filter_map(|(right, is)| is.then_some(right))
 }
 
 /// Chooses sample instances for each permission that any of `instances` needs. The samples cover as many projects as
@@ -75,7 +77,10 @@ fn add(samples: &mut Vec<Sample>, server: &Server) {
     if samples.len() == SAMPLES_MAX {
         let count = |project: &str| samples.iter().filter(|it| it.project == project).count();
         let is_new = count(&server.project) == 0;
-        match (samples.iter()).rposition(|it| is_new && count(&it.project) > 1) {
+        match samples
+            .iter()
+            .rposition(|it| is_new && count(&it.project) > 1)
+        {
             Some(index) => drop(samples.remove(index)),
             None => return,
         }

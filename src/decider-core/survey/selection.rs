@@ -32,8 +32,10 @@ impl Server {
         let is_listed = policy.included_projects.contains(&self.project);
         let own = METADATA_KEYS.iter().flat_map(|key| self.values(key));
         let own = own.filter_map(boolean).min();
-        let marks =
-            (self.marks.iter()).filter_map(|(source, it)| Some((boolean(it.trim())?, *source)));
+        let marks = self
+            .marks
+            .iter()
+            .filter_map(|(source, it)| Some((boolean(it.trim())?, *source)));
         match (own, marks.min()) {
             _ if policy.excluded_projects.contains(&self.project) => Some(OptOut::ExcludedProject),
             _ if !is_listed && !policy.included_projects.is_empty() => Some(OptOut::OtherProject),
@@ -54,7 +56,10 @@ impl Server {
     }
 
     pub(crate) fn values<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
-        let entries = (self.metadata.iter()).filter(|(name, _)| name.eq_ignore_ascii_case(key));
+        let entries = self
+            .metadata
+            .iter()
+            .filter(|(name, _)| name.eq_ignore_ascii_case(key));
         entries.map(|(_, value)| value.trim())
     }
 }

@@ -81,7 +81,9 @@ impl<'a> Fences<'a> {
 
     /// The open incident of a host, by its name in Nova.
     pub(crate) fn incident_on(self, nova_host: &str) -> Option<&'a Incident> {
-        (self.incidents.values()).find(|it| is_same_host(&it.host, nova_host))
+        self.incidents
+            .values()
+            .find(|it| is_same_host(&it.host, nova_host))
     }
 
     /// Whether a fence has terminated the guest since its host last reported it.
@@ -93,7 +95,10 @@ impl<'a> Fences<'a> {
             Some((incident, FencedBy::Storage(_))) => incident.has_moved(&guest.instance),
             Some(_) => true,
             None => {
-                let last = (self.records.get(&guest.host)).and_then(|it| it.fences.last());
+                let last = self
+                    .records
+                    .get(&guest.host)
+                    .and_then(|it| it.fences.last());
                 last.is_some_and(|fence| fence.at >= guest.since)
             }
         }
@@ -170,7 +175,9 @@ impl<'a> Tenancy<'a> {
     }
 
     pub(crate) fn own_guest(self, id: &str) -> Option<&'a Guest> {
-        (self.guests.iter()).find(|it| it.instance == id && it.host == self.host)
+        self.guests
+            .iter()
+            .find(|it| it.instance == id && it.host == self.host)
     }
 
     /// Returns the reports in which other hosts list the instance as active. A stale report counts until the reporting
@@ -200,7 +207,8 @@ impl<'a> Tenancy<'a> {
     /// Whether all permissions needed to evacuate the instance have been tested, regardless of the result.
     pub(crate) fn is_checked(self, server: &Server) -> bool {
         let mut rights = self.rights(server).filter(|it| it.is_always_tested());
-        (self.preflight).is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
+        self.preflight
+            .is_some_and(|it| rights.all(|right| it.rights.contains_key(&right)))
     }
 
     pub(crate) fn samples(self, is_thorough: bool) -> Samples {

@@ -265,7 +265,9 @@ impl<'a> Episode<'a> {
                     && machine.may_run(id)
                     && instance.is_some_and(|it| it.host() != host)
             };
-            let is_duplicated = (machine.guests.keys())
+            let is_duplicated = machine
+                .guests
+                .keys()
                 .any(|id| world.auditor.duplicated.contains(id) || is_copy(id));
             if self.failure_of(host).is_some() || machine.was_off_at >= Some(now - 20) {
                 tally.fences_of_failed_hosts += 1;
@@ -297,7 +299,11 @@ impl<'a> Episode<'a> {
         let kind = fault.kind.name;
         match self.operator.called.get(&host) {
             Some(need) => *tally.referred.entry((*need, kind)).or_default() += 1,
-            None => (tally.recovered.entry(kind).or_default()).push(self.world.now() - at),
+            None => tally
+                .recovered
+                .entry(kind)
+                .or_default()
+                .push(self.world.now() - at),
         }
     }
 }

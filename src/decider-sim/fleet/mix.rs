@@ -231,7 +231,7 @@ impl Mix {
             acts.push(format!("+{} {act}", rng.i64(*ACT_DELAY.start()..=latest)));
         }
         let fill = |line: &str| {
-            let line = (values.iter()).fold(line.to_owned(), |line, (key, value)| {
+            let line = values.iter().fold(line.to_owned(), |line, (key, value)| {
                 line.replace(key, value)
             });
             let delayed = line.strip_prefix('+').and_then(|it| it.split_once(' '));

@@ -49,15 +49,21 @@ impl Oracle {
         let can_work = !cloud.faults.has_any(&outages) && world.leader().is_some();
         self.crashes.retain(|id, (host, seconds)| {
             *seconds += u32::from(can_work);
-            let has_moved = (cloud.nova.instances.get(id)).is_some_and(|it| it.host() != host);
+            let has_moved = cloud
+                .nova
+                .instances
+                .get(id)
+                .is_some_and(|it| it.host() != host);
             if has_moved && *seconds < LISTED_WITHIN {
                 self.moved_unseen.insert(id.clone());
             }
             cloud.machines[host].crashed.contains_key(id)
         });
         for (host, machine) in cloud.machines.iter().filter(|_| !can_work) {
-            for (id, _) in
-                (machine.crashed.iter()).filter(|(_, at)| cloud.now - **at < LISTED_WITHIN.into())
+            for (id, _) in machine
+                .crashed
+                .iter()
+                .filter(|(_, at)| cloud.now - **at < LISTED_WITHIN.into())
             {
                 self.crashes.entry(id.clone()).or_insert((host.clone(), 0));
             }
@@ -102,7 +108,7 @@ impl Oracle {
             .instances
             .keys()
             .filter(|id| cloud.hosts_writing(id).len() > 1);
-        (down.map(|id| format!("Unnoticed: {id} is down, and no operator is called")))
+        down.map(|id| format!("Unnoticed: {id} is down, and no operator is called"))
             .or(unwanted.map(|id| format!("Unwanted: {id} runs against its owner's wish")))
             .or(twice
                 .find(is_unnoticed)

@@ -345,7 +345,9 @@ impl Record {
             _ => None,
         };
         self.evidence.gateways[0].is_lost = matches!(storage, Storage::Lost { .. });
-        (machine.storage_probes).measure(&mut self.evidence, before, is_cut, moment.clock);
+        machine
+            .storage_probes
+            .measure(&mut self.evidence, before, is_cut, moment.clock);
     }
 
     fn probe(&mut self, index: usize, observer: &Machine, target: &Machine, moment: &Moment) {

@@ -183,7 +183,8 @@ impl Daemon {
         let settled_at = utc(database.settled_at + offset);
         decider.lease = self.token.map(|token| Lease { token, settled_at });
         decider.standbys = standbys;
-        (self.powered_off).retain(|_, at| now - *at < seconds(POWER_OFF_PERIOD));
+        self.powered_off
+            .retain(|_, at| now - *at < seconds(POWER_OFF_PERIOD));
         decider.powered_off = self.powered_off.keys().cloned().collect();
         decider.is_stopped = cloud.faults.has(CloudFault::StopFile);
         decider.has_nova = !cloud.faults.has(CloudFault::NoCredentials);

@@ -181,7 +181,7 @@ impl Auditor {
         // The core waits for a previous leader only for a limited time, in case the clock was set back.
         let has_waited =
             |it: &Lease| now.seconds_since(it.settled_at) > policy.longest_effect().as_secs_f64();
-        cases[1].1.decider.lease = (facts.decider.lease).map(|lease| match has_waited(&lease) {
+        cases[1].1.decider.lease = facts.decider.lease.map(|lease| match has_waited(&lease) {
             true => lease,
             false => Lease {
                 settled_at,
@@ -284,7 +284,10 @@ impl Auditor {
                 let machine = &cloud.machines[&request.host];
                 // An owner can also start a guest just after the maintenance, which the decider then ends.
                 let is_new = |id: &String| {
-                    (cloud.nova.instances.get(id))
+                    cloud
+                        .nova
+                        .instances
+                        .get(id)
                         .is_some_and(|it| it.owner.has_just_started(cloud.now))
                 };
                 let guest = machine

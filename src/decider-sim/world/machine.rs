@@ -220,7 +220,8 @@ impl Machine {
         if self.is_working() || self.faults.has(OsdStaysUp) {
             self.ceph_heard_at = self.ceph_heard_at.map(|_| now);
         }
-        (self.crashed).retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
+        self.crashed
+            .retain(|id, _| self.guests.get(id) == Some(&GuestState::Stopped));
         match self.run {
             Run::Off => self.was_off_at = Some(now),
             Run::Dumping { until, .. } if now >= until => {

@@ -231,7 +231,9 @@ impl World {
                 }
             } else if let Some(report) = daemon.pending.as_mut().and_then(|it| it.report.take()) {
                 let hosts = report.powered_off.iter();
-                (daemon.powered_off).extend(hosts.map(|host| (host.clone(), self.cloud.now)));
+                daemon
+                    .powered_off
+                    .extend(hosts.map(|host| (host.clone(), self.cloud.now)));
                 self.store(report, trace);
             }
         }
@@ -344,7 +346,8 @@ impl World {
         for mut call in std::mem::take(&mut self.calls) {
             if call.result.is_none() && call.due_at <= now {
                 self.auditor.arriving(&self.cloud, &call.request);
-                (self.auditor).switching_off(&self.cloud, &self.database.stored, &call.request);
+                self.auditor
+                    .switching_off(&self.cloud, &self.database.stored, &call.request);
                 if let Some((result, delay)) =
                     self.cloud
                         .perform(&self.policy, &call.request, now - call.sent_at)

@@ -120,7 +120,9 @@ impl Nova {
     pub(super) fn delete(&mut self, id: &str, machines: &mut Machines) {
         self.instances.remove(id);
         self.deleted.insert(id.to_owned());
-        (machines.values_mut()).for_each(|machine| _ = machine.guests.remove(id));
+        machines
+            .values_mut()
+            .for_each(|machine| _ = machine.guests.remove(id));
     }
 
     /// Ends the guests whose launch fails, and lets each reachable host notice the guests that are down.

@@ -276,7 +276,8 @@ impl Driver {
             return Ok(());
         };
         let uptime = clock::uptime();
-        (self.powered_off).retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
+        self.powered_off
+            .retain(|_, at| uptime.saturating_sub(*at) < POWER_OFF_PERIOD);
         self.facts.decider.powered_off = self.powered_off.keys().cloned().collect();
         let step = term.step(&leadership.journal, &setup.policy, &mut self.facts, now);
         let (requests, powered_off) = match step.await {
@@ -286,7 +287,8 @@ impl Driver {
                 return Err(error);
             }
         };
-        (self.powered_off).extend(powered_off.into_iter().map(|host| (host, uptime)));
+        self.powered_off
+            .extend(powered_off.into_iter().map(|host| (host, uptime)));
         let hands_over = requests.iter().any(|it| it.action == Action::HandOver);
         for request in requests {
             term.spawn(request, &self.executor, &mut leadership.effects);
@@ -294,7 +296,8 @@ impl Driver {
         term.publish_previews(&leadership.journal).await;
         if let Some(state) = &term.state {
             let lease = (&*leadership.journal, term.token);
-            (term.coverage).poll(&self.connection, lease, setup, (state, &self.facts));
+            term.coverage
+                .poll(&self.connection, lease, setup, (state, &self.facts));
         }
         // If the commit fails, the next term detects the blockers again, so no journal entry is lost.
         if let Err(error) = term

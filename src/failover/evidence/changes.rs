@@ -112,7 +112,9 @@ pub(super) async fn overdue_or_excused(
         let text = "SELECT observer, 1 FROM ha_liveness WHERE silent_until >= ? \
              UNION SELECT observer, 1 FROM ha_observer WHERE rival_at >= ?";
         let values = values![now, now - CONFLICT_MICROS];
-        (session.fetch_all("failed to list silent hosts", text, values)).await?
+        session
+            .fetch_all("failed to list silent hosts", text, values)
+            .await?
     } else {
         search.prepare(session, now).await?;
         search.fetch(session, text, values![now]).await?

@@ -137,7 +137,7 @@ impl Evidence {
         let began_at = UtcTime::from_unix_micros(session.now().await?);
         let (cursor, changed) = changes::read(session, cursor, began_at).await?;
         let is_full = changed.is_none();
-        (self.rest)
+        self.rest
             .take_if(|(since, seconds)| !(0.0..*seconds).contains(&began_at.seconds_since(*since)));
         let is_resting = self.rest.is_some();
         if let Some(mut hints) = changed {

@@ -117,7 +117,8 @@ fn select<'a>(clouds: &'a Clouds, name: Option<&str>) -> Result<(&'a String, &'a
         (_, None) => Err("no cloud is defined under the key \"clouds\"".to_owned()),
         (None, Some(only)) if clouds.len() == 1 => Ok(only),
         (None, _) => Err(format!("several clouds are defined; name one of {names:?}")),
-        (Some(name), _) => (clouds.get_key_value(name))
+        (Some(name), _) => clouds
+            .get_key_value(name)
             .ok_or_else(|| format!("cloud {name:?} is not defined; the file has {names:?}")),
     }
 }

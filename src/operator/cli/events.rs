@@ -43,7 +43,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
     super::run(config, async |settings| {
         let database = Database::open_read_only(&settings.database.connection);
         let read = with_database(doing, database, async |database| read(database, args).await);
-        let events = (read.await?).map_err(|why| DaemonError::failed(doing, why))?;
+        let events = read.await?.map_err(|why| DaemonError::failed(doing, why))?;
         output::write(&format::text(args.format, &events, |options| {
             let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
             status::render_events(&events, options)

@@ -84,7 +84,9 @@ async fn change(
         let change = database.set_maintenance(name, window.as_ref()).await?;
         Ok(Ok((change, window)))
     });
-    let (change, window) = (outcome.await?).map_err(|why| DaemonError::failed(&what, why))?;
+    let (change, window) = outcome
+        .await?
+        .map_err(|why| DaemonError::failed(&what, why))?;
     let host = match change {
         MaintenanceChange::Done(host) => printable(&host),
         MaintenanceChange::NotActive(host) => {

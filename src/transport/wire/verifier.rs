@@ -215,7 +215,11 @@ impl Verifier {
         }
         let key = match number {
             keys::SHARED => HostKey::shared(&signer.secret, observer).ok_or(Refusal::BadProof)?,
-            _ => (self.policy.keys.find(observer, number)).ok_or(Refusal::UnknownKey)?,
+            _ => self
+                .policy
+                .keys
+                .find(observer, number)
+                .ok_or(Refusal::UnknownKey)?,
         };
         if !is_valid_for(&key) {
             return Err(Refusal::BadProof);

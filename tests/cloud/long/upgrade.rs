@@ -87,7 +87,9 @@ fn compare_with_simulation(lab: &Lab) {
     let simulated = wait_for("the simulation to send every meter", || {
         let simulated = sizes("LIKE");
         let is_complete = real.keys().eq(simulated.keys());
-        (is_complete.then(|| simulated.clone())).ok_or(format!("{simulated:?} for {real:?}"))
+        is_complete
+            .then(|| simulated.clone())
+            .ok_or(format!("{simulated:?} for {real:?}"))
     });
     println!("bytes of metadata, real: {real:?}\nsimulated: {simulated:?}");
     let total = |sizes: &BTreeMap<String, u32>| sizes.values().sum::<u32>();

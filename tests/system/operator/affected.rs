@@ -50,7 +50,9 @@ fn set_verdict(fleet: &mut Fleet, value: f64, metadata: Json) {
 
 fn set_guest(fleet: &mut Fleet, (name, disk): (&str, &str), state: f64, reason: &str) {
     let metadata = json!({"host": "n1", "name": name, "disks": [disk], "reason": reason});
-    (fleet.agent("n1")).set("instance.state", &format!("uuid-{name}"), state, metadata);
+    fleet
+        .agent("n1")
+        .set("instance.state", &format!("uuid-{name}"), state, metadata);
 }
 
 async fn start(scratch: Scratch) -> Fleet {

@@ -14,7 +14,7 @@ const HOSTS: usize = 70;
 
 fn set_guest(fleet: &mut Fleet, host: &str, uuid: &str) {
     let metadata = json!({"name": format!("Guest-{uuid}-É"), "disks": ["rbd:vms"]});
-    (fleet.agent(host)).set("instance.state", uuid, 1.0, metadata);
+    fleet.agent(host).set("instance.state", uuid, 1.0, metadata);
 }
 
 /// Starts a fleet in which the first and the last host run the same instance, and `n05` is probed under another name.
@@ -27,7 +27,9 @@ async fn start(scratch: Scratch) -> Fleet {
         set_guest(&mut fleet, &host, &format!("u{:02}", number * 11 % HOSTS));
     }
     set_guest(&mut fleet, "n69", "u00");
-    (fleet.observer("probe")).probe("N05.cloud", true, &["10.1.0.7"]);
+    fleet
+        .observer("probe")
+        .probe("N05.cloud", true, &["10.1.0.7"]);
     fleet.run(4).await;
     fleet
 }

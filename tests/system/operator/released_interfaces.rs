@@ -43,7 +43,10 @@ fn every_released_interface_is_still_offered() {
         for line in offered.concat() {
             missing.remove(&line);
         }
-        (missing.is_empty().then_some(())).ok_or_else(|| format!("missing: {missing:#?}"))
+        missing
+            .is_empty()
+            .then_some(())
+            .ok_or_else(|| format!("missing: {missing:#?}"))
     });
 }
 
@@ -66,7 +69,9 @@ fn start_fleet(site: &Site) -> [Process; 3] {
 /// Stores incident 1, so that its route has something to return.
 fn store_incident(site: &Site) {
     let dump = fixture("6d70bce8", "sqlite-incident.sql");
-    let row = (dump.lines()).find(|line| line.starts_with("INSERT INTO \"ha_incident\""));
+    let row = dump
+        .lines()
+        .find(|line| line.starts_with("INSERT INTO \"ha_incident\""));
     run(sqlite3(&site.database()).arg(row.unwrap()));
 }
 
@@ -90,7 +95,8 @@ fn compute_ha(site: &Site, subcommand: &str) -> Command {
 
 /// The flags that `--help` lists for each released command.
 fn flags(released: &BTreeSet<String>) -> Vec<String> {
-    let commands: BTreeSet<&str> = (released.iter())
+    let commands: BTreeSet<&str> = released
+        .iter()
         .filter_map(|line| Some(line.strip_prefix("flag ")?.rsplit_once(' ')?.0))
         .collect();
     let mut lines = Vec::new();
@@ -98,8 +104,9 @@ fn flags(released: &BTreeSet<String>) -> Vec<String> {
         let words: Vec<&str> = command.split(' ').chain(["--help"]).collect();
         let help = run(Command::new(program(words[0])).args(&words[1..]));
         // In `--help`, a flag starts in the seventh column. Mentions in descriptions do not count.
-        let flags =
-            (help.lines()).filter_map(|line| line.get(6..)?.strip_prefix("--")?.split(' ').next());
+        let flags = help
+            .lines()
+            .filter_map(|line| line.get(6..)?.strip_prefix("--")?.split(' ').next());
         lines.extend(flags.map(|flag| format!("flag {command} --{flag}")));
     }
     lines
@@ -109,7 +116,8 @@ fn columns(site: &Site) -> Vec<String> {
     let names = "SELECT v.name || '.' || c.name AS name FROM sqlite_master AS v
          JOIN pragma_table_info(v.name) AS c WHERE v.type = 'view'";
     let columns = query(&site.database(), names);
-    (columns.iter())
+    columns
+        .iter()
         .map(|column| format!("column {}", column["name"].as_str().unwrap()))
         .collect()
 }

@@ -213,7 +213,10 @@ async fn assert_samples_are_not_scanned(server: &Server) {
         newest.push(rows_read(server) - before);
     }
     assert!(
-        (newest.iter().chain([&retention, &listing, &export])).all(|rows| *rows < SAMPLES / 3),
+        newest
+            .iter()
+            .chain([&retention, &listing, &export])
+            .all(|rows| *rows < SAMPLES / 3),
         "retention read {retention} rows, the meter list {listing}, the export {export}, sample lists {newest:?}"
     );
 }

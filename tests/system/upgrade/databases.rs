@@ -411,10 +411,15 @@ fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
     fn assert_kept(before: &serde_json::Value, after: &serde_json::Value) {
         match (before.as_object(), before.as_array()) {
             (Some(fields), _) => {
-                (fields.iter()).for_each(|(name, it)| assert_kept(it, &after[name]));
+                fields
+                    .iter()
+                    .for_each(|(name, it)| assert_kept(it, &after[name]));
             }
             (_, Some(items)) => {
-                (items.iter().enumerate()).for_each(|(at, it)| assert_kept(it, &after[at]));
+                items
+                    .iter()
+                    .enumerate()
+                    .for_each(|(at, it)| assert_kept(it, &after[at]));
             }
             _ => assert_eq!(after, before),
         }

@@ -161,23 +161,22 @@ async fn restore_incident(scratch: &mut Scratch, release: &str) {
 fn move_to_now(dump: &str, end: i64) -> String {
     const HOUR: u64 = 3_600_000_000;
     let offset = clock::utc().unix_micros() - end;
-    (dump
-        .as_bytes()
-        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()))
-    .map(|bytes| str::from_utf8(bytes).unwrap())
-    .map(|text| match text.parse::<i64>() {
-        Ok(time) if time.abs_diff(end) < HOUR => (time + offset).to_string(),
-        _ => text.to_owned(),
-    })
-    .collect()
+    dump.as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
+        .map(|bytes| str::from_utf8(bytes).unwrap())
+        .map(|text| match text.parse::<i64>() {
+            Ok(time) if time.abs_diff(end) < HOUR => (time + offset).to_string(),
+            _ => text.to_owned(),
+        })
+        .collect()
 }
 
 /// Statements that write an SQLite dump's state and journal to MariaDB.
 fn as_replacements(dump: &str) -> String {
-    let rows = (dump
+    let rows = dump
         .lines()
-        .filter(|line| line.starts_with("INSERT INTO \"ha_")))
-    .map(|line| line.replacen("INSERT", "REPLACE", 1));
+        .filter(|line| line.starts_with("INSERT INTO \"ha_"))
+        .map(|line| line.replacen("INSERT", "REPLACE", 1));
     format!(
         "SET sql_mode = 'ANSI_QUOTES,NO_BACKSLASH_ESCAPES,STRICT_ALL_TABLES'; {}",
         String::from_iter(rows)
@@ -246,7 +245,10 @@ async fn every_released_field_and_metric_of_the_decider_is_still_offered() {
             for line in offered(&controller) {
                 missing.remove(&line);
             }
-            (missing.is_empty().then_some(())).ok_or_else(|| format!("missing: {missing:#?}"))
+            missing
+                .is_empty()
+                .then_some(())
+                .ok_or_else(|| format!("missing: {missing:#?}"))
         });
     }
 }

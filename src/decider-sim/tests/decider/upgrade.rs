@@ -106,7 +106,9 @@ fn resume(name: &str, mut world: World) {
     ];
     let is_over = |world: &World| {
         let facts = final_facts(world);
-        (outcome.iter().chain(&common))
+        outcome
+            .iter()
+            .chain(&common)
             .all(|words| facts.iter().any(|it| starts_with_words(it, words)))
     };
     while !is_over(&world) && world.now() < END {

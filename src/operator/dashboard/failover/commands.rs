@@ -55,7 +55,11 @@ pub(super) fn pending(incident: &Incident) -> Vec<OperatorCommand> {
     }
     // Offer `confirm-identity` only for an unverified identity. The decider refuses the command if the identity problem
     // has another cause, such as a missing device.
-    if (incident.needs.iter()).any(|need| need.cause == Some(Cause::IdentityUnverified)) {
+    if incident
+        .needs
+        .iter()
+        .any(|need| need.cause == Some(Cause::IdentityUnverified))
+    {
         let command = format!("compute-ha confirm-identity {host}");
         add("confirm_identity", "command-confirm-identity", command);
     }

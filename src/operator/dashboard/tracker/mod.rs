@@ -208,7 +208,10 @@ impl Tracker {
         let is_late =
             |it: &CollectorRow| it.lag_seconds > OVERLOAD_LAG_SECONDS && it.age_seconds < 60.0;
         self.is_overloaded = current.collectors.iter().any(is_late);
-        let status = || (self.summary).status(current.now, &current.collectors, liveness);
+        let status = || {
+            self.summary
+                .status(current.now, &current.collectors, liveness)
+        };
         Ok(Overview {
             status: tokio::task::block_in_place(status),
             index: self.summary.index(),

@@ -72,7 +72,9 @@ impl Schedule {
         let number = self.reads;
         match rows {
             0 => self.hosts.remove(host),
-            _ => (self.hosts).insert(host.to_owned(), LastRead { number, rows }),
+            _ => self
+                .hosts
+                .insert(host.to_owned(), LastRead { number, rows }),
         };
     }
 

@@ -43,7 +43,9 @@ impl Fixture {
             fixture
                 .report(host, "storage_connectivity", host, 1.0)
                 .await;
-            (fixture.report(host, "instance.state", &format!("on-{host}"), 1.0)).await;
+            fixture
+                .report(host, "instance.state", &format!("on-{host}"), 1.0)
+                .await;
         }
         assert_eq!(fixture.step().await, []);
         fixture
@@ -197,7 +199,9 @@ async fn silent_host_is_detected_by_the_change_poll() {
 async fn expired_readings_and_removed_hosts_are_found_by_the_roster() {
     let mut fixture = Fixture::start().await;
     for table in ["ha_state", "ha_path", "ha_round", "ha_observer"] {
-        (fixture.run(&format!("DELETE FROM {table} WHERE observer = 'c'"))).await;
+        fixture
+            .run(&format!("DELETE FROM {table} WHERE observer = 'c'"))
+            .await;
     }
     assert_eq!(fixture.step_with_roster().await, []);
     fixture.wait(31).await;

@@ -18,7 +18,8 @@ pub(super) fn check(controller: &Controller, findings: &Findings) {
     let Some(file) = path.and_then(|path| DevicesFile::load(path).ok()) else {
         return;
     };
-    let (clusters, hosts) = (controller.runtime)
+    let (clusters, hosts) = controller
+        .runtime
         .block_on(async { tokio::join!(file.ceph_clients(), compute_hosts(controller)) });
     let unknown = || Code::ceph_locks_unchecked.found("the compute nodes could not be read");
     if clusters.is_empty() {

@@ -117,7 +117,10 @@ impl<'a> DatagramVerifier<'a> {
         let wall = clock::utc();
         let now = clock::now();
         let mut times = measurements.iter().map(|it| it.observed_at);
-        if !times.all(|at| (self.verifier).is_live(frame.epoch, at, arrived.at.unwrap_or(wall))) {
+        if !times.all(|at| {
+            self.verifier
+                .is_live(frame.epoch, at, arrived.at.unwrap_or(wall))
+        }) {
             return None;
         }
         let mut identity = Identity {

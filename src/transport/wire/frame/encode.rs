@@ -149,7 +149,8 @@ impl<'a> FrameWriter<'a> {
         self.series(reading, previous.map(|it| &it.sample));
         let position = |it: &Reading| (it.identity.seq, it.sample.timestamp);
         let positions = (previous.map(position), position(reading));
-        (self.measurements).measurement(self.first.epoch, positions, reading.sample.volume);
+        self.measurements
+            .measurement(self.first.epoch, positions, reading.sample.volume);
         if previous.is_none() {
             self.first_step_bytes = self.measurements.0.len();
         }

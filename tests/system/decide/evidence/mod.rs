@@ -332,7 +332,9 @@ async fn pass_reads_changed_hosts_and_refreshes_the_rest_within_a_minute(scratch
     if !fleet.scratch.is_sqlite() {
         // MariaDB and MySQL keep their status tables in different schemas.
         let lookups = |scratch: &mut Scratch| -> u64 {
-            let row = (scratch.server()).sql("SHOW GLOBAL STATUS LIKE 'Handler_read_key'");
+            let row = scratch
+                .server()
+                .sql("SHOW GLOBAL STATUS LIKE 'Handler_read_key'");
             row[0].split_whitespace().nth(1).unwrap().parse().unwrap()
         };
         let before = lookups(&mut fleet.scratch);
