@@ -51,9 +51,10 @@ const RUNS: usize = 4;
 
 #[tokio::main(worker_threads = 1)]
 async fn main() {
-    let scratch = match env::args().any(|argument| argument == "mariadb") {
-        true => Scratch::mariadb(),
-        false => Scratch::sqlite(),
+    let scratch = if env::args().any(|argument| argument == "mariadb") {
+        Scratch::mariadb()
+    } else {
+        Scratch::sqlite()
     };
     let (url, api) = (&scratch.url, FLEET.serve());
     FLEET.report(&scratch.open().await).await;

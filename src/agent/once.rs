@@ -110,20 +110,19 @@ pub fn run(args: &ConfigArgs, publishes: bool, format: Format) -> Result<(), Dae
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
     process::keep_files_private();
-    let (epoch, memory) = match publishes {
-        true => {
-            // Publishing counts as a run of the agent and starts a new epoch, so take the lock that excludes other
-            // agents.
-            instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
-            let tolerance = settings.collector.trust.clock_tolerance;
-            let start = state::start(&settings.state_path, tolerance);
-            (start.epoch, start.memory)
-        }
+    let (epoch, memory) = if publishes {
+        // Publishing counts as a run of the agent and starts a new epoch, so take the lock that excludes other
+        // agents.
+        instance_lock::claim(&settings.state_path, instance_lock::Role::Agent)?;
+        let tolerance = settings.collector.trust.clock_tolerance;
+        let start = state::start(&settings.state_path, tolerance);
+        (start.epoch, start.memory)
+    } else {
         // Write nothing, because an agent may be running.
-        false => (
+        (
             clock::utc().unix_millis(),
             state::peek(&settings.state_path),
-        ),
+        )
     };
     let runtime = signals::runtime()?;
     let stop = signals::stop_on_signal(&runtime)?;

@@ -84,9 +84,10 @@ pub(super) fn show(fleet: &FleetStatus, now: Instant) {
     let mut clusters: BTreeMap<String, [usize; HostState::ALL.len() + 1]> = BTreeMap::new();
     for host in &fleet.hosts {
         let Some(state) = host.state() else { continue };
-        let state = match details(&host.host).is_some_and(|it| it.maintenance.is_some()) {
-            true => MAINTENANCE,
-            false => state.as_str(),
+        let state = if details(&host.host).is_some_and(|it| it.maintenance.is_some()) {
+            MAINTENANCE
+        } else {
+            state.as_str()
         };
         let counts = clusters.entry(cluster(&host.cluster)).or_default();
         for (count, one) in counts.iter_mut().zip(states()) {

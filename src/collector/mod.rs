@@ -154,9 +154,10 @@ pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
     process::keep_files_private();
     let restored =
         signals::runtime()?.block_on(Database::restore_layout(&settings.database.connection));
-    match restored.map_err(|error| DaemonError::failed("dbsync", error))? {
-        true => output::print_line!("restored the layout of release 0.4"),
-        false => output::print_line!("nothing to do: the database has the layout of release 0.4"),
+    if restored.map_err(|error| DaemonError::failed("dbsync", error))? {
+        output::print_line!("restored the layout of release 0.4")
+    } else {
+        output::print_line!("nothing to do: the database has the layout of release 0.4")
     }
 }
 

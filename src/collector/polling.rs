@@ -118,9 +118,10 @@ pub(super) async fn authentication(database: Arc<Database>) -> (KeyOwners, Legac
     poller.poll(&database).await;
     tokio::spawn(async move {
         loop {
-            let pause = match poller.owners.are_loaded() {
-                true => KEYS_EVERY,
-                false => KEYS_EVERY_AT_FIRST,
+            let pause = if poller.owners.are_loaded() {
+                KEYS_EVERY
+            } else {
+                KEYS_EVERY_AT_FIRST
             };
             tokio::time::sleep(pause).await;
             poller.poll(&database).await;

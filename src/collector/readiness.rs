@@ -140,9 +140,10 @@ impl HeartbeatStatus {
         let missing_for = now.saturating_duration_since(self.proven);
         if missing_for >= HEARTBEAT_GRACE {
             let is_received = now.saturating_duration_since(self.received_at) < HEARTBEAT_GRACE;
-            let why = match is_received {
-                true => self.why.as_str(),
-                false => "datagrams sent to the collector's own UDP socket do not arrive",
+            let why = if is_received {
+                self.why.as_str()
+            } else {
+                "datagrams sent to the collector's own UDP socket do not arrive"
             };
             let lasted = missing_for.as_secs();
             return Some(format!("collector heartbeat missing for {lasted} s: {why}"));

@@ -168,13 +168,14 @@ impl BatchWriter {
     /// updates. In that case, current state is not written separately ahead of the batches.
     fn limits(&self, thins: bool) -> Limits {
         let configured = *self.limits.get();
-        match thins {
-            false => configured,
-            true => Limits {
+        if thins {
+            Limits {
                 timeout: configured.timeout.min(STATE_AFTER),
                 states_first: false,
                 ..configured
-            },
+            }
+        } else {
+            configured
         }
     }
 

@@ -60,9 +60,10 @@ pub(super) fn read_url(values: &mut Values<'_>, url: &OptionSpec, text: &str) ->
     BrokerSettings {
         is_chosen: is_chosen(values),
         is_usable: true,
-        members: match transport.members.is_empty() {
-            false => transport.members,
-            true => members(&rabbit, values),
+        members: if transport.members.is_empty() {
+            members(&rabbit, values)
+        } else {
+            transport.members
         },
         tls: tls(&rabbit, values),
         virtual_host: transport.virtual_host.unwrap_or(rabbit.rabbit_virtual_host),
@@ -112,12 +113,13 @@ fn set_by_url(url: &OptionSpec, name: &str, value: &str, values: &mut Values<'_>
 /// Returns the brokers listed in `rabbit_hosts` or `rabbit_host`.
 fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember> {
     let hosts = &RabbitSettings::rabbit_hosts;
-    let (option, addresses): (&OptionSpec, _) = match values.draft.setting(hosts).is_empty() {
-        true => (
+    let (option, addresses): (&OptionSpec, _) = if values.draft.setting(hosts).is_empty() {
+        (
             &RabbitSettings::rabbit_host,
             vec![rabbit.rabbit_host.clone()],
-        ),
-        false => (hosts, rabbit.rabbit_hosts.clone()),
+        )
+    } else {
+        (hosts, rabbit.rabbit_hosts.clone())
     };
     if addresses.is_empty() {
         values.report(Error, option, "found no broker, expected at least one");

@@ -99,12 +99,13 @@ impl OptionType for CommandLine {
     fn text(&self) -> String {
         let arguments = self.arguments.iter().map(Secret::expose);
         let words = std::iter::once(self.program.as_str()).chain(arguments);
-        let words = words.map(
-            |word| match word.is_empty() || word.contains(char::is_whitespace) {
-                true => format!("\"{word}\""),
-                false => word.to_owned(),
-            },
-        );
+        let words = words.map(|word| {
+            if word.is_empty() || word.contains(char::is_whitespace) {
+                format!("\"{word}\"")
+            } else {
+                word.to_owned()
+            }
+        });
         words.collect::<Vec<_>>().join(" ")
     }
 

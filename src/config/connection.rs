@@ -332,9 +332,10 @@ pub(crate) fn host_in(text: &str) -> Option<String> {
 
 /// Formats a host and port in the form that [`server`] parses.
 pub(crate) fn joined(host: &str, port: u16) -> String {
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 
@@ -433,9 +434,10 @@ fn mode(word: &str) -> Result<TlsMode, ConnectionError> {
 
 /// Percent-decodes `text`. With `has_plus`, as in query strings, `+` decodes to a space.
 pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, ConnectionError> {
-    let text = match has_plus {
-        true => text.replace('+', " "),
-        false => text.to_owned(),
+    let text = if has_plus {
+        text.replace('+', " ")
+    } else {
+        text.to_owned()
     };
     let decoded = percent_decode_str(&text).decode_utf8();
     let decoded = decoded.map_err(|_| invalid(format!("valid percent-encoded UTF-8 in {what}")))?;

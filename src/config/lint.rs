@@ -103,9 +103,10 @@ impl Linter {
     }
 
     fn severity_of_unknown(&self) -> Severity {
-        match self.strict {
-            true => Severity::Error,
-            false => Severity::Warning,
+        if self.strict {
+            Severity::Error
+        } else {
+            Severity::Warning
         }
     }
 
@@ -223,9 +224,10 @@ impl Linter {
 fn suspicious_content(spec: &OptionSpec, entry: &Entry) -> Option<(Severity, &'static str)> {
     let is_secret = spec.form.is_secret() || spec.form == Form::Multi;
     if entry.value.contains(char::REPLACEMENT_CHARACTER) {
-        let severity = match is_secret {
-            true => Severity::Error,
-            false => Severity::Warning,
+        let severity = if is_secret {
+            Severity::Error
+        } else {
+            Severity::Warning
         };
         Some((severity, "invalid UTF-8; save the file as UTF-8"))
     } else if !entry.is_quoted && has_comment(spec, &entry.value) {

@@ -64,9 +64,10 @@ impl Hints {
     /// Suggests a correction for an unknown option in a supported section.
     pub(super) fn option(&mut self, group: &str, name: &str) -> String {
         let mut letters = name.chars();
-        let hint = match letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
-            true => "",
-            false => ", expected a name of letters, digits and '_' before the separator",
+        let hint = if letters.all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+            ""
+        } else {
+            ", expected a name of letters, digits and '_' before the separator"
         };
         format!(
             "{hint}{}",
@@ -92,9 +93,10 @@ impl Hints {
 
     fn within_budget(&mut self, hint: impl FnOnce() -> String) -> String {
         self.given += 1;
-        match self.given <= HINTS_MAX {
-            true => hint(),
-            false => String::new(),
+        if self.given <= HINTS_MAX {
+            hint()
+        } else {
+            String::new()
         }
     }
 }
@@ -105,9 +107,10 @@ fn option_suggestion(group: &str, name: &str) -> String {
     let elsewhere = |names: &[&str]| {
         let of_name = OPTIONS.iter().filter(|spec| names.contains(&spec.name));
         let titles: Vec<String> = of_name.map(|spec| spec.title()).collect();
-        match titles.is_empty() {
-            true => String::new(),
-            false => format!(" here; did you mean {}", titles.join(" or ")),
+        if titles.is_empty() {
+            String::new()
+        } else {
+            format!(" here; did you mean {}", titles.join(" or "))
         }
     };
     let same = elsewhere(&[name]);

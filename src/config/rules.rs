@@ -54,9 +54,10 @@ pub(super) fn http_url(text: &str, _: &Path) -> Result<String, InvalidValue> {
     let (scheme, rest) = text.split_once("://").unwrap_or_default();
     let scheme = scheme.to_ascii_lowercase();
     let is_good = !rest.is_empty() && !rest.contains(['@', '?', '#', ' ']);
-    match is_good && matches!(scheme.as_str(), "http" | "https") {
-        true => Ok(format!("{scheme}://{rest}")),
-        false => Err(invalid("a URL such as http://controller:8041")),
+    if is_good && matches!(scheme.as_str(), "http" | "https") {
+        Ok(format!("{scheme}://{rest}"))
+    } else {
+        Err(invalid("a URL such as http://controller:8041"))
     }
 }
 

@@ -384,9 +384,10 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
         ConsumeNotifier::No => false,
         ConsumeNotifier::Auto => broker::is_chosen(values),
     };
-    match consumes {
-        true => collector.topics.dedup(),
-        false => collector.topics.clear(),
+    if consumes {
+        collector.topics.dedup();
+    } else {
+        collector.topics.clear();
     }
 }
 
@@ -468,9 +469,10 @@ fn check_secret(
         // An example secret is only a warning unless `--strict` is set, so that installations that copied one still
         // start after an upgrade.
         let was_accepted = weakness == Weakness::Example && !values.draft.strict;
-        let (severity, workaround) = match publisher.allow_weak_secret || was_accepted {
-            true => (Warning, ""),
-            false => (Error, ", or set allow_weak_secret = true"),
+        let (severity, workaround) = if publisher.allow_weak_secret || was_accepted {
+            (Warning, "")
+        } else {
+            (Error, ", or set allow_weak_secret = true")
         };
         let message = format!(
             "{weakness}; generate one for all hosts with `openssl rand -hex 24`{workaround}"

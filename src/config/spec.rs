@@ -92,9 +92,10 @@ pub(super) trait OptionType: Sized {
     /// Returns both the canonical and the display form.
     fn normalised(&self) -> Normalised {
         let text = self.text();
-        let shown = match text.is_empty() {
-            true => "nothing".to_owned(),
-            false => self.shown(),
+        let shown = if text.is_empty() {
+            "nothing".to_owned()
+        } else {
+            self.shown()
         };
         Normalised { text, shown }
     }
@@ -322,9 +323,12 @@ pub(super) fn group_key(name: &str) -> String {
 
 /// Escapes control characters, so that a value stays on one line and cannot inject terminal escape sequences.
 pub(super) fn printable(text: &str) -> String {
-    let plain = |c: char| match c.is_control() {
-        true => c.escape_debug().to_string(),
-        false => c.to_string(),
+    let plain = |c: char| {
+        if c.is_control() {
+            c.escape_debug().to_string()
+        } else {
+            c.to_string()
+        }
     };
     text.chars().map(plain).collect()
 }

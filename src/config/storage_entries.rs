@@ -154,9 +154,10 @@ fn monitors(item: &str) -> Result<Vec<String>, InvalidValue> {
     let names: Vec<String> = words
         .map(|word| monitor(word).ok_or_else(|| invalid_part(word, expected)))
         .collect::<Result<_, _>>()?;
-    match names.is_empty() {
-        true => Err(invalid(expected)),
-        false => Ok(names),
+    if names.is_empty() {
+        Err(invalid(expected))
+    } else {
+        Ok(names)
     }
 }
 

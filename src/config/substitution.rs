@@ -125,9 +125,10 @@ impl<'a> Expansion<'a> {
 
 /// Returns the error for an unknown reference. For a secret option it omits the name, which may be part of the secret.
 fn unknown(form: Form, name: &str) -> String {
-    let named = match form.is_secret() {
-        true => "a '$'".to_owned(),
-        false => format!("'${name}'"),
+    let named = if form.is_secret() {
+        "a '$'".to_owned()
+    } else {
+        format!("'${name}'")
     };
     format!(
         "{named} refers to an option that is unknown or not set; write $$ for a literal '$', or \

@@ -156,9 +156,10 @@ pub(super) fn is_foreign(url: &str) -> bool {
 fn member(text: &str) -> Result<(BrokerMember, bool), String> {
     let (login, address) = text.rsplit_once('@').unwrap_or(("", text));
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let address = match address.is_empty() || address.starts_with(':') {
-        true => format!("localhost{address}"),
-        false => address.to_owned(),
+    let address = if address.is_empty() || address.starts_with(':') {
+        format!("localhost{address}")
+    } else {
+        address.to_owned()
     };
     let (host, port) = server(&address, AMQP_PORT).ok_or(EXPECTED)?;
     let member = BrokerMember {

@@ -320,9 +320,10 @@ impl<T: OptionType> OptionType for Vec<T> {
             T::parse(item, spec, base).map_err(|invalid| invalid_part(item, invalid.expected))
         };
         let values: Vec<T> = items(text).map(parse).collect::<Result<_, _>>()?;
-        match values.is_empty() && !T::WORDS.is_empty() {
-            true => Err(invalid(one_of(T::WORDS))),
-            false => Ok(values),
+        if values.is_empty() && !T::WORDS.is_empty() {
+            Err(invalid(one_of(T::WORDS)))
+        } else {
+            Ok(values)
         }
     }
 

@@ -144,9 +144,10 @@ impl Draft {
             let problem = Problem::new(Severity::Error, problem);
             problems.push(problem.set_at(Some(&raw.origin), spec.title()));
         }
-        match problems.is_empty() {
-            true => Ok(all),
-            false => Err(problems),
+        if problems.is_empty() {
+            Ok(all)
+        } else {
+            Err(problems)
         }
     }
 
@@ -169,12 +170,13 @@ impl Draft {
                 };
                 invalid_value_message(spec, part.as_deref().unwrap_or(whole), &invalid.expected)
             })?;
-        Ok(match expansion.refers_to_secret {
-            true => Normalised {
+        Ok(if expansion.refers_to_secret {
+            Normalised {
                 shown: NOT_SHOWN.to_owned(),
                 ..normalised
-            },
-            false => normalised,
+            }
+        } else {
+            normalised
         })
     }
 }

@@ -324,12 +324,13 @@ async fn plan(
 /// Logs in as the account, because a role, or an account of the same name for this host, may give it other privileges.
 async fn verify(role: Account, account: &MysqlConnection) -> Result<(), AccountError> {
     let may_write = !writable_journal(account).await?.is_empty();
-    match may_write == (role == Account::Decider) {
-        true => Ok(()),
-        false => Err(AccountError::Refused(format!(
+    if may_write == (role == Account::Decider) {
+        Ok(())
+    } else {
+        Err(AccountError::Refused(format!(
             "{} has other privileges than it was granted; look for a role, or a second account of that name",
             account.user
-        ))),
+        )))
     }
 }
 

@@ -34,9 +34,10 @@ macro_rules! with_writer {
         let mut writer = $database.writer()?.await;
         let mut $transaction = writer.begin().await?;
         let result = $done.await;
-        match $is_dry {
-            true => writer.undo($transaction, result).await,
-            false => writer.end($transaction, result).await,
+        if $is_dry {
+            writer.undo($transaction, result).await
+        } else {
+            writer.end($transaction, result).await
         }
     }};
 }

@@ -124,9 +124,10 @@ impl StoreError {
             // An operator must create, install, repair or configure something.
             _ => false,
         };
-        match is_transient {
-            true => StoreErrorKind::Passing,
-            false => StoreErrorKind::Lasting,
+        if is_transient {
+            StoreErrorKind::Passing
+        } else {
+            StoreErrorKind::Lasting
         }
     }
 }

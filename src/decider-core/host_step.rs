@@ -250,9 +250,10 @@ fn explain(
             && turn.timer.age(since) < EXPLAIN_WAIT
         {
             turn.watch.explaining_since = Some(since);
-            match is_unchecked {
-                true => turn.poll_rights(),
-                false => turn.poll_survey(Pace::URGENT),
+            if is_unchecked {
+                turn.poll_rights()
+            } else {
+                turn.poll_survey(Pace::URGENT)
             }
             continue;
         }

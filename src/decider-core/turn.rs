@@ -336,10 +336,12 @@ impl<'a> Turn<'a> {
     pub(super) fn poll_rights(&mut self) {
         let preflight = self.watch.preflight();
         let mut rights = preflight.iter().flat_map(|it| it.rights.values());
-        let interval = match self.case.stakes.is_some_and(|stakes| stakes.is_unchecked) {
-            true => URGENT_INTERVAL,
-            false if rights.all(|access| *access == Access::Granted) => GRANTED_INTERVAL,
-            false => DENIED_INTERVAL,
+        let interval = if self.case.stakes.is_some_and(|stakes| stakes.is_unchecked) {
+            URGENT_INTERVAL
+        } else if rights.all(|access| *access == Access::Granted) {
+            GRANTED_INTERVAL
+        } else {
+            DENIED_INTERVAL
         };
         if self.is_due(self.watch.rights.as_ref(), Pace::Routine(interval)) {
             self.check_rights(false);

@@ -68,9 +68,10 @@ impl<'a> HostNames<'a> {
         }
         for (agent, names) in spellings {
             let fits_all = |name: &&str| names.iter().all(|other| is_same_host(name, other));
-            let result = match names.iter().all(fits_all) {
-                true => Resolved::Host(agent),
-                false => Resolved::Ambiguous(vec![agent]),
+            let result = if names.iter().all(fits_all) {
+                Resolved::Host(agent)
+            } else {
+                Resolved::Ambiguous(vec![agent])
             };
             resolved.extend(names.iter().map(|name| (*name, result.clone())));
         }

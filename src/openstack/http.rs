@@ -178,9 +178,10 @@ async fn read_body(mut response: reqwest::Response) -> Result<Vec<u8>, Cause> {
 }
 
 fn cause(error: &reqwest::Error) -> Cause {
-    match error.is_timeout() {
-        true => "timed out".into(),
-        false => innermost(error).into(),
+    if error.is_timeout() {
+        "timed out".into()
+    } else {
+        innermost(error).into()
     }
 }
 

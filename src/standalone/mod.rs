@@ -49,9 +49,10 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let is_terminal = io::stdout().is_terminal();
     // On a terminal, SIGHUP means that the terminal was closed. Install no handler then, so that the signal terminates
     // the process.
-    let hangups = match is_terminal {
-        true => None,
-        false => Some(Hangups::listen(&runtime)?),
+    let hangups = if is_terminal {
+        None
+    } else {
+        Some(Hangups::listen(&runtime)?)
     };
     let reader = Reader::new(args, Scope::Everything)
         .with_pipeline(pipeline_file::load)

@@ -110,9 +110,10 @@ pub(super) fn collector_views<'a>(
             lag_seconds: row.lag_seconds,
             refused: row.refused.clone(),
             unknown_hosts: unknown,
-            trouble: match is_silent {
-                true => Some(UnknownReason::CollectorSilent),
-                false => is_deaf.then_some(UnknownReason::CollectorDeaf),
+            trouble: if is_silent {
+                Some(UnknownReason::CollectorSilent)
+            } else {
+                is_deaf.then_some(UnknownReason::CollectorDeaf)
             },
         }
     });

@@ -374,9 +374,10 @@ pub(crate) fn time_range(
             .ok_or_else(|| tr!(language, "events-invalid-time", text = printable(text)))
     };
     let (from, to) = (read(since, "24h")?, read(until, "0s")?);
-    match from <= to {
-        true => Ok((from, to)),
-        false => Err(language.text("events-reversed")),
+    if from <= to {
+        Ok((from, to))
+    } else {
+        Err(language.text("events-reversed"))
     }
 }
 

@@ -76,9 +76,10 @@ impl FailureView {
             // The standard reason texts are worded for pings, so use the agent's detail message for service and path
             // probes.
             Some(detail) if target.is_some_and(|name| !is_ping(name)) => {
-                match self.reason.code == Some(FailReason::NeverAnswered.code()) {
-                    true => tr!(language, "reply-never", detail = detail),
-                    false => detail.clone(),
+                if self.reason.code == Some(FailReason::NeverAnswered.code()) {
+                    tr!(language, "reply-never", detail = detail)
+                } else {
+                    detail.clone()
                 }
             }
             Some(detail) => format!("{reason} ({detail})"),

@@ -83,9 +83,10 @@ pub(super) fn conflict_words(language: Language, conflict: &ConflictView) -> Str
 
 /// Describes a clock's skew, or returns `None` if it is within `CLOCK_OFF_SECONDS`.
 pub(super) fn clock_words(behind_seconds: f64) -> Option<String> {
-    let direction = match behind_seconds > 0.0 {
-        true => "behind the database clock, or readings are delayed",
-        false => "ahead of the database clock",
+    let direction = if behind_seconds > 0.0 {
+        "behind the database clock, or readings are delayed"
+    } else {
+        "ahead of the database clock"
     };
     let skew = behind_seconds.abs();
     (skew > CLOCK_OFF_SECONDS).then(|| format!("host clock is {} {direction}", age(skew)))

@@ -94,9 +94,10 @@ fn instance_view(rows: &HostRows<'_>, row: &StateRow) -> InstanceView {
 }
 
 fn fault_of(rows: &HostRows<'_>, row: &StateRow) -> Option<Trouble> {
-    match rows.on_two_hosts.contains(row.resource_id.as_str()) {
-        true => Some(Trouble::TwoHosts),
-        false => trouble_of(row),
+    if rows.on_two_hosts.contains(row.resource_id.as_str()) {
+        Some(Trouble::TwoHosts)
+    } else {
+        trouble_of(row)
     }
 }
 

@@ -11,9 +11,10 @@ use crate::model::{Liveness, LivenessRow, LivenessRows};
 pub(super) fn derived_liveness(fleet: &FleetView) -> LivenessRows {
     let row = |name: &String, outside: &[OutsideView]| {
         let has = |answers| outside.iter().any(|view| view.answers == Some(answers));
-        let state = match has(false) && !has(true) {
-            true => Liveness::Dead,
-            false => Liveness::Silent,
+        let state = if has(false) && !has(true) {
+            Liveness::Dead
+        } else {
+            Liveness::Silent
         };
         let row = LivenessRow {
             state,

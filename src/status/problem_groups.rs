@@ -158,9 +158,10 @@ fn describe_group(
     let evidence = evidence(language, problems);
     let group = ProblemGroup {
         kind: code.kind(),
-        words: match evidence.is_empty() {
-            true => fact,
-            false => tr!(language, "text-with-detail", text = fact, detail = evidence),
+        words: if evidence.is_empty() {
+            fact
+        } else {
+            tr!(language, "text-with-detail", text = fact, detail = evidence)
         },
         hosts: hosts.into_keys().map(str::to_owned).collect(),
     };
@@ -238,9 +239,10 @@ fn evidence(language: Language, problems: &[&CodedProblem]) -> String {
     let has_more = pieces.len() > EVIDENCE_MAX;
     let pieces = pieces.iter().take(EVIDENCE_MAX);
     let pieces = pieces.map(|(evidence, count)| format!("{evidence} ({count})"));
-    match has_more {
-        true => tr!(language, "list-truncated", items = language.list(pieces)),
-        false => language.list(pieces),
+    if has_more {
+        tr!(language, "list-truncated", items = language.list(pieces))
+    } else {
+        language.list(pieces)
     }
 }
 

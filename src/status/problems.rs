@@ -336,9 +336,12 @@ impl Problems<'_> {
             let names: Vec<&str> = matching.map(|view| view.observer.as_str()).collect();
             (!names.is_empty()).then(|| tr!(language, key, observers = names.join(", ")))
         };
-        let probes = observers("evidence-ping", true).or_else(|| match details.ignores_pings {
-            true => Some(language.text("evidence-ignored-pings")),
-            false => observers("evidence-no-ping", false),
+        let probes = observers("evidence-ping", true).or_else(|| {
+            if details.ignores_pings {
+                Some(language.text("evidence-ignored-pings"))
+            } else {
+                observers("evidence-no-ping", false)
+            }
         });
         let code = match details.liveness {
             Liveness::Dead => ProblemCode::HostDead,
@@ -485,12 +488,13 @@ fn lost_gateways(language: Language, gateways: &[GatewayView]) -> String {
     if count == 0 {
         return String::new();
     }
-    let statuses = statuses
-        .into_iter()
-        .map(|(status, share)| match share == count {
-            true => status,
-            false => format!("{share} {status}"),
-        });
+    let statuses = statuses.into_iter().map(|(status, share)| {
+        if share == count {
+            status
+        } else {
+            format!("{share} {status}")
+        }
+    });
     tr!(
         language,
         "evidence-lost-gateways",

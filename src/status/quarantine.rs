@@ -9,9 +9,10 @@ use crate::support::text::{age, json, printable, sanitize};
 /// Renders one line per message: ID, age, reason, sender, meter and resource.
 pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
     let mut printer = Printer::new(options);
-    printer.line(match rows.is_empty() {
-        true => "The quarantine is empty.",
-        false => "    ID      AGE  REASON                  FROM",
+    printer.line(if rows.is_empty() {
+        "The quarantine is empty."
+    } else {
+        "    ID      AGE  REASON                  FROM"
     });
     for row in rows {
         let sender = row.observer.as_deref().unwrap_or("legacy sender");

@@ -148,9 +148,10 @@ impl CodeView {
 
 /// Converts a sample value to an integer code, if it is a whole number.
 pub(super) fn code_of(volume: f64) -> Option<i64> {
-    match volume.fract() == 0.0 {
-        true => format!("{volume:.0}").parse().ok(),
-        false => None,
+    if volume.fract() == 0.0 {
+        format!("{volume:.0}").parse().ok()
+    } else {
+        None
     }
 }
 

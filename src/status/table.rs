@@ -125,9 +125,10 @@ fn print_problems(
     let problems = unexplained(problems, shown.iter().map(|it| &*it.host));
     let groups = problem_groups_in(English, view, &problems, details);
     for group in &groups {
-        let tone = match group.is_urgent {
-            true => Tone::Bad,
-            false => Tone::Doubtful,
+        let tone = if group.is_urgent {
+            Tone::Bad
+        } else {
+            Tone::Doubtful
         };
         printer.hanging("", 2, &group.words, Some(tone));
     }
@@ -286,10 +287,12 @@ impl<'p> Table<'p> {
         };
         let loss = figure(gateway.loss_ratio, loss_words);
         let rtt = figure(gateway.rtt_us, rtt_words);
-        let tone = match gateway.answers {
-            true => None,
-            false if gateway.is_lost() => Some(Tone::Bad),
-            false => Some(Tone::Doubtful),
+        let tone = if gateway.answers {
+            None
+        } else if gateway.is_lost() {
+            Some(Tone::Bad)
+        } else {
+            Some(Tone::Doubtful)
         };
         let mut words = gateway.status_words(English);
         if gateway.stale {
@@ -329,9 +332,10 @@ impl<'p> Table<'p> {
     }
 
     fn instances(&mut self, instances: &InstancesView, impact: &Impact) {
-        let tone = match instances.stale {
-            true => Tone::Doubtful,
-            false => Tone::Bad,
+        let tone = if instances.stale {
+            Tone::Doubtful
+        } else {
+            Tone::Bad
         };
         let is_listed = |one: &&InstanceView| {
             one.trouble == Some(Trouble::IoError) && !impact.lost_storage.is_empty()
@@ -353,9 +357,10 @@ impl<'p> Table<'p> {
     /// Adds one line per observer whose probes did not all succeed.
     fn failed_external_probes(&mut self, outside: &[OutsideView]) {
         for view in outside.iter().filter(|view| !is_fully_reachable(view)) {
-            let tone = match view.has_problem() {
-                true => Tone::Bad,
-                false => Tone::Doubtful,
+            let tone = if view.has_problem() {
+                Tone::Bad
+            } else {
+                Tone::Doubtful
             };
             self.printer
                 .paragraph("  probe from ", &external_probe_words(view), Some(tone));
@@ -411,9 +416,10 @@ impl<'p> Table<'p> {
 fn caption(view: &FleetView) -> String {
     let hosts = counted(view.hosts.len(), "host");
     let now = view.now.to_second_text();
-    let suffix = match view.problems.is_empty() {
-        true => ": no problems",
-        false => "",
+    let suffix = if view.problems.is_empty() {
+        ": no problems"
+    } else {
+        ""
     };
     format!("{hosts} at {now} UTC{suffix}")
 }
@@ -476,9 +482,10 @@ fn is_fully_reachable(view: &OutsideView) -> bool {
 
 /// Describes an external probe, such as `controller-1 0.6 s: unreachable: management silent, storage silent`.
 fn external_probe_words(view: &OutsideView) -> String {
-    let when = match view.stale {
-        true => stale_suffix(true, view.age_seconds),
-        false => format!(" {}", age(view.age_seconds)),
+    let when = if view.stale {
+        stale_suffix(true, view.age_seconds)
+    } else {
+        format!(" {}", age(view.age_seconds))
     };
     let answers = match view.answers {
         Some(false) => ": unreachable",
@@ -501,9 +508,10 @@ fn network_words(view: &OutsideNetworkView, show_stale: bool) -> String {
         None if view.stale => "no status received",
         None => "unreachable",
     };
-    let stale = match show_stale && view.stale {
-        true => format!(" ({})", ago_words(view.age_seconds)),
-        false => String::new(),
+    let stale = if show_stale && view.stale {
+        format!(" ({})", ago_words(view.age_seconds))
+    } else {
+        String::new()
     };
     format!("{}{stale} {words}", view.network)
 }
@@ -539,9 +547,10 @@ fn counts_words<'a>(counts: impl IntoIterator<Item = (usize, &'a str)>) -> Strin
 
 /// Returns a suffix such as `, stale, 4 min ago` for stale data, or an empty string.
 fn stale_suffix(stale: bool, age_seconds: f64) -> String {
-    match stale {
-        true => format!(", {}", ago_words(age_seconds)),
-        false => String::new(),
+    if stale {
+        format!(", {}", ago_words(age_seconds))
+    } else {
+        String::new()
     }
 }
 

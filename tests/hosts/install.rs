@@ -107,9 +107,10 @@ impl Deployment {
             "SELECT observer FROM ha_present WHERE meter = 'host.connectivity' AND host = '{NODE}' AND verdict = 'up'"
         );
         wait_until("the controller to probe the node", || {
-            match query(&database, &probed).is_empty() {
-                true => Err(log(&self.controller)),
-                false => Ok(()),
+            if query(&database, &probed).is_empty() {
+                Err(log(&self.controller))
+            } else {
+                Ok(())
             }
         });
         let nodes = "SELECT DISTINCT observer FROM ha_state \
@@ -606,9 +607,10 @@ impl<'a> Ansible<'a> {
             .args(["--extra-vars", &variables.to_string(), "deploy.yml"]);
         let output = run_unchecked(&mut command);
         let stdout_text = String::from_utf8_lossy(&output.stdout).into_owned();
-        match output.status.success() {
-            true => Ok(stdout_text),
-            false => Err(stdout_text),
+        if output.status.success() {
+            Ok(stdout_text)
+        } else {
+            Err(stdout_text)
         }
     }
 }

@@ -188,10 +188,11 @@ impl Host {
 
     fn wait_until_up(&self) {
         wait_within(BOOT_LIMIT, "the host to be up", || {
-            match self.succeeds("systemctl is-system-running --wait >/dev/null || systemctl is-active --quiet multi-user.target") {
-                true => Ok(()),
-                false => Err(self.nspawn.log()),
-            }
+            if self.succeeds("systemctl is-system-running --wait >/dev/null || systemctl is-active --quiet multi-user.target") {
+Ok(())
+} else {
+Err(self.nspawn.log())
+}
         });
     }
 

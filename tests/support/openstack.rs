@@ -118,9 +118,10 @@ impl OpenStack {
     pub fn wait_for_server(&self, id: &str, what: &str, predicate: impl Fn(&Json) -> bool) -> Json {
         wait_within(3 * LIMIT, &format!("{id} {what}"), || {
             let server = self.server(id);
-            match server["OS-EXT-STS:task_state"].is_null() && predicate(&server) {
-                true => Ok(server),
-                false => Err(format!("{server:#}")),
+            if server["OS-EXT-STS:task_state"].is_null() && predicate(&server) {
+                Ok(server)
+            } else {
+                Err(format!("{server:#}"))
             }
         })
     }

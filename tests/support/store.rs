@@ -131,9 +131,10 @@ impl Scratch {
     /// Makes the database read its time from the table `test_clock`.
     pub async fn use_test_clock(&self) {
         self.open().await.close().await;
-        let replace = match self.is_sqlite() {
-            true => "DROP VIEW ha_clock; CREATE",
-            false => "CREATE OR REPLACE",
+        let replace = if self.is_sqlite() {
+            "DROP VIEW ha_clock; CREATE"
+        } else {
+            "CREATE OR REPLACE"
         };
         let clock = format!(
             "CREATE TABLE test_clock (now BIGINT); INSERT INTO test_clock VALUES (0); \

@@ -101,9 +101,12 @@ impl ReportHosts {
             let reach = |address| *pinged.get(address).unwrap_or(&Some(Observation::Unknown));
             reachability::any_of(&addresses.map(reach).collect::<Vec<_>>())
         };
-        let of = |to: &ReportDestination| match to.has_connection && !is_disconnected(&to.path) {
-            true => Some(Observation::Reachable),
-            false => reachability::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>()),
+        let of = |to: &ReportDestination| {
+            if to.has_connection && !is_disconnected(&to.path) {
+                Some(Observation::Reachable)
+            } else {
+                reachability::any_of(&to.hosts.iter().map(of_host).collect::<Vec<_>>())
+            }
         };
         destinations.iter().map(of).collect()
     }

@@ -205,10 +205,12 @@ impl SelfFencing {
                 .as_ref()
                 .is_some_and(|unmonitored| !unmonitored.is_empty());
             let next = now
-                + match is_alarmed {
-                    true => ALARMED_INTERVAL,
-                    false if has_unmonitored => UNCERTAIN_INTERVAL,
-                    false => IDLE_INTERVAL,
+                + if is_alarmed {
+                    ALARMED_INTERVAL
+                } else if has_unmonitored {
+                    UNCERTAIN_INTERVAL
+                } else {
+                    IDLE_INTERVAL
                 };
             if self.common.stop.wait_until_or(next, &self.wake_flag) == Woken::Stop {
                 return;
@@ -363,9 +365,10 @@ pub(crate) fn plan(pipeline: &Pipeline, settings: &Settings) -> Option<Result<St
         return Some(Err(format!("self-fencing would never trigger: {why}")));
     }
     let total = *reset_after + watchdog_info.timeout;
-    let stopped = match watchdog_info.can_be_stopped {
-        true => "",
-        false => ", which cannot be stopped once started",
+    let stopped = if watchdog_info.can_be_stopped {
+        ""
+    } else {
+        ", which cannot be stopped once started"
     };
     Some(Ok(format!(
         "self-fencing resets this node {total:?} after it loses storage and all publisher destinations: \

@@ -109,9 +109,10 @@ pub fn parse(
         return Err(refused(None, message));
     }
     let root = yaml::read(text).map_err(|unreadable| {
-        let hint = match text.contains('\u{a0}') {
-            true => "; the file contains non-breaking spaces, perhaps pasted from a web page",
-            false => "",
+        let hint = if text.contains('\u{a0}') {
+            "; the file contains non-breaking spaces, perhaps pasted from a web page"
+        } else {
+            ""
         };
         let message = format!("invalid YAML: {}{hint}", unreadable.message);
         refused(unreadable.line, message)

@@ -517,9 +517,10 @@ impl<'a> Reader<'a> {
 
     /// Returns the severity of an unknown name. As with unknown options, it is an error only in strict mode.
     fn severity_of_unknown(&self) -> Severity {
-        match self.against.strict {
-            true => Severity::Error,
-            false => Severity::Warning,
+        if self.against.strict {
+            Severity::Error
+        } else {
+            Severity::Warning
         }
     }
 

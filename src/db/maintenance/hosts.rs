@@ -207,9 +207,10 @@ impl Transaction {
         // `of_others` also contains the host's probes of itself. Those are deleted and counted here, and not again
         // below.
         for (observer, meter, resource_id) in of_others {
-            let count = match observer == host {
-                true => &mut forgotten.states,
-                false => &mut forgotten.states_of_others,
+            let count = if observer == host {
+                &mut forgotten.states
+            } else {
+                &mut forgotten.states_of_others
             };
             let text = AssertSqlSafe(format!(
                 "DELETE FROM {} WHERE observer = ? AND meter = ? AND resource_id = ?",

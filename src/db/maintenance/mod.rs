@@ -23,9 +23,10 @@ impl Database {
         }
         let step = with_reader!(self, |session| retention::plan_step(session, sweep))?;
         let next = step.next.clone();
-        let deleted = match sweep.is_dry || step.is_empty() {
-            true => step.found,
-            false => with_writer!(self, false, |transaction| transaction.delete(step))?,
+        let deleted = if sweep.is_dry || step.is_empty() {
+            step.found
+        } else {
+            with_writer!(self, false, |transaction| transaction.delete(step))?
         };
         *sweep = next;
         Ok(deleted)

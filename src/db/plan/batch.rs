@@ -90,9 +90,10 @@ pub(crate) fn deduplicate<'a>(
                 id.is_empty() || fresh.remove(id)
             }
         };
-        match is_new {
-            true => sorted.new.push(row),
-            false => sorted.duplicates.push(row),
+        if is_new {
+            sorted.new.push(row);
+        } else {
+            sorted.duplicates.push(row);
         }
     }
     sorted
@@ -283,9 +284,10 @@ impl HistoryPart {
 
     /// Returns the budget for first samples if `is_first` is set, and otherwise the budget for later samples.
     fn budget_mut(&mut self, is_first: bool) -> &mut usize {
-        match is_first {
-            true => &mut self.first_sample_budget,
-            false => &mut self.budget,
+        if is_first {
+            &mut self.first_sample_budget
+        } else {
+            &mut self.budget
         }
     }
 

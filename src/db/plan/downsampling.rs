@@ -149,12 +149,13 @@ impl Downsampling {
     /// The period for a meter. Instance states and sparse meters use a longer period than the others.
     fn for_meter(self, meter: &str) -> Self {
         let is_sparse = self.is_sparse && SPARSE_METERS.iter().any(|it| it.name == meter);
-        match self.period_micros != 0 && (is_sparse || meter == meters::INSTANCE_STATE.name) {
-            true => Downsampling {
+        if self.period_micros != 0 && (is_sparse || meter == meters::INSTANCE_STATE.name) {
+            Downsampling {
                 period_micros: self.period_micros.max(INSTANCE_STATE_MICROS),
                 ..self
-            },
-            false => self,
+            }
+        } else {
+            self
         }
     }
 

@@ -110,9 +110,10 @@ impl<'r, 'a> InstancePoll<'r, 'a> {
         for (copies, seq) in readings.zip(first_seq..=round.order.seq) {
             let &(row, reading, is_new) = copies.first()?;
             let (meter, resource) = (&row.received.meter.name, &row.received.resource_id);
-            let is_in_place = match seq == round.order.seq {
-                true => *meter == meters::INSTANCE_ROUND.name && resource == reading.observer,
-                false => *meter == meters::INSTANCE_STATE.name,
+            let is_in_place = if seq == round.order.seq {
+                *meter == meters::INSTANCE_ROUND.name && resource == reading.observer
+            } else {
+                *meter == meters::INSTANCE_STATE.name
             };
             let received_paths =
                 BTreeSet::from_iter(copies.iter().flat_map(|it| &it.0.received.path));

@@ -322,9 +322,10 @@ fn check(received: &Received) -> Result<(), RowRefusal> {
     check_value(&received.metadata, 0, MAX_METADATA_DEPTH, &mut values_left)?;
     let is_too_long = json::length_max(&received.metadata) > MAX_METADATA_BYTES
         && json::write(&received.metadata, NonFinite::AsPython).len() > MAX_METADATA_BYTES;
-    match is_too_long {
-        true => Err(RowRefusal::MetadataTooLarge),
-        false => Ok(()),
+    if is_too_long {
+        Err(RowRefusal::MetadataTooLarge)
+    } else {
+        Ok(())
     }
 }
 
@@ -382,9 +383,10 @@ fn check_value(
             let below = below?;
             let key = key + usize::from(key > 0);
             entries.iter().try_for_each(|(name, value)| {
-                let characters = match name.is_ascii() {
-                    true => name.len(),
-                    false => name.chars().count(),
+                let characters = if name.is_ascii() {
+                    name.len()
+                } else {
+                    name.chars().count()
                 };
                 check_value(value, key + characters, below, values_left)
             })

@@ -85,13 +85,12 @@ impl ChangeFeed {
             self.recent.clear();
             newest
         });
-        let rows = match floor < newest {
-            true => {
-                session
-                    .fetch_all(operation, CHANGES, values![floor, newest])
-                    .await?
-            }
-            false => Vec::new(),
+        let rows = if floor < newest {
+            session
+                .fetch_all(operation, CHANGES, values![floor, newest])
+                .await?
+        } else {
+            Vec::new()
         };
         self.compare_changes(rows, &mut changed);
         self.floor = Some(match session.engine() {

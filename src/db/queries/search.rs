@@ -66,9 +66,10 @@ pub(crate) async fn samples(
     // Force the scan to start from `sample` only if all conditions are on time. Other conditions may match few samples,
     // which the server finds faster by starting from their meter or resource.
     let is_time = |condition: &Condition| matches!(condition, Condition::Taken(..));
-    let select = match filter.conditions.iter().all(is_time) {
-        true => session.engine().select_samples_first(),
-        false => "SELECT",
+    let select = if filter.conditions.iter().all(is_time) {
+        session.engine().select_samples_first()
+    } else {
+        "SELECT"
     };
     while page.left > 0 {
         let (conditions, mut values) = conditions(filter, session.engine());
@@ -284,11 +285,13 @@ pub(crate) async fn statistics(
         }
         None => ("0", "", more),
     };
-    let [resource, user, project, source] =
-        GROUPS.map(|(_, field)| match groups.contains(&field) {
-            true => column(field),
-            false => "''",
-        });
+    let [resource, user, project, source] = GROUPS.map(|(_, field)| {
+        if groups.contains(&field) {
+            column(field)
+        } else {
+            "''"
+        }
+    });
     // Groups without any volume are omitted.
     let text = format!(
         "SELECT {period} AS nth, meter.unit AS unit, {resource} AS by_resource, {user} AS by_user, \

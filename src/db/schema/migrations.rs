@@ -122,9 +122,12 @@ async fn mysql_baseline(session: &mut DbSession) -> Result<String, StoreError> {
          PRIMARY KEY (observer, number)) ENGINE=InnoDB;\n"
     );
     let statements = BASELINE.mysql.split_inclusive(";\n");
-    let statements = statements.map(|text| match text.starts_with("CREATE TABLE ha_host_key ") {
-        true => host_key.as_str(),
-        false => text,
+    let statements = statements.map(|text| {
+        if text.starts_with("CREATE TABLE ha_host_key ") {
+            host_key.as_str()
+        } else {
+            text
+        }
     });
     Ok(statements.collect())
 }

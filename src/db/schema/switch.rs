@@ -63,9 +63,10 @@ pub(crate) async fn state(session: &mut DbSession) -> Result<SwitchState, StoreE
     let old: Vec<String> = session
         .fetch_all("failed to list collectors", text, values)
         .await?;
-    Ok(match old.is_empty() {
-        true => SwitchState::Due,
-        false => SwitchState::Waiting(old),
+    Ok(if old.is_empty() {
+        SwitchState::Due
+    } else {
+        SwitchState::Waiting(old)
     })
 }
 

@@ -164,15 +164,13 @@ impl DbSession {
         operation: &'static str,
     ) -> Result<OtherWriters, StoreError> {
         let begun = match self {
-            DbSession::Sqlite(session) => {
-                session
-                    .begin_write()
-                    .await
-                    .map(|others_wrote| match others_wrote {
-                        true => OtherWriters::Unknown,
-                        false => OtherWriters::Nobody,
-                    })
-            }
+            DbSession::Sqlite(session) => session.begin_write().await.map(|others_wrote| {
+                if others_wrote {
+                    OtherWriters::Unknown
+                } else {
+                    OtherWriters::Nobody
+                }
+            }),
             DbSession::Mysql(session) => session.begin_write().await,
         };
         begun.map_err(during(operation))

@@ -229,9 +229,10 @@ pub(super) fn change(
     count: usize,
 ) -> String {
     let wanted = wanted(engine, key, count);
-    let table = match table.name == table.alias {
-        true => table.name.to_owned(),
-        false => format!("{} AS {}", table.name, table.alias),
+    let table = if table.name == table.alias {
+        table.name.to_owned()
+    } else {
+        format!("{} AS {}", table.name, table.alias)
     };
     match engine {
         Engine::Sqlite => format!("WITH {wanted} UPDATE {table} SET {set} FROM wanted WHERE {on}"),

@@ -98,9 +98,10 @@ impl Transaction {
         let is_doubtful = |host: &&str| !self.collector.is_empty() && !self.cache.owns(host);
         let hosts = distinct(hosts.filter(is_doubtful));
         // The arrival matters only under overload, and the view's is costly.
-        let agents = match self.is_contended {
-            true => "ha_observer",
-            false => self.layout.name("ha_observer"),
+        let agents = if self.is_contended {
+            "ha_observer"
+        } else {
+            self.layout.name("ha_observer")
         };
         let text = &format!(
             "SELECT agent.observer, agent.epoch, agent.seq, agent.received_at, seen.runs, seen.retired_seq \
@@ -113,9 +114,10 @@ impl Transaction {
         let rows: Vec<ForeignRow> = self.session.fetch_for(operation, text, own, &hosts).await?;
         let foreign = HashMap::from_iter(rows.into_iter().map(|row| (row.0, row.1)));
         for host in hosts {
-            match foreign.contains_key(host) {
-                true => self.cache.forget_observer(host),
-                false => self.cache.confirm_ownership(host),
+            if foreign.contains_key(host) {
+                self.cache.forget_observer(host);
+            } else {
+                self.cache.confirm_ownership(host);
             }
         }
         Ok(foreign)

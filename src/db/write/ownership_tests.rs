@@ -91,9 +91,10 @@ async fn simulate(seed: u8, has_faults: bool, contended_until: i64) {
             listener: ListeningCollector::new(&name, &name),
             name,
             phase: random.random_range(0..FLUSH),
-            killed_at: match has_faults && number == 0 {
-                true => random.random_range(4 * SECOND..14 * SECOND),
-                false => STEPS,
+            killed_at: if has_faults && number == 0 {
+                random.random_range(4 * SECOND..14 * SECOND)
+            } else {
+                STEPS
             },
             cut: cut_at..cut_at + i64::from(has_faults) * 5 * SECOND,
             queue: Vec::new(),

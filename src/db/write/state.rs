@@ -216,9 +216,10 @@ impl Transaction {
         let first = usize::try_from(self.now / 1000).unwrap_or_default() % by_state.len().max(1);
         by_state.rotate_left(first);
         for (key, readings) in by_state {
-            let stored = match rounds::may_share(key.meter) {
-                true => self.cache.state(key),
-                false => unshared.get(&key),
+            let stored = if rounds::may_share(key.meter) {
+                self.cache.state(key)
+            } else {
+                unshared.get(&key)
             };
             report.late += readings.late(stored);
             let change = readings.change(stored, self.downsampling, &mut changes.history);

@@ -66,9 +66,10 @@ impl Transaction {
             self.receptions
                 .lock()
                 .record(&arrival.frame.path, &arrival.reading(), self.now);
-            *match arrival.is_copy {
-                true => &mut report.duplicates,
-                false => &mut report.stored,
+            *if arrival.is_copy {
+                &mut report.duplicates
+            } else {
+                &mut report.stored
             } += arrival.frame.measurements.len();
         }
         let samples = self.put_due_samples(&mut report).await?;

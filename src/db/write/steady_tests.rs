@@ -334,9 +334,10 @@ async fn simulate(seed: u8, fault: Fault) {
         let index = usize::try_from(step % SECOND).unwrap();
         let host = HOSTS[index];
         if host == "changing" && random.random_bool(0.15) {
-            match random.random_bool(0.2) {
-                true => agents[index].begin(agents[index].epoch() + 1),
-                false => storage ^= 1,
+            if random.random_bool(0.2) {
+                agents[index].begin(agents[index].epoch() + 1);
+            } else {
+                storage ^= 1;
             }
         }
         if host != "dying" || step < dies_at {

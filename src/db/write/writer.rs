@@ -121,9 +121,10 @@ impl Writer {
         &mut self,
         mut transaction: Transaction,
     ) -> Result<Vouched, StoreError> {
-        let result = match transaction.is_quiet {
-            true => transaction.vouch().await,
-            false => Ok(Vouched::default()),
+        let result = if transaction.is_quiet {
+            transaction.vouch().await
+        } else {
+            Ok(Vouched::default())
         };
         let result = self.end(transaction, result).await;
         let mut steady = self.steady.lock();

@@ -118,13 +118,14 @@ fn unusable_levels(case: &Case) -> Vec<Finding> {
     if case.levels().chain(sole).next().is_none() {
         return Vec::new();
     }
-    let reason = match case
+    let reason = if case
         .levels()
         .chain(sole)
         .all(|it| problems.contains_key(it))
     {
-        true => Reason::FenceDeviceFailing,
-        false => Reason::FenceLevelUnusable,
+        Reason::FenceDeviceFailing
+    } else {
+        Reason::FenceLevelUnusable
     };
     let describe = |level: &String| match problems.get(level) {
         Some(problem) => Some(format!("{level} failed its check: {}", problem.message)),

@@ -15,9 +15,10 @@ impl Timer {
     /// Returns how long a condition that began at `since` has been observed without interruption. A gap in the evidence
     /// or a clock jump restarts the count, so that neither can end a wait early.
     pub(crate) fn held(self, since: UtcTime) -> Duration {
-        let start = match since > self.now {
-            true => self.continuous_since,
-            false => since.max(self.continuous_since),
+        let start = if since > self.now {
+            self.continuous_since
+        } else {
+            since.max(self.continuous_since)
         };
         between(start, self.now)
     }
@@ -41,9 +42,10 @@ impl Timer {
     /// Returns the time elapsed since `at`. A timestamp in the future, which is possible after a clock jump, counts as
     /// infinitely old.
     pub(crate) fn age(self, at: UtcTime) -> Duration {
-        match between(self.now, at) > CLOCK_SLACK {
-            true => Duration::MAX,
-            false => between(at, self.now),
+        if between(self.now, at) > CLOCK_SLACK {
+            Duration::MAX
+        } else {
+            between(at, self.now)
         }
     }
 }
@@ -66,9 +68,10 @@ pub(crate) const fn seconds(count: u64) -> Duration {
 
 /// The polling interval for something that last changed `age` ago: 2 s at first, and 30 s after five minutes.
 pub(crate) fn backoff(age: Duration) -> Duration {
-    match age < seconds(60) {
-        true => seconds(2),
-        false => (age / 10).min(seconds(30)),
+    if age < seconds(60) {
+        seconds(2)
+    } else {
+        (age / 10).min(seconds(30))
     }
 }
 

@@ -77,9 +77,10 @@ fn interrupt(turn: &mut Turn<'_>, incident: &mut Incident) {
 pub(crate) fn resume(turn: &mut Turn<'_>, incident: &mut Incident) {
     let drain = incident.drain.get_or_insert_default();
     drain.is_empty = false;
-    incident.verdict = match drain.paths.is_empty() {
-        true => Verdict::Drain,
-        false => Verdict::Degraded,
+    incident.verdict = if drain.paths.is_empty() {
+        Verdict::Drain
+    } else {
+        Verdict::Degraded
     };
     incident.returned_at = None;
     incident.ledger.clear();

@@ -211,9 +211,10 @@ impl Instance {
         }
         self.failures += 1;
         let (id, status) = (row.id, &row.status);
-        let state = match row.destination.is_some() || status == "cancelled" {
-            true => State::Failed,
-            false => State::NoCapacity,
+        let state = if row.destination.is_some() || status == "cancelled" {
+            State::Failed
+        } else {
+            State::NoCapacity
         };
         let detail = match &row.destination {
             Some(host) => format!("migration {id} to {host} is {status}"),
@@ -317,9 +318,10 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     let is_final = |it: &&Instance| {
         matches!(it.state, State::Ineligible | State::Refused) || it.failures > RETRIES_MAX
     };
-    let is_stalled = match left.iter().any(|it| it.is_in_flight()) {
-        true => quiet_for >= MOVING_MAX,
-        false => quiet_for >= STALLED_AFTER || !left.is_empty() && left.iter().all(is_final),
+    let is_stalled = if left.iter().any(|it| it.is_in_flight()) {
+        quiet_for >= MOVING_MAX
+    } else {
+        quiet_for >= STALLED_AFTER || !left.is_empty() && left.iter().all(is_final)
     };
     if !is_stalled || !turn.may_act() {
         return;

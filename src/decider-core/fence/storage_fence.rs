@@ -131,9 +131,10 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     if let Some(address) = daemon.filter(|_| incident.blocklist.is_none()) {
         turn.wait("Ceph has not marked the host's monitor or OSD as down");
         let since = *turn.watch.round.awaits_ceph_since.get_or_insert(timer.now);
-        return match timer.age(since) < DAEMON_WAIT {
-            true => Ok(()),
-            false => Err(format!("Ceph's monitor or OSD at {address} is still up")),
+        return if timer.age(since) < DAEMON_WAIT {
+            Ok(())
+        } else {
+            Err(format!("Ceph's monitor or OSD at {address} is still up"))
         };
     }
     let mut blocklist = incident.blocklist.clone().unwrap_or_else(|| Blocklist {
@@ -240,9 +241,10 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         turn.watch.confirmed_at = Some(turn.timer.now);
     }
     let is_waiting = incident.any_instance(|one| one.is_held_by(None));
-    let interval = match is_waiting {
-        true => seconds(2),
-        false => backoff(turn.timer.age(incident.changed_at())).max(seconds(10)),
+    let interval = if is_waiting {
+        seconds(2)
+    } else {
+        backoff(turn.timer.age(incident.changed_at())).max(seconds(10))
     };
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 

@@ -170,9 +170,10 @@ fn wait(
     tenancy: Tenancy<'_>,
 ) -> Option<&'static str> {
     let (policy, timer) = (&turn.case.policy, turn.timer);
-    let is_fenced = match incident.is_storage_fenced() {
-        true => storage_fence::holds(turn, incident),
-        false => fencing::holds(turn, incident),
+    let is_fenced = if incident.is_storage_fenced() {
+        storage_fence::holds(turn, incident)
+    } else {
+        fencing::holds(turn, incident)
     };
     let fenced_for = incident.fence.as_ref().map(|it| timer.held(it.at));
     let in_progress = incident
@@ -282,9 +283,10 @@ pub(crate) fn choose_target(
         let fit = (is_elsewhere(target), is_avoided(target));
         (!is_healthy(target), attempts.count(), fit, arrivals.count())
     };
-    let best = match must_name {
-        true => candidates.that(Fit::Has, guest).min_by_key(rank)?,
-        false => candidates.all().min_by_key(rank)?,
+    let best = if must_name {
+        candidates.that(Fit::Has, guest).min_by_key(rank)?
+    } else {
+        candidates.all().min_by_key(rank)?
     };
     let is_replacement = is_healthy(best) && !is_elsewhere(best) && !is_avoided(best);
     (must_name || is_replacement).then(|| best.host.clone())

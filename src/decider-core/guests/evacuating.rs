@@ -72,10 +72,12 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let quiet_for = turn.timer.age(incident.changed_at());
     let is_planned = incident.any_instance(|it| it.is_held_by(None));
     let is_moving = incident.any_instance(|it| it.is_in_flight() || it.will_be_retried());
-    let interval = match is_planned {
-        _ if is_moving && quiet_for < FAST_POLL_PERIOD => seconds(1),
-        true => backoff(Duration::ZERO),
-        false => backoff(quiet_for),
+    let interval = if is_moving && quiet_for < FAST_POLL_PERIOD {
+        seconds(1)
+    } else if is_planned {
+        backoff(Duration::ZERO)
+    } else {
+        backoff(quiet_for)
     };
     turn.poll_services(Pace::Routine(backoff(quiet_for)));
     ledger::survey(turn, Some(incident), Pace::Urgent(interval));
@@ -215,9 +217,10 @@ fn summary(incident: &Incident) -> String {
     if incident.drill.is_some() {
         return text;
     }
-    let state = match incident.is_storage_fenced() {
-        true => "blocklisted",
-        false => "off",
+    let state = if incident.is_storage_fenced() {
+        "blocklisted"
+    } else {
+        "off"
     };
     format!("{text}; the host stays {state} until `compute-ha recover {id}`")
 }

@@ -69,9 +69,10 @@ pub(crate) fn blocker(
 }
 
 fn describe(copy: &Guest) -> String {
-    let verb = match copy.is_current {
-        true => "reports",
-        false => "last reported",
+    let verb = if copy.is_current {
+        "reports"
+    } else {
+        "last reported"
     };
     format!("{} {verb} it as {}", copy.host, copy.state)
 }

@@ -116,9 +116,10 @@ impl Instance {
             Err(failure) if failure.kind == FailureKind::Unknown => None,
             Err(failure) => {
                 self.refusals += 1;
-                match self.refusals > RETRIES_MAX {
-                    true => Some((State::Refused, failure.message)),
-                    false => Some((State::Planned, failure.message)),
+                if self.refusals > RETRIES_MAX {
+                    Some((State::Refused, failure.message))
+                } else {
+                    Some((State::Planned, failure.message))
                 }
             }
         }
@@ -277,9 +278,10 @@ impl Instance {
             }
             State::Requested if timer.held(self.since) >= TRACE_TIMEOUT => {
                 let is_own_request = |started| between(started, self.since) < TRACE_TIMEOUT;
-                let detail = match server.evacuation_started_at.is_some_and(is_own_request) {
-                    true => "Nova recorded an evacuate action, but no migration",
-                    false => "Nova has no trace of the request",
+                let detail = if server.evacuation_started_at.is_some_and(is_own_request) {
+                    "Nova recorded an evacuate action, but no migration"
+                } else {
+                    "Nova has no trace of the request"
                 };
                 Some((State::Unanswered, detail.to_owned()))
             }

@@ -53,9 +53,10 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
     let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
     let servers = tenancy.servers.iter();
     for server in servers.filter(|it| tenancy.is_here(it) || is_active_here(it)) {
-        let goal = match tenancy.was_running(server, incident.failed_at, &turn.case.record) {
-            true => running,
-            false => Goal::Off,
+        let goal = if tenancy.was_running(server, incident.failed_at, &turn.case.record) {
+            running
+        } else {
+            Goal::Off
         };
         let entry = incident.ledger.entry(server.id.clone());
         let entry = entry.or_insert(Entry::new(goal, now));
@@ -164,9 +165,10 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let traced = evacuated.map(|(id, _)| id).chain(stopped.map(|(id, _)| id));
     let traced = Vec::from_iter(BTreeSet::from_iter(traced.cloned()));
     let is_in_doubt = entries().any(|(id, it)| server(id).is_some_and(|one| it.is_in_doubt(one)));
-    let pace = match is_in_doubt {
-        true => Pace::Urgent(Duration::ZERO),
-        false => pace,
+    let pace = if is_in_doubt {
+        Pace::Urgent(Duration::ZERO)
+    } else {
+        pace
     };
     turn.poll_survey_of(pace, further.into_iter().cloned().collect(), traced);
 }

@@ -83,9 +83,10 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         if is_moving || is_here && incident.phase != Phase::Releasing {
             continue;
         }
-        let since = match is_here {
-            true => entry.since.max(incident.phase_since),
-            false => instance.map_or(entry.since, |it| it.since),
+        let since = if is_here {
+            entry.since.max(incident.phase_since)
+        } else {
+            instance.map_or(entry.since, |it| it.since)
         };
         let progress = reconcile(turn, Some(incident), (server, tenancy), &mut entry);
         let problem = match progress {
@@ -268,9 +269,10 @@ fn start(
     let failure = turn.ended(&action).and_then(|it| it.result.clone().err());
     let is_new = entry.started_at.is_none() || died_at.is_some() || entry.is_approved;
     let retry = if is_new { Duration::ZERO } else { retry };
-    let verb = match has_crashed {
-        true => "restarting the crashed guest",
-        false => verb,
+    let verb = if has_crashed {
+        "restarting the crashed guest"
+    } else {
+        verb
     };
     if turn.ensure(action, retry, &format!("{verb} {}", server.label())) {
         (entry.started_at, entry.is_approved) = (Some(timer.now), false);

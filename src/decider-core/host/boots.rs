@@ -33,9 +33,10 @@ pub(crate) fn track_boots(
     let mut records = stored.hosts.iter().peekable();
     let is_sparse = hosts.len() * SPARSE_RATIO < stored.hosts.len();
     for &(name, host) in hosts {
-        let record = match is_sparse {
-            true => stored.hosts.get(name),
-            false => seek(&mut records, name),
+        let record = if is_sparse {
+            stored.hosts.get(name)
+        } else {
+            seek(&mut records, name)
         };
         let known = record.and_then(|it| it.boot_id.as_ref());
         let is_new = host.boot_id.is_some() && host.boot_id.as_ref() != known;

@@ -104,9 +104,12 @@ fn checks(
         mode => Ok(format!("the cluster is in {mode} mode")),
     };
     let mut checks = vec![("mode", mode), ("cluster", cluster(turn, 0))];
-    checks.extend(relevant_gates(turn).map(|it| match it.is_open {
-        true => (it.gate.as_str(), Ok(it.detail)),
-        false => (it.gate.as_str(), Err(it.detail)),
+    checks.extend(relevant_gates(turn).map(|it| {
+        if it.is_open {
+            (it.gate.as_str(), Ok(it.detail))
+        } else {
+            (it.gate.as_str(), Err(it.detail))
+        }
     }));
     checks.push(("fence_device", device(turn, order, level)));
     checks.push(("rights", rights(turn)));
@@ -153,10 +156,13 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
     let is_verified = record.is_verified(level, &turn.case.host);
     match record.device_problems.get(level) {
         Some(problem) => Err(format!("{level}: {}", problem.message)),
-        None if turn.case.devices.is_storage_level(level) => match is_verified {
-            true => Ok(format!("{level} passed its check, and is verified")),
-            false => Err(format!("{level} is not verified")),
-        },
+        None if turn.case.devices.is_storage_level(level) => {
+            if is_verified {
+                Ok(format!("{level} passed its check, and is verified"))
+            } else {
+                Err(format!("{level} is not verified"))
+            }
+        }
         None if is_verified => Ok(format!("{level} reports power on, and is verified")),
         None => Ok(format!(
             "{level} reports power on, but is NOT verified: if it belongs to another machine, the drill powers that one off"

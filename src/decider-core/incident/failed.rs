@@ -227,8 +227,9 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     let has_changed =
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
     let has_guests = incident.owes_guests() || !incident.instances.is_empty();
-    match has_changed || has_guests || incident.resumes_drain() {
-        true => turn.enter(incident, Phase::Releasing, &why),
-        false => turn.close(incident, Ending::Cancelled, why),
+    if has_changed || has_guests || incident.resumes_drain() {
+        turn.enter(incident, Phase::Releasing, &why)
+    } else {
+        turn.close(incident, Ending::Cancelled, why)
     }
 }

@@ -68,9 +68,10 @@ fn is_still_due(turn: &mut Turn<'_>, incident: &mut Incident, is_paused: bool) -
 /// Whether a previously fenced host must be fenced again to protect a disk. This is the case only if the host may be
 /// running a guest that belongs on another host, or may be about to start one.
 fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let pace = match turn.may_act() {
-        true => Pace::URGENT,
-        false => Pace::Urgent(seconds(30)),
+    let pace = if turn.may_act() {
+        Pace::URGENT
+    } else {
+        Pace::Urgent(seconds(30))
     };
     turn.poll_services(pace);
     ledger::survey(turn, Some(incident), pace);

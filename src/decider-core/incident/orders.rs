@@ -19,9 +19,12 @@ pub(crate) fn hosts(
 ) -> Result<Vec<String>, String> {
     let open = |id: &u64| {
         let incident = stored.incidents.values().find(|it| it.id == *id);
-        incident.ok_or_else(|| match (1..=stored.fleet.last_incident).contains(id) {
-            true => format!("incident {id} is closed"),
-            false => format!("there is no incident {id}"),
+        incident.ok_or_else(|| {
+            if (1..=stored.fleet.last_incident).contains(id) {
+                format!("incident {id} is closed")
+            } else {
+                format!("there is no incident {id}")
+            }
         })
     };
     let active = |id: &u64| match open(id)? {
@@ -82,11 +85,12 @@ fn approvable(incident: &Incident, now: UtcTime) -> Result<String, String> {
     let can_retry = incident.any_instance(|one| one.is_retryable(now))
         && (incident.phase == Phase::Evacuating || incident.is_returning_stranded());
     let (id, phase) = (incident.id, incident.phase);
-    match awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
-        true => Ok(incident.host.clone()),
-        false => Err(format!(
+    if awaits_consent(incident) || can_retry || incident.has_need(NeedCode::NotRunning) {
+        Ok(incident.host.clone())
+    } else {
+        Err(format!(
             "incident {id} is {phase} and has nothing to approve"
-        )),
+        ))
     }
 }
 
@@ -136,9 +140,10 @@ fn approve(
 ) -> Result<String, String> {
     let (id, host, now) = (incident.id, &incident.host, turn.timer.now);
     if awaits_consent(incident) {
-        let verb = match incident.is_draining() {
-            true => "draining",
-            false => "fencing",
+        let verb = if incident.is_draining() {
+            "draining"
+        } else {
+            "fencing"
         };
         let (by, reason) = (command.by.clone(), command.reason.clone());
         incident.approval = Some(Approval {
@@ -166,9 +171,10 @@ fn approve(
             "{host} is back, and starts its instances after its probation"
         ));
     }
-    let what = match instances.is_empty() {
-        true => "starts of the guests",
-        false => "evacuations",
+    let what = if instances.is_empty() {
+        "starts of the guests"
+    } else {
+        "evacuations"
     };
     for (id, instance) in &instances {
         if let Some(copy) = tenancy.copies(id).next() {
@@ -247,9 +253,10 @@ fn recover(
     *incident = assured;
     turn.enter(incident, Phase::Recovering, &format!("ordered by {by}"));
     let has_device = !incident.levels_off.is_empty() || turn.case.levels().next().is_some();
-    let how = match has_device {
-        true => "will be powered on",
-        false => "has no verified fence device, so power it on by hand",
+    let how = if has_device {
+        "will be powered on"
+    } else {
+        "has no verified fence device, so power it on by hand"
     };
     Ok(format!(
         "incident {id}: {host} {how}; it is enabled once its storage is stable"

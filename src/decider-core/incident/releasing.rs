@@ -57,9 +57,10 @@ fn finish(turn: &mut Turn<'_>, incident: &mut Incident) {
         (_, Some(outage)) if !is_fenced => format!("the host came back by itself after {outage} s"),
         _ => "the host is healthy again".to_owned(),
     };
-    let ending = match is_drained.unwrap_or(is_fenced) {
-        true => Ending::Recovered,
-        false => Ending::Cancelled,
+    let ending = if is_drained.unwrap_or(is_fenced) {
+        Ending::Recovered
+    } else {
+        Ending::Cancelled
     };
     if turn
         .service()

@@ -78,10 +78,11 @@ fn startup(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     let held = case.timer().held(case.decider.continuous_since);
     let (have, need) = (held.as_secs(), case.policy.startup.as_secs());
     let mut detail = format!("{have} s of continuous evidence, {need} s required");
-    match held < case.policy.startup {
-        true if verdict == Verdict::FailedPoweredOff => detail += "; the host is already off",
-        true => return closed_with(Cause::StartupPeriod, detail),
-        false => {}
+    if held < case.policy.startup {
+        if verdict != Verdict::FailedPoweredOff {
+            return closed_with(Cause::StartupPeriod, detail);
+        }
+        detail += "; the host is already off";
     }
     let failed_at = case.incident.as_ref().map(|incident| incident.failed_at);
     match failed_at.zip(case.auto_since) {
@@ -144,9 +145,10 @@ fn identity(case: &Case, _: Verdict) -> Result<String, Closed> {
     let problems = String::from_iter(problems);
     let detail = format!("{verified} of {all} fence levels verified{problems}");
     if verified == 0 {
-        return match levels.iter().filter(|it| case.record.is_wrong(it)).count() == all {
-            true => closed_with(Cause::WrongFenceDevice, detail),
-            false => closed_with(Cause::IdentityUnverified, detail),
+        return if levels.iter().filter(|it| case.record.is_wrong(it)).count() == all {
+            closed_with(Cause::WrongFenceDevice, detail)
+        } else {
+            closed_with(Cause::IdentityUnverified, detail)
         };
     }
     require_listing(case)?;
@@ -166,9 +168,10 @@ fn mass_failure(case: &Case, _: Verdict) -> Result<String, Closed> {
     let allowed = case.policy.failures_allowed(size);
     let detail =
         format!("{failed} of {size} hosts failed or were fenced recently, {allowed} allowed");
-    match failed > allowed {
-        true => closed_with(Cause::MassFailure, detail),
-        false => Ok(detail),
+    if failed > allowed {
+        closed_with(Cause::MassFailure, detail)
+    } else {
+        Ok(detail)
     }
 }
 
@@ -196,9 +199,10 @@ fn flapping(case: &Case, _: Verdict) -> Result<String, Closed> {
         .filter(|fence| case.timer().is_within(fence.at, FLAPPING_PERIOD))
         .count();
     let detail = format!("{count} of {FENCES_MAX} automatic fences used in 24 h");
-    match count >= FENCES_MAX {
-        true => closed_with(Cause::Flapping, detail),
-        false => Ok(detail),
+    if count >= FENCES_MAX {
+        closed_with(Cause::Flapping, detail)
+    } else {
+        Ok(detail)
     }
 }
 

@@ -30,9 +30,10 @@ impl DeviceProblem {
 
     /// A device that reports off while its host runs.
     pub(crate) fn off(is_proven: bool) -> DeviceProblem {
-        let message = match is_proven {
-            true => "reports power off while the host is running",
-            false => "reported power off while the host was running; checking again",
+        let message = if is_proven {
+            "reports power off while the host is running"
+        } else {
+            "reported power off while the host was running; checking again"
         };
         DeviceProblem {
             reports_off: true,

@@ -98,9 +98,10 @@ fn loss(case: &Case, since: UtcTime) -> String {
     }
     let paused = case.stakes.map(|it| it.io_errors).filter(|it| *it > 0);
     details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
-    match details.is_empty() {
-        true => format!("storage lost for {seconds} s"),
-        false => format!("storage lost for {seconds} s ({})", details.join(", ")),
+    if details.is_empty() {
+        format!("storage lost for {seconds} s")
+    } else {
+        format!("storage lost for {seconds} s ({})", details.join(", "))
     }
 }
 

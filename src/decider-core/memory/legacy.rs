@@ -64,9 +64,10 @@ fn upgrade_ledger(incident: &mut Incident) {
     }
     let is_undisturbed = matches!(incident.phase, Phase::Failed | Phase::Fencing)
         && !std::mem::take(&mut incident.needs_starts);
-    let goal = match is_undisturbed {
-        true => Goal::Running,
-        false => Goal::Start,
+    let goal = if is_undisturbed {
+        Goal::Running
+    } else {
+        Goal::Start
     };
     for id in std::mem::take(&mut incident.running) {
         incident.ledger.entry(id).or_insert(Entry::new(goal, since));

@@ -150,9 +150,10 @@ impl<'a> Candidates<'a> {
         let source = self.hosting.and_then(|it| it.ceph_fsid.as_ref());
         let clusters = source.zip(target.ceph_fsid.as_ref());
         let is_same_cluster = clusters.is_none_or(|(one, other)| one == other);
-        match is_same_cluster && stores.all(|store| target.nova_storage.contains(store)) {
-            true => Fit::Has,
-            false => Fit::Lacks,
+        if is_same_cluster && stores.all(|store| target.nova_storage.contains(store)) {
+            Fit::Has
+        } else {
+            Fit::Lacks
         }
     }
 }

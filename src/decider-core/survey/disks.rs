@@ -52,9 +52,12 @@ pub(crate) fn compare(old: Option<&Guest>, new: Option<&Guest>, policy: &Policy)
         return Comparison::Kept;
     };
     let has_stores = old.nova_storage.is_some() && new.is_none_or(|it| it.nova_storage.is_some());
-    let places = |guest: &Guest| match has_stores {
-        true => guest.nova_storage.clone(),
-        false => guest.disks.clone(),
+    let places = |guest: &Guest| {
+        if has_stores {
+            guest.nova_storage.clone()
+        } else {
+            guest.disks.clone()
+        }
     };
     let is_local = |place: &str| place.starts_with(LOCAL_DISK) && !policy.evacuate_local_disks;
     let mut before = places(old).unwrap_or_default();

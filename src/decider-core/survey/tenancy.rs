@@ -366,11 +366,12 @@ impl Server {
     /// Whether this instance's priority puts it before `other`. Only a trusted project's priorities count against
     /// other projects.
     pub(crate) fn outranks(&self, other: &Server, policy: &Policy) -> bool {
-        let counted = |it: &Server| match self.project == other.project
-            || policy.trusted_projects.contains(&it.project)
-        {
-            true => it.priority(),
-            false => 0,
+        let counted = |it: &Server| {
+            if self.project == other.project || policy.trusted_projects.contains(&it.project) {
+                it.priority()
+            } else {
+                0
+            }
         };
         counted(self) > counted(other)
     }

@@ -138,12 +138,13 @@ impl<'a> Episode<'a> {
             if age >= REPAIR_DEADLINE {
                 self.judge_guests(tally);
                 let mut incidents = self.world.database.stored.incidents.values();
-                match incidents.any(|it| !it.needs.is_empty()) {
-                    true => tally.left_with_operator += 1,
-                    false => tally.problem(
+                if incidents.any(|it| !it.needs.is_empty()) {
+                    tally.left_with_operator += 1;
+                } else {
+                    tally.problem(
                         "Unnoticed: the cloud is not whole, and no operator is called".to_owned(),
                         &self.trace,
-                    ),
+                    );
                 }
                 return false;
             }
@@ -254,9 +255,10 @@ impl<'a> Episode<'a> {
                     .clone()
                     .any(|(_, it)| it.0 == *from && now - it.1 <= DETECTION_LAG)
             });
-            let grace = match is_shared && incident.approval.is_none() {
-                true => world.policy.domain_grace,
-                false => world.policy.grace,
+            let grace = if is_shared && incident.approval.is_none() {
+                world.policy.domain_grace
+            } else {
+                world.policy.grace
             };
             // A blocklisted host keeps running its copies, and gets a new incident if the first was abandoned.
             let is_copy = |id: &String| {

@@ -207,9 +207,10 @@ impl Record {
                 lost_storage: Vec::new(),
                 gateways: Vec::from_iter(gateway),
                 probes,
-                hosting: match machine.faults.has(HostFault::StorageUnreported) {
-                    true => Hosting::default(),
-                    false => machine.hosting.clone(),
+                hosting: if machine.faults.has(HostFault::StorageUnreported) {
+                    Hosting::default()
+                } else {
+                    machine.hosting.clone()
                 },
                 libvirt_host: None,
             },

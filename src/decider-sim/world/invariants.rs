@@ -181,12 +181,15 @@ impl Auditor {
         // The core waits for a previous leader only for a limited time, in case the clock was set back.
         let has_waited =
             |it: &Lease| now.seconds_since(it.settled_at) > policy.longest_effect().as_secs_f64();
-        cases[1].1.decider.lease = facts.decider.lease.map(|lease| match has_waited(&lease) {
-            true => lease,
-            false => Lease {
-                settled_at,
-                ..lease
-            },
+        cases[1].1.decider.lease = facts.decider.lease.map(|lease| {
+            if has_waited(&lease) {
+                lease
+            } else {
+                Lease {
+                    settled_at,
+                    ..lease
+                }
+            }
         });
         cases[2].1.decider.is_stopped = true;
         (cases[3].0.mode, cases[3].0.cluster_modes) = (Mode::Observe, BTreeMap::new());

@@ -147,10 +147,12 @@ impl Nova {
             machine.incoming.remove(id);
             machine.guests.extend(state.map(|it| (id.clone(), it)));
             self.instances.get_mut(id).unwrap().server.host = Some(target.clone());
-            return match is_live {
-                true => self.end_transfer(transfer, "completed", None),
-                false if transfer.confirms_itself => self.end_transfer(transfer, "confirmed", None),
-                false => self.end_transfer(transfer, "finished", Some("resized")),
+            return if is_live {
+                self.end_transfer(transfer, "completed", None)
+            } else if transfer.confirms_itself {
+                self.end_transfer(transfer, "confirmed", None)
+            } else {
+                self.end_transfer(transfer, "finished", Some("resized"))
             };
         }
         if !is_failing && now - transfer.connected_at < KEEPALIVE {

@@ -58,9 +58,10 @@ impl World {
             ["decider", verb, duration] => self.change_leader(verb, time(duration)),
             [subjects, ..] => {
                 for subject in subjects.split(',') {
-                    match subject.starts_with("vm") {
-                        true => self.change_instance(subject, &words[1..]),
-                        false => self.change_host(subject, &words[1..]),
+                    if subject.starts_with("vm") {
+                        self.change_instance(subject, &words[1..]);
+                    } else {
+                        self.change_host(subject, &words[1..]);
                     }
                 }
             }

@@ -222,9 +222,10 @@ impl Trace {
             ));
         }
         for gate in gates {
-            lines.push(match gate.is_open {
-                true => format!("  {} open: {}", gate.gate, gate.detail),
-                false => format!("  {} closed: {}; {}", gate.gate, gate.detail, gate.remedy),
+            lines.push(if gate.is_open {
+                format!("  {} open: {}", gate.gate, gate.detail)
+            } else {
+                format!("  {} closed: {}; {}", gate.gate, gate.detail, gate.remedy)
             });
         }
         lines.extend(missing.iter().map(|fact| format!("  missing: {fact}")));

@@ -307,9 +307,10 @@ impl Driver {
             leadership.end_term("a journal commit failed");
             return Err(error);
         }
-        match hands_over {
-            true => leadership.hand_over().await,
-            false => Ok(()),
+        if hands_over {
+            leadership.hand_over().await
+        } else {
+            Ok(())
         }
     }
 }

@@ -54,9 +54,10 @@ impl PreviewPublisher {
         if !self.is_due(&previews, outline, now) {
             return;
         }
-        let written = match previews.is_empty() {
-            true => (Vec::new(), vec![NAME.to_owned()]),
-            false => (vec![(NAME.to_owned(), bounded(previews))], Vec::new()),
+        let written = if previews.is_empty() {
+            (Vec::new(), vec![NAME.to_owned()])
+        } else {
+            (vec![(NAME.to_owned(), bounded(previews))], Vec::new())
         };
         let result = journal.publish(token, KIND, &written.0, &written.1).await;
         let since = self.unchanged_since(outline).unwrap_or(now);

@@ -123,9 +123,10 @@ impl Term {
         executor: &Arc<Executor>,
         effects: &mut JoinSet<()>,
     ) {
-        let tasks = match request.action.is_effect() {
-            true => effects,
-            false => &mut self.reads,
+        let tasks = if request.action.is_effect() {
+            effects
+        } else {
+            &mut self.reads
         };
         let (executor, permit) = (Arc::clone(executor), self.permit.clone());
         let sender = self.sender.clone();

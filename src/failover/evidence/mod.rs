@@ -146,9 +146,10 @@ impl Evidence {
             let unhealthy = hosts.iter().filter(|(_, host)| !is_unremarkable(host));
             hints.extend(unhealthy.map(|(name, host)| (name.clone(), !lacks_readings(host))));
             for (name, is_urgent) in hints {
-                match is_urgent {
-                    true => drop(wanted.insert(name)),
-                    false => self.backlog.add(name),
+                if is_urgent {
+                    wanted.insert(name);
+                } else {
+                    self.backlog.add(name);
                 }
             }
             if !is_resting {

@@ -305,9 +305,10 @@ fn combine<T>(results: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
         .map(|failure| failure.message.as_str())
         .collect();
     Err(Failure {
-        kind: match unsent.count() == results.len() {
-            true => FailureKind::NotSent,
-            false => FailureKind::Unknown,
+        kind: if unsent.count() == results.len() {
+            FailureKind::NotSent
+        } else {
+            FailureKind::Unknown
         },
         message: messages.join("; "),
     })

@@ -90,9 +90,10 @@ fn client(device: &Device) -> Result<Client, Box<dyn std::error::Error + Send + 
     let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
     let redirects = Policy::custom(|attempt| {
         let origin = attempt.previous().first().map(reqwest::Url::origin);
-        match origin == Some(attempt.url().origin()) && attempt.previous().len() <= REDIRECTS_MAX {
-            true => attempt.follow(),
-            false => attempt.stop(),
+        if origin == Some(attempt.url().origin()) && attempt.previous().len() <= REDIRECTS_MAX {
+            attempt.follow()
+        } else {
+            attempt.stop()
         }
     });
     let mut builder = Client::builder().no_proxy().redirect(redirects);
@@ -115,9 +116,10 @@ async fn get(client: &Client, device: &Device, path: &str) -> Result<Value, Redf
         device.option("ip").unwrap_or_default(),
         device.option("ipport").unwrap_or("443"),
     );
-    let url = match ip.contains(':') {
-        true => format!("https://[{ip}]:{port}{path}"),
-        false => format!("https://{ip}:{port}{path}"),
+    let url = if ip.contains(':') {
+        format!("https://[{ip}]:{port}{path}")
+    } else {
+        format!("https://{ip}:{port}{path}")
     };
     let request = client
         .get(url)

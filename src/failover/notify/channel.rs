@@ -52,9 +52,10 @@ impl Channel {
         let timeout = settings.notification_timeout;
         let channels = targets.into_iter();
         let channels = channels.map(|target| Channel { target, timeout });
-        match problems.is_empty() {
-            true => Ok(channels.collect()),
-            false => Err(problems),
+        if problems.is_empty() {
+            Ok(channels.collect())
+        } else {
+            Err(problems)
         }
     }
 

@@ -118,12 +118,15 @@ impl Relay {
             let message = format!("cannot connect to {} port {}: {why}", self.host, self.port);
             SendError::new(&message, false)
         };
-        let failed = |error: smtp::Error| match mail_tls::is_plain_text(&error) {
-            true => refused(
-                "the server does not begin with TLS; set smtp_tls = starttls, or use port 465"
-                    .to_owned(),
-            ),
-            false => refused(Chain(&error).to_string()),
+        let failed = |error: smtp::Error| {
+            if mail_tls::is_plain_text(&error) {
+                refused(
+                    "the server does not begin with TLS; set smtp_tls = starttls, or use port 465"
+                        .to_owned(),
+                )
+            } else {
+                refused(Chain(&error).to_string())
+            }
         };
         let implicit = match &self.security {
             Security::Implicit(tls) => Some(tls.parameters()),

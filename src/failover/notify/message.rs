@@ -187,11 +187,11 @@ impl Event {
         if let Some(Remedy { condition, command }) = &self.remedy {
             lines.push(format!("Run {condition}: {command}"));
         }
-        lines.push(match self.has_incident() {
-            true => format!("Details: compute-ha incidents {}", self.incident),
-            false if self.kind == Kind::Crash => "Details: compute-ha events".to_owned(),
-            false if self.kind == Kind::Duplicate => "Details: compute-ha status".to_owned(),
-            false => "Details: compute-ha doctor".to_owned(),
+        lines.push(match self.kind {
+            _ if self.has_incident() => format!("Details: compute-ha incidents {}", self.incident),
+            Kind::Crash => "Details: compute-ha events".to_owned(),
+            Kind::Duplicate => "Details: compute-ha status".to_owned(),
+            _ => "Details: compute-ha doctor".to_owned(),
         });
         lines.join("\n  ")
     }

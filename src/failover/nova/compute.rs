@@ -98,9 +98,10 @@ impl Nova {
     /// Returns a client for Cinder, under the service type that the catalog has.
     pub(super) async fn cinder(&self, deadline: Instant) -> Result<Client, Error> {
         let types = self.client.service_types(deadline).await?;
-        let kind = match types.contains("volumev3") {
-            true => "volumev3",
-            false => "block-storage",
+        let kind = if types.contains("volumev3") {
+            "volumev3"
+        } else {
+            "block-storage"
         };
         Ok(self.client.for_service(kind, "v3"))
     }
@@ -230,9 +231,10 @@ impl Nova {
                 return Err(Failure { kind, message });
             }
         }
-        let action = match is_live {
-            true => json!({"os-migrateLive": {"host": target, "block_migration": "auto"}}),
-            false => json!({"migrate": {"host": target}}),
+        let action = if is_live {
+            json!({"os-migrateLive": {"host": target, "block_migration": "auto"}})
+        } else {
+            json!({"migrate": {"host": target}})
         };
         self.act(instance, &action).await
     }

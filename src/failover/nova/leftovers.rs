@@ -52,9 +52,10 @@ impl Nova {
     ) -> Result<Access, Error> {
         self.used_attachments(instance, deadline).await?;
         let cause = "its credential lacks the role service, which `compute-ha setup ADMIN_FILE --service-role` grants";
-        Ok(match self.client.has_service_role(deadline).await? {
-            true => Access::Granted,
-            false => Access::Denied(cause.to_owned()),
+        Ok(if self.client.has_service_role(deadline).await? {
+            Access::Granted
+        } else {
+            Access::Denied(cause.to_owned())
         })
     }
 

@@ -235,9 +235,10 @@ fn refusal(error: Error) -> Access {
         error.status(),
         Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     );
-    match is_forbidden || is_not_found(&error) {
-        true => Access::Denied(Failure::from(error).message),
-        false => unverified(error),
+    if is_forbidden || is_not_found(&error) {
+        Access::Denied(Failure::from(error).message)
+    } else {
+        unverified(error)
     }
 }
 

@@ -51,12 +51,13 @@ impl Cloud {
 
     /// A key as the cloud's file spells it.
     fn spelled(&self, key: &str) -> String {
-        match self.is_openrc {
-            true => format!(
+        if self.is_openrc {
+            format!(
                 "OS_{}",
                 key.trim_start_matches("auth.").to_ascii_uppercase()
-            ),
-            false => key.to_owned(),
+            )
+        } else {
+            key.to_owned()
         }
     }
 
@@ -205,9 +206,10 @@ impl Cloud {
 
     fn endpoint(&self) -> Result<Endpoint, String> {
         let url = self.get(&["compute_endpoint_override"]);
-        let url_option = match self.is_openrc {
-            true => "OS_COMPUTE_ENDPOINT_OVERRIDE",
-            false => "compute_endpoint_override",
+        let url_option = if self.is_openrc {
+            "OS_COMPUTE_ENDPOINT_OVERRIDE"
+        } else {
+            "compute_endpoint_override"
         };
         if let Some(url) = &url {
             parse_url(url, url_option).map_err(|error| error.to_string())?;

@@ -98,9 +98,10 @@ fn read(path: &Path, name: Option<&str>) -> Result<Clouds, String> {
         .ok_or("the file is not UTF-8 text")?
         .trim_start_matches('\u{feff}');
     let text = &text.replace("\r\n", "\n").replace('\r', "\n");
-    let clouds = match openrc::is_script(text) {
-        true => Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(text)?)]),
-        false => yaml::parse(text).map_err(|problem| problem + &paste_hint(text))?,
+    let clouds = if openrc::is_script(text) {
+        Clouds::from([(name.unwrap_or("openrc").to_owned(), openrc::parse(text)?)])
+    } else {
+        yaml::parse(text).map_err(|problem| problem + &paste_hint(text))?
     };
     let has_secret = clouds.values().any(|cloud| cloud.get(&SECRETS).is_some());
     if has_secret && mode & READ_BY_OTHERS != 0 {

@@ -154,9 +154,10 @@ fn report_skipped(imported: &Imported, is_empty: bool) -> Result<(), DaemonError
     for problem in &imported.skipped {
         print_line!("skipped {}", sanitize(&problem.to_string()))?;
     }
-    match is_empty {
-        true => Err(failed("no BMC could be imported")),
-        false => Ok(()),
+    if is_empty {
+        Err(failed("no BMC could be imported"))
+    } else {
+        Ok(())
     }
 }
 
@@ -206,9 +207,10 @@ fn save(args: &ImportArgs, output: &Path, text: &str) -> Result<&'static str, Da
             )));
         }
     }
-    let (outcome, result) = match args.dry_run {
-        true => ("would write", secret_file::check_writable(output)),
-        false => ("wrote", secret_file::write(output, text)),
+    let (outcome, result) = if args.dry_run {
+        ("would write", secret_file::check_writable(output))
+    } else {
+        ("wrote", secret_file::write(output, text))
     };
     result.map_err(|error| failed(format!("cannot write {shown}: {error}")))?;
     Ok(outcome)

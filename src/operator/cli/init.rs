@@ -46,11 +46,12 @@ pub fn run(config: &ConfigArgs, args: &InitArgs) -> Result<(), DaemonError> {
 /// Sets an option in the sample configuration by replacing the option's commented-out line.
 fn set_option(sample: &str, name: &str, value: &str) -> String {
     let commented = format!("#{name} =");
-    let lines = sample
-        .lines()
-        .map(|line| match line.starts_with(&commented) {
-            true => format!("{name} = {value}\n"),
-            false => format!("{line}\n"),
-        });
+    let lines = sample.lines().map(|line| {
+        if line.starts_with(&commented) {
+            format!("{name} = {value}\n")
+        } else {
+            format!("{line}\n")
+        }
+    });
     lines.collect()
 }

@@ -106,9 +106,10 @@ fn issue(path: &Path, host: &str, to: Option<&Path>) -> Result<(), DaemonError> 
 }
 
 fn rotate(settings: &Settings, path: &Path) -> Result<(), DaemonError> {
-    let ring = match path.exists() {
-        true => keys::ring(path)?,
-        false => KeyRing::default(),
+    let ring = if path.exists() {
+        keys::ring(path)?
+    } else {
+        KeyRing::default()
     };
     let none_left = || DaemonError::failed("adding a master key", "key numbers are exhausted");
     let number = ring.next_number().ok_or_else(none_left)?;

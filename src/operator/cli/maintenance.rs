@@ -165,9 +165,10 @@ async fn list(settings: &Settings, format: Format) -> Result<(), DaemonError> {
             Some(format!("{host}: {}\n", details.maintenance_words(English)?))
         });
         let text = String::from_iter(lines);
-        match text.is_empty() {
-            true => "No host is in maintenance.\n".to_owned(),
-            false => text,
+        if text.is_empty() {
+            "No host is in maintenance.\n".to_owned()
+        } else {
+            text
         }
     })
 }

@@ -92,9 +92,10 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     // known whether the files belong to an agent or a collector.
     let found = load(&texts, Scope::Agent, false, "")?;
     let has_gateways = !found.settings.compute.storage_server_address.is_empty();
-    let scope = match has_gateways {
-        true => Scope::Agent,
-        false => job.scope.unwrap_or(Scope::Collector),
+    let scope = if has_gateways {
+        Scope::Agent
+    } else {
+        job.scope.unwrap_or(Scope::Collector)
     };
     let is_collector = scope == Scope::Collector
         || job.scope == Some(Scope::Collector)
@@ -142,9 +143,10 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     if is_agent {
         daemons.push(AGENT);
         let (file, pipeline, warnings) = read_pipeline(&old.settings, args)?;
-        let verdict = match warnings.is_empty() {
-            true => "needs no changes",
-            false => "is copied unchanged, with the warnings below",
+        let verdict = if warnings.is_empty() {
+            "needs no changes"
+        } else {
+            "is copied unchanged, with the warnings below"
         };
         print_section("pipeline", [format!("{} {verdict}", file.path.display())])?;
         written.push((PIPELINE, file.text));
@@ -385,9 +387,10 @@ fn print_section(title: &str, lines: impl IntoIterator<Item = String>) -> Result
         .into_iter()
         .map(|line| format!("  {line}\n"))
         .collect();
-    match lines.is_empty() {
-        true => Ok(()),
-        false => output::write(&format!("{title}\n{lines}")),
+    if lines.is_empty() {
+        Ok(())
+    } else {
+        output::write(&format!("{title}\n{lines}"))
     }
 }
 

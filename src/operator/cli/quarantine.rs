@@ -75,9 +75,10 @@ pub fn run(config: &ConfigArgs, command: &Command) -> Result<(), DaemonError> {
                 output::print_line!("purged {}", counted(purged.len(), "message"))?;
                 let mut missing = ids.clone();
                 missing.retain(|id| !purged.contains(id));
-                match missing.is_empty() {
-                    true => Ok(()),
-                    false => Err(not_found(&missing)),
+                if missing.is_empty() {
+                    Ok(())
+                } else {
+                    Err(not_found(&missing))
                 }
             }
         }

@@ -100,9 +100,10 @@ fn send_all(
         bytes,
         ..
     } = outcome;
-    let confirmed = match path.starts_with("udp") {
-        true => "sent (UDP does not confirm delivery)",
-        false => "confirmed by the broker",
+    let confirmed = if path.starts_with("udp") {
+        "sent (UDP does not confirm delivery)"
+    } else {
+        "confirmed by the broker"
     };
     let what = format!(
         "{sent} of {given} readings of {} by {observer}, epoch {}, to {path}: {confirmed}; {messages} \

@@ -49,9 +49,10 @@ pub fn run(config: &ConfigArgs, args: &StatusArgs) -> Result<(), DaemonError> {
         let view = fleet(connection).await?;
         output::write(&text(&view, &open_incidents(connection).await, args)?)?;
         let is_urgent = view.problems.iter().any(|problem| problem.urgent);
-        match args.problems && is_urgent {
-            true => Err(DaemonError::Unwell),
-            false => Ok(()),
+        if args.problems && is_urgent {
+            Err(DaemonError::Unwell)
+        } else {
+            Ok(())
         }
     })
 }
@@ -65,9 +66,10 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
             Ok(view) => text(&view, &open_incidents(connection).await, args)?,
             Err(error) => format!("{}\n", Chain(&error)),
         };
-        match io::stdout().is_terminal() && args.format == Format::Table {
-            true => output::write(&on_clear_screen(&text))?,
-            false => output::write(&text)?,
+        if io::stdout().is_terminal() && args.format == Format::Table {
+            output::write(&on_clear_screen(&text))?;
+        } else {
+            output::write(&text)?;
         }
     }
 }

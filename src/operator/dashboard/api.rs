@@ -386,9 +386,10 @@ async fn with_etag(
     let etag = format!("W/\"{hash:016x}\"");
     let known = headers.get(IF_NONE_MATCH).and_then(|it| it.to_str().ok());
     let is_unchanged = known.is_some_and(|known| known.split(',').any(|one| one.trim() == etag));
-    let response = match is_unchanged {
-        true => StatusCode::NOT_MODIFIED.into_response(),
-        false => response.await?,
+    let response = if is_unchanged {
+        StatusCode::NOT_MODIFIED.into_response()
+    } else {
+        response.await?
     };
     // `no-store` would prevent browsers from sending `If-None-Match`.
     Ok((

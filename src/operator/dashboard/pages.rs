@@ -36,10 +36,11 @@ pub(super) async fn fleet(
     Query(filter): Query<Filter>,
 ) -> Response {
     let snapshot = async {
-        match filter == Filter::default() {
-            true => cache.latest_or_fallback().await,
+        if filter == Filter::default() {
+            cache.latest_or_fallback().await
+        } else {
             // Filters need instances and problems, which a partial snapshot lacks.
-            false => cache.latest().await,
+            cache.latest().await
         }
     };
     let (snapshot, failover) = tokio::join!(snapshot, cache.failover.latest_or_fallback());

@@ -222,9 +222,10 @@ impl SnapshotCache {
         agents: &[String],
         finish: impl FnOnce(Selection, Option<LivenessRows>) -> FleetStatus,
     ) -> Result<FleetStatus, Arc<str>> {
-        let _turn = match agents.len() > CHUNK_HOSTS {
-            true => Some(self.bulk_read.lock().await),
-            false => None,
+        let _turn = if agents.len() > CHUNK_HOSTS {
+            Some(self.bulk_read.lock().await)
+        } else {
+            None
         };
         let mut selection = Selection::new(snapshot.view.now);
         let read = async {
@@ -278,9 +279,10 @@ impl SnapshotCache {
         );
         let losses = events.iter().filter(|it| it.kind == EventKind::StorageLost);
         let lost: BTreeSet<&str> = losses.flat_map(|it| &it.hosts).map(|it| &**it).collect();
-        let read = match lost.is_empty() {
-            true => None,
-            false => Some(self.hosts(snapshot, &lost).await?),
+        let read = if lost.is_empty() {
+            None
+        } else {
+            Some(self.hosts(snapshot, &lost).await?)
         };
         let hosts = read.as_ref().unwrap_or(&snapshot.view);
         Ok(status::with_details(

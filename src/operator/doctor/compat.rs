@@ -59,9 +59,10 @@ impl About<'_> {
         found: impl AsRef<str>,
         advice: impl AsRef<str>,
     ) -> Finding {
-        match is_doubtful {
-            true => self.warn(found, advice),
-            false => self.pass(found),
+        if is_doubtful {
+            self.warn(found, advice)
+        } else {
+            self.pass(found)
         }
     }
 

@@ -232,11 +232,12 @@ fn clocks(reporting: &[&HostView], context: &FleetContext) -> Vec<Diagnosis> {
         });
         let some = some_of(&Vec::from_iter(words), NAMED);
         let found = |by| format!("clock skew {by}: {some}");
-        let finding = match skewed.iter().all(is_within_tolerance) {
-            true => Code::host_clocks_skewed.found(found("above one second")),
-            false => Code::host_clocks_wrong.found(found(
+        let finding = if skewed.iter().all(is_within_tolerance) {
+            Code::host_clocks_skewed.found(found("above one second"))
+        } else {
+            Code::host_clocks_wrong.found(found(
                 "above clock_tolerance, so readings do not update current state",
-            )),
+            ))
         };
         finding.of_hosts(&Vec::from_iter(skewed.iter().map(|(host, _)| host.clone())))
     };
@@ -327,12 +328,12 @@ mod tests {
                     since: UtcTime::from_unix_micros(0),
                     rounds: 1,
                     age_seconds: last,
-                    verdict: match is_fresh(last) {
-                        true if *host == "lost" && meter == meters::STORAGE_CONNECTIVITY => {
-                            RowVerdict::Down
-                        }
-                        true => RowVerdict::Up,
-                        false => RowVerdict::Unknown(UnknownReason::Silent),
+                    verdict: if !is_fresh(last) {
+                        RowVerdict::Unknown(UnknownReason::Silent)
+                    } else if *host == "lost" && meter == meters::STORAGE_CONNECTIVITY {
+                        RowVerdict::Down
+                    } else {
+                        RowVerdict::Up
                     },
                     place: None,
                     cluster: None,

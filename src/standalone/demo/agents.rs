@@ -117,9 +117,10 @@ fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
         let storage = (STORAGE, is_up && host.has_storage_link);
         let storage = observer.has_storage_link.then_some(storage);
         for (network, is_up) in [(MANAGEMENT, is_up)].into_iter().chain(storage) {
-            let status = match is_up {
-                true => GatewayStatus::Answered,
-                false => GatewayStatus::Silent,
+            let status = if is_up {
+                GatewayStatus::Answered
+            } else {
+                GatewayStatus::Silent
             };
             let about = metadata([
                 ("node", name.into()),

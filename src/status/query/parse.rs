@@ -120,9 +120,10 @@ fn condition(text: &str, now: Option<UtcTime>) -> Result<Condition, String> {
     if !matches!(kind, "" | "string") {
         return Err(format!("{field} is always a string; omit the type prefix"));
     }
-    match comparison.is_order() {
-        true => Err(format!("{field} can only be compared with = or !=")),
-        false => Ok(Condition::Text(of, comparison, value.to_owned())),
+    if comparison.is_order() {
+        Err(format!("{field} can only be compared with = or !="))
+    } else {
+        Ok(Condition::Text(of, comparison, value.to_owned()))
     }
 }
 

@@ -119,9 +119,10 @@ impl UdpPublisher {
 
     /// How long to wait after a poll for other polls that can be sent in the same datagram.
     pub(crate) fn linger(&self) -> Duration {
-        match self.is_compact {
-            true => LINGER,
-            false => Duration::ZERO,
+        if self.is_compact {
+            LINGER
+        } else {
+            Duration::ZERO
         }
     }
 

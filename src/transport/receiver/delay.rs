@@ -165,9 +165,10 @@ impl Clock {
         }
         let is_set_back = self.is_heartbeat == next.is_heartbeat
             && next.observed_at.saturating_add(SAME_MOMENT) < self.observed_at;
-        let offset = match is_set_back {
-            true => next.offset,
-            false => next.offset.min(self.offset_at(next.known_at)),
+        let offset = if is_set_back {
+            next.offset
+        } else {
+            next.offset.min(self.offset_at(next.known_at))
         };
         Clock { offset, ..next }
     }

@@ -139,9 +139,10 @@ impl IntakeState {
             .repeats
             .due_at(limits.timeout)
             .is_some_and(|at| at <= now);
-        let has_turn = match is_other_due {
-            true => !self.took_repeats,
-            false => is_due || is_closed,
+        let has_turn = if is_other_due {
+            !self.took_repeats
+        } else {
+            is_due || is_closed
         };
         let batch = has_turn
             .then(|| self.repeats.take(is_closed, now))
@@ -225,9 +226,10 @@ impl Inlet {
         for message in messages {
             let arrived = self.0.arrived(message, from, at, None);
             if let Err(arrived) = state.waiting.queue(arrived) {
-                match state.waiting.keep_state(arrived) {
-                    true => lost.history += 1,
-                    false => lost.states += 1,
+                if state.waiting.keep_state(arrived) {
+                    lost.history += 1;
+                } else {
+                    lost.states += 1;
                 }
             }
         }

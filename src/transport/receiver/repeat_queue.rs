@@ -130,9 +130,10 @@ impl RepeatQueue {
 
     fn all_due_at(&self) -> Option<Instant> {
         let (_, first) = self.frames.front()?;
-        match self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
-            true => Some(first.at + WAIT_MAX),
-            false => Some(first.at),
+        if self.load.count < BATCH_READINGS && self.heartbeats.is_empty() {
+            Some(first.at + WAIT_MAX)
+        } else {
+            Some(first.at)
         }
     }
 

@@ -280,9 +280,10 @@ impl Waiting {
         // A batch that empties the queue also stores all pending states, so no separate state update is needed.
         let is_batch_enough = !self.has_states()
             && (!limits.states_first || self.queued.load().count <= self.room_in(limits.size));
-        let pending_state_since = match limits.states_first {
-            true => self.pending_state_since(),
-            false => self.overflow_since(),
+        let pending_state_since = if limits.states_first {
+            self.pending_state_since()
+        } else {
+            self.overflow_since()
         };
         let states_at = pending_state_since.map(|since| since + STATE_AFTER);
         let are_states_due = states_at.is_some_and(|at| at <= now)
@@ -366,14 +367,16 @@ impl Waiting {
         let alone = self.overflow.take(STATES_AT_ONCE);
         // Without `states_first`, queued messages update the current state only through batches. Let the batches take
         // as many messages as this update took states, so that the queued messages don't go stale.
-        self.batches_first = match limits.states_first {
-            true => 1,
-            false => alone.len().max(1),
+        self.batches_first = if limits.states_first {
+            1
+        } else {
+            alone.len().max(1)
         };
-        let sign = match limits.states_first {
+        let sign = if limits.states_first {
             // Every sender has just had a turn, so all heartbeats are complete.
-            true => self.heartbeats.drain(..).next_back().map(|(sign, _)| sign),
-            false => self.take_heartbeat(true),
+            self.heartbeats.drain(..).next_back().map(|(sign, _)| sign)
+        } else {
+            self.take_heartbeat(true)
         };
         States {
             waiting,

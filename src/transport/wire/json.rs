@@ -67,9 +67,10 @@ pub(super) fn message(text: &str) -> Result<Message<'_>, Refusal> {
 /// Decodes `text` as a JSON string. Returns `None` for any other type.
 pub(super) fn string(text: &str) -> Result<Option<Cow<'_, str>>, Refusal> {
     let mut reader = Reader::new(text);
-    match reader.next_is(b'"') {
-        true => reader.string().map(Some),
-        false => Ok(None),
+    if reader.next_is(b'"') {
+        reader.string().map(Some)
+    } else {
+        Ok(None)
     }
 }
 

@@ -173,9 +173,10 @@ impl KeyRing {
                 return Err("found an unrecognised line, expected master N KEY, key HOST N KEY, retired N or retired N HOST".to_owned());
             }
         };
-        match is_new {
-            true => Ok(()),
-            false => Err("found a duplicate of an earlier entry".to_owned()),
+        if is_new {
+            Ok(())
+        } else {
+            Err("found a duplicate of an earlier entry".to_owned())
         }
     }
 

@@ -139,9 +139,10 @@ fn write_float_of_12_digits(out: &mut String, number: f64) {
         // A float parsed from twelve digits has those digits as its shortest representation.
         return write_shortest_float(out, text.parse().unwrap_or(number));
     }
-    let mantissa = match keeps_zeros(number, exponent) {
-        true => mantissa,
-        false => mantissa.trim_end_matches('0').trim_end_matches('.'),
+    let mantissa = if keeps_zeros(number, exponent) {
+        mantissa
+    } else {
+        mantissa.trim_end_matches('0').trim_end_matches('.')
     };
     write(out, format_args!("{mantissa}e{exponent:+03}"));
 }

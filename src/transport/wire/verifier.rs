@@ -129,9 +129,10 @@ impl Verifier {
         let observer = observer.as_str().ok_or(Refusal::BadIdentity)?;
         let text = entry(message, proof::KEY).and_then(Value::as_str);
         let Some(text) = text.filter(|text| !text.is_empty()) else {
-            return match self.has_own_key(observer) {
-                true => Err(Refusal::NoProof),
-                false => self.admit_legacy(observer),
+            return if self.has_own_key(observer) {
+                Err(Refusal::NoProof)
+            } else {
+                self.admit_legacy(observer)
             };
         };
         let claimed = Claimed::read(text).ok_or(Refusal::BadProof)?;
@@ -326,10 +327,12 @@ fn is_ahead(epoch: u64, now: UtcTime, tolerance: Duration) -> bool {
 
 fn standing(at: UtcTime, now: UtcTime, tolerance: Duration) -> Standing {
     let off = at.unix_micros().saturating_sub(now.unix_micros());
-    match u128::from(off.unsigned_abs()) > tolerance.as_micros() {
-        false => Standing::Live,
-        true if off > 0 => Standing::Future,
-        true => Standing::Ancient,
+    if u128::from(off.unsigned_abs()) <= tolerance.as_micros() {
+        Standing::Live
+    } else if off > 0 {
+        Standing::Future
+    } else {
+        Standing::Ancient
     }
 }
 

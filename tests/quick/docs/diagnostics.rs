@@ -23,9 +23,10 @@ fn reason_codes_and_advice_match_the_code() {
     let reasons = FailReason::ALL.map(|reason| {
         let (number, name, words) = (reason.code().to_string(), code(reason), reason.words());
         // `--check` prints the advice for the failures that `/readyz` reports.
-        match makes_unready(reason) {
-            true => [number, name, words.to_owned()],
-            false => [number, name + " †", format!("{words}; {}", reason.advice())],
+        if makes_unready(reason) {
+            [number, name, words.to_owned()]
+        } else {
+            [number, name + " †", format!("{words}; {}", reason.advice())]
         }
     });
     let statuses = GatewayStatus::ALL.map(|status| {

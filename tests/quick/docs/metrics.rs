@@ -49,9 +49,10 @@ fn metrics_list(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) ->
         });
         labels.sort();
         labels.extend(enumerated);
-        let labels = match labels.is_empty() {
-            true => String::new(),
-            false => format!(" Labels: {}.", labels.join(", ")),
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!(" Labels: {}.", labels.join(", "))
         };
         let (name, kind, meaning) = (metric.name, metric.kind, sentence(metric.help.trim()));
         format!("- `{name}` ({kind}): {meaning}{labels}\n")

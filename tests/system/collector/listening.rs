@@ -90,9 +90,10 @@ impl Fleet {
             }
             // A host shown as `collector_deaf` could become silent a little later, so require this state to persist for
             // a while.
-            let stable_for = match expected.values().any(|seen| seen == "collector_deaf") {
-                true => STABLE_FOR,
-                false => Duration::ZERO,
+            let stable_for = if expected.values().any(|seen| seen == "collector_deaf") {
+                STABLE_FOR
+            } else {
+                Duration::ZERO
             };
             since = (seen == expected).then(|| since.unwrap_or_else(clock::now));
             let is_over = since.is_some_and(|since| clock::now() >= since + stable_for);

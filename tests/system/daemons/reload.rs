@@ -148,9 +148,10 @@ fn agent(site: &Site) -> Command {
 
 fn write_config(site: &Site, lines: &Lines) {
     let http = site.http_address(Daemon::Agent);
-    let secret = match lines.more.contains("telemetry_secret") {
-        true => String::new(),
-        false => format!("[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n"),
+    let secret = if lines.more.contains("telemetry_secret") {
+        String::new()
+    } else {
+        format!("[publisher]\ntelemetry_secret = {SECRET}\nallow_weak_secret = true\n")
     };
     let text = format!(
         "[DEFAULT]\nhost = {HOST}\nstate_path = {}\n{}\n[agent]\nhttp_listen = {http}\n{secret}[compute]\n{}\n{}\n",
@@ -286,20 +287,22 @@ fn reloads_under_load_miss_no_poll_and_duplicate_no_reading() {
             2 + round % 3,
             round % 7
         );
-        let extra = match is_odd {
-            true => source_to(
+        let extra = if is_odd {
+            source_to(
                 "extra",
                 "0.05",
                 "storage_connectivity, hypervisor.connectivity",
                 "other",
-            ),
-            false => String::new(),
+            )
+        } else {
+            String::new()
         };
         let url = site.url();
         let dead = format!("udp://{}:9", site.ip);
-        let sinks = match is_odd {
-            true => sink("ha_sink", &[&url, &dead]) + &sink("other", &[&url]),
-            false => sink("ha_sink", &[&url]),
+        let sinks = if is_odd {
+            sink("ha_sink", &[&url, &dead]) + &sink("other", &[&url])
+        } else {
+            sink("ha_sink", &[&url])
         };
         write_config(&site, &lines);
         write_pipeline(&site, &(staying.clone() + &extra), &sinks);

@@ -44,9 +44,10 @@ mod long {
     /// Disconnects `machines` from all networks, or reconnects them. During the isolation, the nova-compute services on
     /// `nodes` also stop reporting.
     fn set_isolated(region: &Region, machines: &[&str], nodes: &[&str], is_isolated: bool) {
-        let (links, action) = match is_isolated {
-            true => ("down", "hang"),
-            false => ("up", "start"),
+        let (links, action) = if is_isolated {
+            ("down", "hang")
+        } else {
+            ("up", "start")
         };
         for machine in machines {
             region.hardware.machines().cloud.set_links(machine, links);

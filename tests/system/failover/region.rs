@@ -78,9 +78,10 @@ pub(crate) struct Region {
 impl Region {
     /// Starts the region, and waits until the leader is ready to fence `node-1` in case of a failure.
     pub(crate) fn start(setup: Setup) -> Self {
-        let (interval, times) = match setup.has_default_times {
-            true => (10, ""),
-            false => (2, FAST),
+        let (interval, times) = if setup.has_default_times {
+            (10, "")
+        } else {
+            (2, FAST)
         };
         let lab = Arc::new(OpenStack::start(&format!(
             "[DEFAULT]\nreport_interval = {interval}\nservice_down_time = 60\n{}\n",
@@ -203,9 +204,10 @@ impl Region {
             let row = rows.first().ok_or("no incident")?;
             let record: Json = serde_json::from_str(row["record"].as_str().unwrap()).unwrap();
             let mut needs = record["needs"].as_array().unwrap().iter();
-            match row["state"] == state || needs.any(|need| need["code"] == state) {
-                true => Ok(record),
-                false => Err(format!("{record:#}")),
+            if row["state"] == state || needs.any(|need| need["code"] == state) {
+                Ok(record)
+            } else {
+                Err(format!("{record:#}"))
             }
         })
     }
@@ -311,9 +313,12 @@ fn add_ceph(cloud: &Cloud) -> Ceph {
         format!("[client.fencer]\nkey = {key}\n"),
     );
     let hosts = fs::read_to_string(cloud.path("devices.yaml")).unwrap();
-    let line = |line: &str| match line.starts_with("      - ") {
-        true => format!("{line}\n      - ceph: main\n"),
-        false => format!("{line}\n"),
+    let line = |line: &str| {
+        if line.starts_with("      - ") {
+            format!("{line}\n      - ceph: main\n")
+        } else {
+            format!("{line}\n")
+        }
     };
     let clusters = "ceph_clusters: {main: {mon_host: 10.79.1.250, keyring: ceph.keyring}}\n";
     write_private(

@@ -54,12 +54,13 @@ impl Fixture {
     fn expect_event_kinds(&mut self, state: &str, always: &[&str], sometimes: &[&str]) {
         let emitted = wait_until("these kinds of events", || {
             let emitted = self.events.of("guest").split_off(self.before);
-            match always
+            if always
                 .iter()
                 .all(|kind| emitted.iter().any(|event| event == kind))
             {
-                true => Ok(emitted),
-                false => Err(format!("got {emitted:#?}\nnot {always:#?}")),
+                Ok(emitted)
+            } else {
+                Err(format!("got {emitted:#?}\nnot {always:#?}"))
             }
         });
         self.node.wait_for_state("guest", state);

@@ -162,9 +162,10 @@ impl Node {
         let before = self.checked[name];
         wait_until("these readings", || {
             let actual = texts(&self.history(site, name)).split_off(before);
-            match contains_in_order(&actual, readings) {
-                true => Ok(()),
-                false => Err(format!("{name}: {actual:#?}\nnot {readings:#?}")),
+            if contains_in_order(&actual, readings) {
+                Ok(())
+            } else {
+                Err(format!("{name}: {actual:#?}\nnot {readings:#?}"))
             }
         });
         self.libvirt.wait_for_state(name, state);

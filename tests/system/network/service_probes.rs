@@ -59,9 +59,10 @@ fn survive_faults(lab: &Lab, server: &Process, name: &str, lost: &Value) -> Proc
     lab.wait_for_rounds(4);
     // Ceph logs unrelated activity all the time, so look only for lines that contain the node's address.
     let logged = server.log().split_off(log.len());
-    let is_quiet = match name.starts_with("ceph") {
-        true => !logged.contains("10.77.1.2:"),
-        false => logged.is_empty(),
+    let is_quiet = if name.starts_with("ceph") {
+        !logged.contains("10.77.1.2:")
+    } else {
+        logged.is_empty()
     };
     assert!(is_quiet, "probes must not fill the server's log: {logged}");
 

@@ -62,9 +62,10 @@ impl Server {
         wait_until(&format!("{count} messages with reply {reply}"), || {
             let mut messages = self.received();
             messages.retain(|it| it["reply"].as_str().unwrap().starts_with(reply));
-            match messages.len() >= count {
-                true => Ok(messages),
-                false => Err(format!("{messages:?}")),
+            if messages.len() >= count {
+                Ok(messages)
+            } else {
+                Err(format!("{messages:?}"))
             }
         })
     }

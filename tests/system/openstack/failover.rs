@@ -42,9 +42,10 @@ impl Subject<'_> {
         assert_eq!(inventory.servers.len(), 4);
         assert_eq!(inventory.migrations, []);
         for server in inventory.servers {
-            let (host, state) = match instances.contains(&server.id) {
-                true => ("node-1", "active"),
-                false => ("node-2", "stopped"),
+            let (host, state) = if instances.contains(&server.id) {
+                ("node-1", "active")
+            } else {
+                ("node-2", "stopped")
             };
             assert_eq!(server.host.as_deref(), Some(host));
             assert_eq!(server.name, format!("from {host}"));

@@ -30,9 +30,10 @@ pub(super) fn server(
     HttpServer::start(tls, move |request| {
         let expires_at = format!("2001-01-01T00:00:{seconds:02}Z");
         let token = json!({"issued_at": "2001-01-01T00:00:00Z", "expires_at": expires_at});
-        match request.head.starts_with(LOGIN) {
-            true => Response::json(201, "x-subject-token: t\r\n", &json!({"token": token})),
-            false => respond(request),
+        if request.head.starts_with(LOGIN) {
+            Response::json(201, "x-subject-token: t\r\n", &json!({"token": token}))
+        } else {
+            respond(request)
         }
     })
 }
@@ -168,9 +169,12 @@ async fn listings_are_bounded_and_must_be_complete() {
 
 #[tokio::test]
 async fn a_404_from_a_proxy_does_not_mean_that_the_instance_was_deleted() {
-    let server = server(None, 59, |request| match request.head.contains(UNUSED_ID) {
-        true => status(404),
-        false => Response::json(200, "", &json!({"servers": [], "migrations": []})),
+    let server = server(None, 59, |request| {
+        if request.head.contains(UNUSED_ID) {
+            status(404)
+        } else {
+            Response::json(200, "", &json!({"servers": [], "migrations": []}))
+        }
     });
     let nova = client(&cloud(&server), LIMIT);
     let result = nova.inventory("a", &[UNUSED_ID.to_owned()], &[]).await;

@@ -207,11 +207,11 @@ fn assert_failures_behind_nova_are_fatal(lab: &OpenStack, directory: &Path) {
     let is_first = AtomicBool::new(true);
     let rejecting = lab.proxy(move |request, forward| {
         // The administrator's request comes second.
-        match request.head.contains("os-floating-ip-pools")
-            && is_first.swap(false, Ordering::Relaxed)
+        if request.head.contains("os-floating-ip-pools") && is_first.swap(false, Ordering::Relaxed)
         {
-            true => error(),
-            false => forward(request),
+            error()
+        } else {
+            forward(request)
         }
     });
     let mut servers = lab.nova("GET /servers/detail", &Json::Null);

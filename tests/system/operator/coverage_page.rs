@@ -22,9 +22,10 @@ fn finding(applies: bool, reason: Reason) -> (Vec<Finding>, Protection) {
         message: format!("<b>{reason}"),
         remedy: format!("fix {reason}"),
     };
-    match applies {
-        true => (vec![finding], reason.effect()),
-        false => (Vec::new(), Protection::Protected),
+    if applies {
+        (vec![finding], reason.effect())
+    } else {
+        (Vec::new(), Protection::Protected)
     }
 }
 

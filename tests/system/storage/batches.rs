@@ -1265,9 +1265,10 @@ mod order {
         let (received, is_in_order) = (rounds(&sent), sent.is_sorted_by_key(order));
         for state in dbs[0].fleet().await.unwrap().states {
             let received = received[&(state.observer.clone(), state.resource_id.clone())];
-            let is_right = match is_in_order {
-                true => state.rounds == received,
-                false => (1..=received).contains(&state.rounds),
+            let is_right = if is_in_order {
+                state.rounds == received
+            } else {
+                (1..=received).contains(&state.rounds)
             };
             assert!(is_right, "{received} rounds, and not {state:?}");
         }

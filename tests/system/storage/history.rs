@@ -291,10 +291,11 @@ on_each_engine! {
         db.store(&all).await.unwrap();
         let recorded = "SELECT seq, volume, before_volume, \
              CAST(round((since - before_until) / 1000000.0) AS SIGNED) FROM ha_change ORDER BY id";
-        let recorded = match scratch.is_sqlite() {
-            true => recorded.replace("SIGNED", "INTEGER"),
-            false => recorded.to_owned(),
-        };
+        let recorded = if scratch.is_sqlite() {
+recorded.replace("SIGNED", "INTEGER")
+} else {
+recorded.to_owned()
+};
         assert_eq!(
             scratch.query_lines(&recorded).await,
             ["1|1.0|NULL|NULL", "3|0.0|1.0|1", "5|1.0|0.0|1", "40|1.0|1.0|35"]

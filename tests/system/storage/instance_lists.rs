@@ -83,10 +83,11 @@ on_each_engine! {
         for (first, age) in [(1, 160), (11, 80), (21, 0)] {
             database.store(&poll(&[("a", 1.0)], first, age)).await.unwrap();
         }
-        let queries = match scratch.is_sqlite() {
-            true => include_str!("../../fixtures/releases/3bc7489/queries.sql"),
-            false => include_str!("../../fixtures/releases/3bc7489/queries-mysql.sql"),
-        };
+        let queries = if scratch.is_sqlite() {
+include_str!("../../fixtures/releases/3bc7489/queries.sql")
+} else {
+include_str!("../../fixtures/releases/3bc7489/queries-mysql.sql")
+};
         let (_, query) = queries.split_once("-- name: instances\n").unwrap();
         assert_eq!(scratch.cells(query).await[0][5].as_deref(), Some("there"));
         assert_eq!(scratch.cells(OWN_ROWS).await[0][1].as_deref(), Some("1"));

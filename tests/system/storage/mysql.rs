@@ -278,9 +278,10 @@ async fn waiting_for_the_writer_lock_times_out() {
     let db = Database::open(&url).await.unwrap();
     // A trigger records the settings of the collector's session.
     let mut other = raw(&server).await;
-    let settings = match server.is_mysql() {
-        true => "@@transaction_isolation, @@wait_timeout",
-        false => "@@tx_isolation, @@idle_transaction_timeout",
+    let settings = if server.is_mysql() {
+        "@@transaction_isolation, @@wait_timeout"
+    } else {
+        "@@tx_isolation, @@idle_transaction_timeout"
     };
     other
         .execute(AssertSqlSafe(format!(

@@ -198,10 +198,11 @@ on_each_engine! {
         layout::dbsync(&scratch, &[]);
         let quiet = schema(&scratch).await;
         for release in &releases_with(dump_name(&scratch)) {
-            let (fresh, observers) = match has_quiet_layout(release) {
-                true => (&quiet, "ha_observer_stored"),
-                false => (&plain, "ha_observer"),
-            };
+            let (fresh, observers) = if has_quiet_layout(release) {
+(&quiet, "ha_observer_stored")
+} else {
+(&plain, "ha_observer")
+};
             restore(&mut scratch, release).await;
             scratch.run(&MORE_ROWS.replace("ha_observer", observers)).await;
             let content = Content::read(&scratch).await;

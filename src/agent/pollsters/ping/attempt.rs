@@ -95,9 +95,10 @@ pub fn look_again<T>(
     for attempt in attempts.iter_mut().filter(|attempt| attempt.has_loss()) {
         if let (Ok(now), Ok(path)) = (path_now(attempt), &mut attempt.path) {
             let is_same = now.interface.is_none() || now.interface == path.interface;
-            path.state = match is_same {
-                true => now.state,
-                false => PathState::Elsewhere,
+            path.state = if is_same {
+                now.state
+            } else {
+                PathState::Elsewhere
             };
         }
     }
@@ -120,9 +121,10 @@ pub fn count_probes(
     let due = u32::from(due);
     let mut probes = Probes::new();
     for tally in tallies {
-        let results = match is_void {
-            true => results(ProbeTally::default(), 0, due),
-            false => results(tally.unwrap_or_default(), due, 0),
+        let results = if is_void {
+            results(ProbeTally::default(), 0, due)
+        } else {
+            results(tally.unwrap_or_default(), due, 0)
         };
         for (result, number) in results {
             *probes.entry(result).or_default() += number;

@@ -129,9 +129,10 @@ pub fn read(
     if kind == SocketKind::Raw && its_ident != ident {
         return None;
     }
-    let (address, error) = match is_echo {
-        true => (from, None),
-        false => (target, Some(error_of(family, first, code)?)),
+    let (address, error) = if is_echo {
+        (from, None)
+    } else {
+        (target, Some(error_of(family, first, code)?))
     };
     Some(ProbeReply {
         seq,

@@ -64,9 +64,10 @@ impl Routes {
             return Ok(LocalPath::unusable(PathState::NoInterface));
         };
         Ok(LocalPath {
-            state: match link.is_running {
-                true => PathState::Usable,
-                false => PathState::LinkDown,
+            state: if link.is_running {
+                PathState::Usable
+            } else {
+                PathState::LinkDown
             },
             interface: Some(hop.interface),
             mtu: route.mtu.or(Some(link.mtu)),

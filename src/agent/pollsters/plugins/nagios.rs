@@ -115,9 +115,10 @@ fn number(name: &str, label: &str, value: &str) -> Result<Option<PluginItem>, &'
     if unit.len() > UNIT_CHARS_MAX || !unit.chars().all(is_unit_char) {
         return Err("performance data has an invalid unit");
     }
-    let (kind, unit) = match unit == "c" {
-        true => (MeterType::Cumulative, String::new()),
-        false => (MeterType::Gauge, unit),
+    let (kind, unit) = if unit == "c" {
+        (MeterType::Cumulative, String::new())
+    } else {
+        (MeterType::Gauge, unit)
     };
     Ok(Some(PluginItem {
         meter: meter(name, label)?,

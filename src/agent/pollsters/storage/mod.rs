@@ -209,9 +209,10 @@ impl Pollster for StoragePollster {
             Err(reason) => (Vec::new(), Err(reason)),
         };
         let deadline = started + self.wait_limit();
-        let probes = match self.is_one_shot {
-            true => self.probes.once(),
-            false => self.probes.finish(pings, started, deadline),
+        let probes = if self.is_one_shot {
+            self.probes.once()
+        } else {
+            self.probes.finish(pings, started, deadline)
         };
         let at = clock::utc();
         let verdict = combine(pings, &probes, self.settings.storage_quorum);

@@ -80,9 +80,10 @@ impl Shape {
     fn values(&self, frame: &RepeatedFrame) -> u64 {
         let mut hasher = foldhash::quality::FixedState::default().build_hasher();
         for ((measurement, _), is_volatile) in frame.measurements.iter().zip(&self.is_volatile) {
-            hasher.write_u64(match is_volatile {
-                true => measurement.volume.is_finite().into(),
-                false => measurement.volume.to_bits(),
+            hasher.write_u64(if *is_volatile {
+                measurement.volume.is_finite().into()
+            } else {
+                measurement.volume.to_bits()
             });
         }
         hasher.finish()
@@ -284,9 +285,10 @@ impl Series {
         while self.pending.len() >= room.max(1) {
             let repeat = self.pending.iter().position(|it| !it.begins_period);
             let dropped = self.pending.remove(repeat.unwrap_or(0));
-            *match dropped.begins_period {
-                true => &mut self.dropped.samples,
-                false => &mut self.dropped.repeats,
+            *if dropped.begins_period {
+                &mut self.dropped.samples
+            } else {
+                &mut self.dropped.repeats
             } += dropped.frame.measurements.len();
         }
     }

@@ -81,12 +81,13 @@ impl StoredHost {
                 ..
             } = row.key;
             let order = |seq| ReadingOrder { epoch, seq };
-            let is_needed = match row.is_of_path() {
-                true => self.epoch == Some(epoch),
-                false => readings
+            let is_needed = if row.is_of_path() {
+                self.epoch == Some(epoch)
+            } else {
+                readings
                     .range(order(first_seq)..=order(row.last_seq.max(first_seq)))
                     .next()
-                    .is_some(),
+                    .is_some()
             };
             let replaces = |it: &Fresh| {
                 it.path == row.path

@@ -263,9 +263,10 @@ impl Watermark {
         let late_after = self.believed_for * 5 / 12;
         let arrivals = || own.iter().map(|(_, it)| it.received_at);
         let late = arrivals().filter(|at| *at < now - late_after).count();
-        let wait = match late > LATE_TOGETHER && 2 * late > own.len() {
-            true => WAIT_MICROS,
-            false => QUEUED_MICROS,
+        let wait = if late > LATE_TOGETHER && 2 * late > own.len() {
+            WAIT_MICROS
+        } else {
+            QUEUED_MICROS
         };
         self.judged_at = arrivals().max().unwrap_or(now).max(now - wait);
         let is_punctual = |it: &Registration| it.received_at >= self.judged_at - late_after;

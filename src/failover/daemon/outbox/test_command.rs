@@ -32,11 +32,12 @@ pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
         }
     }
     runtime.shutdown_background();
-    match failed.is_empty() {
-        true => Ok(()),
-        false => Err(DaemonError::failed(
+    if failed.is_empty() {
+        Ok(())
+    } else {
+        Err(DaemonError::failed(
             "the test notification",
             format!("not delivered to {}", failed.join(", ")),
-        )),
+        ))
     }
 }

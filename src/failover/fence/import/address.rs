@@ -23,9 +23,10 @@ pub(super) fn split(text: &str) -> Result<Vec<(&'static str, String)>, Fault> {
         let is_network = net.addr() == net.network() && net.prefix_len() + 1 < net.max_prefix_len();
         // The text is passed on as it is, because this parser accepts leading zeros.
         let address = text.split('/').next().unwrap_or_default();
-        return match is_network {
-            true => Err(Fault::Network),
-            false => Ok(vec![("ip", address.to_owned())]),
+        return if is_network {
+            Err(Fault::Network)
+        } else {
+            Ok(vec![("ip", address.to_owned())])
         };
     }
     let (scheme, rest) = text.split_once("://").unwrap_or(("", text));

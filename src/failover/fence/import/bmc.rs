@@ -277,9 +277,10 @@ impl<'a> Draft<'a> {
     /// Removes the options of the other protocol.
     fn keep_protocol(&mut self, is_ipmi: bool) {
         self.options.retain(|name, given| {
-            let is_foreign = match is_ipmi {
-                true => name.starts_with("ssl") || name.ends_with("_uri"),
-                false => IPMI_OPTIONS.contains(&name.as_str()),
+            let is_foreign = if is_ipmi {
+                name.starts_with("ssl") || name.ends_with("_uri")
+            } else {
+                IPMI_OPTIONS.contains(&name.as_str())
             };
             if is_foreign && !given.key.starts_with("--") {
                 let protocol = if is_ipmi { "IPMI" } else { "Redfish" };

@@ -209,9 +209,10 @@ impl<'a, 'input> Cib<'a, 'input> {
 impl<'a> Values<'a> {
     fn add(&mut self, name: &'a str, value: &'a str) -> Result<(), &'static str> {
         self.pairs.entry(name).or_insert(value);
-        match self.pairs.len() > OPTIONS_MAX {
-            true => Err("a resource has too many attributes"),
-            false => Ok(()),
+        if self.pairs.len() > OPTIONS_MAX {
+            Err("a resource has too many attributes")
+        } else {
+            Ok(())
         }
     }
 }

@@ -271,13 +271,14 @@ fn either(setting: &str, one: &Column, other: &Column) -> String {
 
 /// The flag that chooses a column, quoted for a shell.
 fn flag(name: &str, column: &Column) -> String {
-    match column
+    if column
         .name
         .chars()
         .all(|it| it.is_alphanumeric() || "_-".contains(it))
     {
-        true => format!("--column {name}={}", column.name),
-        false => format!("--column '{name}={}'", column.name.replace('\'', "")),
+        format!("--column {name}={}", column.name)
+    } else {
+        format!("--column '{name}={}'", column.name.replace('\'', ""))
     }
 }
 

@@ -75,8 +75,9 @@ impl<'a> Entry<'a> {
 /// The note for an ignored key. A typo can turn a password into a key, so only a key that looks like a name is quoted.
 pub(super) fn ignored(key: &str) -> String {
     let is_name = |byte: u8| byte.is_ascii_lowercase() || b"_-".contains(&byte);
-    match key.len() <= 64 && key.bytes().all(is_name) {
-        true => format!("ignored {key}"),
-        false => "ignored a key with an unusual name".to_owned(),
+    if key.len() <= 64 && key.bytes().all(is_name) {
+        format!("ignored {key}")
+    } else {
+        "ignored a key with an unusual name".to_owned()
     }
 }

@@ -61,11 +61,12 @@ impl<'a> Groups<'a> {
             }
             resolved.insert(name, inherited);
         }
-        match groups.is_empty() {
-            true => Ok(Groups(resolved)),
-            false => Err(Problem::of_file(
+        if groups.is_empty() {
+            Ok(Groups(resolved))
+        } else {
+            Err(Problem::of_file(
                 "a group of the inventory is among its own children",
-            )),
+            ))
         }
     }
 

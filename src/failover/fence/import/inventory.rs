@@ -122,12 +122,13 @@ impl<'a> Inventory<'a, '_> {
     }
 
     fn check_size(&self, line: usize) -> Result<(), Problem> {
-        match self.hosts.len().max(self.groups.len()) > MEMBERS_MAX {
-            true => Err(Problem::at(
+        if self.hosts.len().max(self.groups.len()) > MEMBERS_MAX {
+            Err(Problem::at(
                 line,
                 format!("more than {MEMBERS_MAX} hosts or groups; export only the compute hosts"),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -163,9 +164,10 @@ impl<'a> Inventory<'a, '_> {
     }
 
     fn finish(mut self) -> Result<(), Problem> {
-        self.ledger.format(match self.hosts.is_empty() {
-            true => "a list of bare-metal nodes",
-            false => "an Ansible inventory",
+        self.ledger.format(if self.hosts.is_empty() {
+            "a list of bare-metal nodes"
+        } else {
+            "an Ansible inventory"
         });
         let groups = Groups::resolve(self.groups)?;
         let mut hosts = Vec::from_iter(self.hosts);

@@ -78,14 +78,15 @@ impl Import {
             let message = format!("found 0 devices; {}", account.join("; "));
             return Err(vec![Problem::of_file(message)]);
         }
-        match ledger.problems.is_empty() {
-            true => Ok(Import {
+        if ledger.problems.is_empty() {
+            Ok(Import {
                 bmcs: ledger.bmcs,
                 skipped: ledger.skipped,
                 account,
                 has_ceph_level: false,
-            }),
-            false => Err(ledger.problems),
+            })
+        } else {
+            Err(ledger.problems)
         }
     }
 

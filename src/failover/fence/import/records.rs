@@ -108,9 +108,10 @@ impl<'a> Records<'a> {
         }
         self.rest = after;
         self.line += cell.matches('\n').count();
-        Ok(match cell.contains('"') {
-            true => cell.replace("\"\"", "\"").into(),
-            false => cell.into(),
+        Ok(if cell.contains('"') {
+            cell.replace("\"\"", "\"").into()
+        } else {
+            cell.into()
         })
     }
 }

@@ -42,9 +42,10 @@ fn check_size(text: &str) -> Result<(), &'static str> {
         } else {
             let inside;
             (inside, rest, attributes) = split_tag(tag);
-            match inside.starts_with('/') {
-                true => depth = depth.saturating_sub(1),
-                false => depth += usize::from(!inside.ends_with('/')),
+            if inside.starts_with('/') {
+                depth = depth.saturating_sub(1);
+            } else {
+                depth += usize::from(!inside.ends_with('/'));
             }
         }
         items += 1 + attributes;

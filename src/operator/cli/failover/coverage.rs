@@ -73,9 +73,10 @@ struct Report {
 /// Runs `compute-ha coverage`.
 pub fn coverage(config: &ConfigArgs, args: &CoverageArgs) -> Result<(), DaemonError> {
     let read = async |settings: &Settings, journal: &Journal| {
-        let warning = match args.cached {
-            true => None,
-            false => refresh(settings, journal).await?,
+        let warning = if args.cached {
+            None
+        } else {
+            refresh(settings, journal).await?
         };
         read(journal, args.host.as_deref(), warning).await
     };

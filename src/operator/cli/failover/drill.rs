@@ -92,9 +92,12 @@ async fn conduct(
         operator(settings),
         args.reason.as_deref().unwrap_or_default(),
     );
-    let show = |report: &DrillReport| match is_shown {
-        true => output::write(&render_checks(report)),
-        false => Ok(()),
+    let show = |report: &DrillReport| {
+        if is_shown {
+            output::write(&render_checks(report))
+        } else {
+            Ok(())
+        }
     };
     let report = send(journal, &sender, &order).await?;
     show(&report)?;
@@ -149,14 +152,15 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
         printable(&report.host),
         report.level.as_deref().unwrap_or_default(),
     );
-    page.line(&match report.is_storage_level {
-        true => format!(
+    page.line(&if report.is_storage_level {
+format!(
             "The drill blocklists {host} on {level} while it runs, evacuates it, and then cuts its power."
-        ),
-        false => format!(
+        )
+} else {
+format!(
             "The drill cuts the power of {host} through {level}, without shutting anything down."
-        ),
-    });
+        )
+});
     for instance in &report.instances {
         page.field(
             "  Restarts",
@@ -174,9 +178,10 @@ async fn confirm(report: &DrillReport) -> Result<(), Failure> {
         line = line => line.ok().flatten().and_then(Result::ok),
         () = ShutdownSignals::here()?.wait() => None,
     };
-    match typed.is_some_and(|typed| typed.trim() == report.host) {
-        true => Ok(()),
-        false => Err("not confirmed; nothing was changed".into()),
+    if typed.is_some_and(|typed| typed.trim() == report.host) {
+        Ok(())
+    } else {
+        Err("not confirmed; nothing was changed".into())
     }
 }
 

@@ -200,9 +200,10 @@ fn render_assessment(page: &mut Page, assessment: &Assessment) {
         page.field("Missing", &missing.join("; "));
     }
     let closed = gates.iter().filter(|gate| !gate.is_open).count();
-    let title = match verdict.is_failure() {
-        true => "Gates",
-        false => "Gates (they matter only after a failure)",
+    let title = if verdict.is_failure() {
+        "Gates"
+    } else {
+        "Gates (they matter only after a failure)"
     };
     page.heading(&match closed {
         0 => format!("{title}: all open"),

@@ -109,9 +109,10 @@ struct Outcome {
 pub fn approve(config: &ConfigArgs, args: &ApproveArgs) -> Result<(), DaemonError> {
     let command = async |settings: &Settings, journal: &Journal| {
         let until = expiry(&args.until, journal.now().await?)?;
-        let mut incidents = match args.all {
-            true => awaiting_approval(journal).await?,
-            false => args.incidents.clone(),
+        let mut incidents = if args.all {
+            awaiting_approval(journal).await?
+        } else {
+            args.incidents.clone()
         };
         incidents.sort_unstable();
         incidents.dedup();

@@ -28,9 +28,10 @@ pub(super) fn listen(address: SocketAddr, listener: &mut Listener<'_>) -> Result
     let local = socket.local_addr().map_err(failed)?;
     listener.ready(&format!("udp {local}"));
     // On a wildcard address, the datagram's destination address is unknown, so the path is not checked.
-    let via = match local.ip().is_unspecified() {
-        true => Via::Anywhere,
-        false => Via::Udp(local),
+    let via = if local.ip().is_unspecified() {
+        Via::Anywhere
+    } else {
+        Via::Udp(local)
     };
     let mut buffer = vec![0; DATAGRAM_MAX];
     while !listener.is_done() {

@@ -128,13 +128,15 @@ async fn set_up(
     services.map_err(|it| DaemonError::failed("checking the administrator's login", it.message))?;
     let keystone = Keystone::new(admin, &args.user, &args.domain, TIMEOUT);
     let catalog = keystone.catalog().await.map_err(failed)?;
-    let rules = match args.no_access_rules {
-        true => access_rules::Rules::new(),
-        false => access_rules::for_catalog(&catalog).map_err(failed)?,
+    let rules = if args.no_access_rules {
+        access_rules::Rules::new()
+    } else {
+        access_rules::for_catalog(&catalog).map_err(failed)?
     };
-    let roles: &[&str] = match args.service_role {
-        true => &["admin", "service"],
-        false => &["admin"],
+    let roles: &[&str] = if args.service_role {
+        &["admin", "service"]
+    } else {
+        &["admin"]
     };
     let account = keystone.account(roles).await.map_err(failed)?;
     let installed = installed(output, name, &account)?;
@@ -156,9 +158,10 @@ async fn set_up(
         }
         verify::credential(settings, !credential.rules.is_empty(), admin).await?;
         set_up_ceph.await?;
-        return match args.prune {
-            true => prune(&keystone, &account, credential, args.dry_run).await,
-            false => Ok(()),
+        return if args.prune {
+            prune(&keystone, &account, credential, args.dry_run).await
+        } else {
+            Ok(())
         };
     }
     if args.prune {

@@ -145,9 +145,10 @@ async fn compare(
     let is_suspect = error
         .status()
         .is_some_and(|it| it == rejection || it == StatusCode::UNAUTHORIZED);
-    match is_suspect && read(admin, path).await.is_ok() {
-        true => Outcome::Rejected { cause, remedy },
-        false => Outcome::Unknown(cause),
+    if is_suspect && read(admin, path).await.is_ok() {
+        Outcome::Rejected { cause, remedy }
+    } else {
+        Outcome::Unknown(cause)
     }
 }
 

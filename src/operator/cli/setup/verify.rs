@@ -87,8 +87,9 @@ async fn rights(settings: Settings) -> Result<(), DaemonError> {
     if let Err(why) = &preflight.groups {
         print_line!("  not proven: list server groups: {why}")?;
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(failed(problems.join("; "))),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(failed(problems.join("; ")))
     }
 }

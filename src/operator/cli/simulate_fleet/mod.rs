@@ -429,9 +429,12 @@ impl SimulatedHost {
         let one = |meter, volume, now| vec![Sample::of_host(meter, volume, host, now)];
         let pollsters: [Pollster<'_>; 3] = [
             &|now| self.storage(fleet, is_up, now),
-            &|now| match fleet.complete {
-                true => vec![shipped::heartbeat(host, false, now)],
-                false => one(meters::HEARTBEAT, 0, now),
+            &|now| {
+                if fleet.complete {
+                    vec![shipped::heartbeat(host, false, now)]
+                } else {
+                    one(meters::HEARTBEAT, 0, now)
+                }
             },
             &|now| one(meters::HYPERVISOR_CONNECTIVITY, 1, now),
         ];
@@ -466,9 +469,10 @@ impl SimulatedHost {
                 let about = metadata([("node", host.into()), ("gateway", gateway.as_str().into())]);
                 Sample::new(meter, volume, format!("{host}/{gateway}"), now, about)
             };
-            let (status, loss) = match is_up {
-                true => (GatewayStatus::Answered, 0.0),
-                false => (GatewayStatus::Silent, 1.0),
+            let (status, loss) = if is_up {
+                (GatewayStatus::Answered, 0.0)
+            } else {
+                (GatewayStatus::Silent, 1.0)
             };
             samples.push(of_gateway(
                 meters::GATEWAY_STATUS,

@@ -56,9 +56,10 @@ pub(super) fn page(
 
 fn heading(cx: Context, summary: &Summary) -> String {
     let mut reasons = summary.findings.iter().map(|finding| finding.reason);
-    let key = match reasons.any(|reason| reason == Reason::ObserveMode) {
-        true => "coverage-heading-observing",
-        false => "coverage-heading",
+    let key = if reasons.any(|reason| reason == Reason::ObserveMode) {
+        "coverage-heading-observing"
+    } else {
+        "coverage-heading"
     };
     share(cx, key, summary.instances)
 }

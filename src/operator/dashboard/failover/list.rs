@@ -64,13 +64,14 @@ fn tables(cx: Context, failover: &Failover, listing: &Listing) -> Markup {
             count = count
         ),
     };
-    let closed_caption = match listing.is_truncated {
-        true => tr!(
+    let closed_caption = if listing.is_truncated {
+        tr!(
             cx.language,
             "incident-closed-truncated",
             shown = closed.len()
-        ),
-        false => cx.text("incident-closed"),
+        )
+    } else {
+        cx.text("incident-closed")
     };
     let columns = |last| {
         [

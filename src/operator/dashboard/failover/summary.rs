@@ -227,9 +227,10 @@ pub(super) fn grace_end(preview: &Preview) -> Option<UtcTime> {
 
 /// Renders one sentence on the incident's progress, with a progress bar during the grace period.
 pub(super) fn situation(cx: Context, failover: &Failover, incident: &Incident) -> Markup {
-    match incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
-        true => before_fence(cx, failover, incident),
-        false => html! { (incident_summary::situation(cx.language, incident)) },
+    if incident.phase == Phase::Failed && incident.closed.is_none() && incident.drill.is_none() {
+        before_fence(cx, failover, incident)
+    } else {
+        html! { (incident_summary::situation(cx.language, incident)) }
     }
 }
 

@@ -50,10 +50,11 @@ fn buffer(granted: Option<f64>) -> Diagnosis {
         "the kernel granted {:.0} % of the requested {requested}-byte UDP receive buffer",
         share * 100.0
     );
-    match share < 1.0 {
-        true => Code::udp_buffer_small.found(format!(
+    if share < 1.0 {
+        Code::udp_buffer_small.found(format!(
             "{found}: datagrams may be dropped when many hosts send at once"
-        )),
-        false => Code::udp_buffer_ok.found(found),
+        ))
+    } else {
+        Code::udp_buffer_ok.found(found)
     }
 }

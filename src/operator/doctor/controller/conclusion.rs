@@ -21,9 +21,10 @@ pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec
         let is_tolerable = diagnosis.is_any(&TESTED_THROUGH_NOVA) && are_rights_confirmed
             || diagnosis.is(Code::coverage_slow) && was_openstack_asked;
         let diagnosis = diagnosis.tolerated_if(is_tolerable);
-        match is_failover_enabled {
-            true => diagnosis.with_failover_enabled(),
-            false => diagnosis,
+        if is_failover_enabled {
+            diagnosis.with_failover_enabled()
+        } else {
+            diagnosis
         }
     };
     diagnoses.into_iter().map(weigh).collect()

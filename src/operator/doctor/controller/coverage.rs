@@ -122,9 +122,10 @@ fn gaps(summary: &Summary, hosts: &[HostRow], age: &str) -> Diagnosis {
         .map(|(reason, count)| format!("; {reason}: {count}"));
     let (protected, listed) = (summary.instances.protected, String::from_iter(listed));
     let found = format!("{protected} of {total} instances protected ({age}){listed}");
-    match gaps.is_empty() {
-        true => Code::coverage_ok.found(found),
-        false => Code::coverage_gaps.found(found),
+    if gaps.is_empty() {
+        Code::coverage_ok.found(found)
+    } else {
+        Code::coverage_gaps.found(found)
     }
 }
 

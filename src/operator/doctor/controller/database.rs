@@ -129,13 +129,14 @@ fn retention(history: HistorySettings, is_taken_over: bool) -> Diagnosis {
         return Code::retention_ok.found(format!("{every} forever"));
     };
     let found = format!("{every} for {} s", kept.as_secs());
-    match kept < RETENTION_CALM {
-        true => Code::retention_short
+    if kept < RETENTION_CALM {
+        Code::retention_short
             .found(format!(
                 "{found}, less than twice the 240 s window that fencing tools query"
             ))
-            .filling("SECONDS", RETENTION_CALM.as_secs()),
-        false => Code::retention_ok.found(found),
+            .filling("SECONDS", RETENTION_CALM.as_secs())
+    } else {
+        Code::retention_ok.found(found)
     }
 }
 

@@ -150,17 +150,20 @@ fn stop_file(deciders: &[RunningDecider], local: &Path) -> Option<Diagnosis> {
         .clone()
         .map(|decider| decider.host.clone())
         .collect();
-    let found = match hosts.is_empty() {
-        false => format!(
+    let found = if !hosts.is_empty() {
+        format!(
             "the decider on {} is stopped and changes nothing",
             some_of(&hosts, NAMED)
-        ),
-        true if local.symlink_metadata().is_ok() => format!("{} exists", local.display()),
-        true => return None,
+        )
+    } else if local.symlink_metadata().is_ok() {
+        format!("{} exists", local.display())
+    } else {
+        return None;
     };
-    Some(match stopped.clone().any(|it| it.is_leader) {
-        true => Code::leader_stopped.found(found),
-        false => Code::stop_file_present.found(found),
+    Some(if stopped.clone().any(|it| it.is_leader) {
+        Code::leader_stopped.found(found)
+    } else {
+        Code::stop_file_present.found(found)
     })
 }
 

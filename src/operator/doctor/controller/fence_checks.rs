@@ -53,11 +53,12 @@ fn problems(host: &str, record: &HostRecord) -> Vec<Diagnosis> {
         .any(|level| !record.device_problems.contains_key(level));
     let findings = record.device_problems.iter().map(|(level, problem)| {
         let found = format!("{host}: {level}: {}", problem.message);
-        let finding = match problem.is_wrong_device {
-            true => Code::device_wrong.found(found),
-            false => Code::device_check_failed
+        let finding = if problem.is_wrong_device {
+            Code::device_wrong.found(found)
+        } else {
+            Code::device_check_failed
                 .found(found)
-                .tolerated_if(has_fallback),
+                .tolerated_if(has_fallback)
         };
         finding.of_hosts(&[host.to_owned()])
     });

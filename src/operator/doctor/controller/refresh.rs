@@ -28,9 +28,10 @@ pub(super) async fn check(
     started: Instant,
     findings: &Findings,
 ) -> Result<(), JournalError> {
-    let refreshed = match must_confirm {
-        true => refresh(journal, started + REFRESH_WAIT).await,
-        false => Ok(false),
+    let refreshed = if must_confirm {
+        refresh(journal, started + REFRESH_WAIT).await
+    } else {
+        Ok(false)
     };
     let latest = journal
         .published_one::<Latest>(LATEST_KIND, LATEST_NAME)

@@ -66,8 +66,9 @@ fn binary_log(server: &str, log: Option<&BinaryLog>) -> Diagnosis {
             it / 1e9
         )),
     );
-    match bytes.is_none_or(|it| it >= LARGE_BYTES) {
-        true => Code::binary_log_large.found(found),
-        false => Code::binary_log_ok.found(found),
+    if bytes.is_none_or(|it| it >= LARGE_BYTES) {
+        Code::binary_log_large.found(found)
+    } else {
+        Code::binary_log_ok.found(found)
     }
 }

@@ -140,9 +140,10 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
         Ok(user) => user,
         Err(unchecked) => return Some(*unchecked),
     };
-    let granted = match user.has(NET_ADMIN) {
-        true => Ok(RECEIVE_BUFFER * 2),
-        false => granted(),
+    let granted = if user.has(NET_ADMIN) {
+        Ok(RECEIVE_BUFFER * 2)
+    } else {
+        granted()
     };
     Some(match granted {
         Err(error) => Code::icmp_buffer_unchecked
@@ -153,11 +154,12 @@ fn buffer(node: &Node, addresses: usize) -> Option<Diagnosis> {
             let found = format!(
                 "the ICMP receive buffer of {user} is {bytes} bytes: room for {capacity} replies, one poll needs {replies}"
             );
-            match replies > capacity {
-                true => Code::icmp_buffer_small
+            if replies > capacity {
+                Code::icmp_buffer_small
                     .found(found)
-                    .advising(FailReason::ReceiveOverflow.advice()),
-                false => Code::icmp_buffer_ok.found(found),
+                    .advising(FailReason::ReceiveOverflow.advice())
+            } else {
+                Code::icmp_buffer_ok.found(found)
             }
         }
     })

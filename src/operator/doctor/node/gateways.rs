@@ -42,9 +42,10 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     findings.extend(reports.iter().map(probes::finding));
     let quorum = node.settings().compute.storage_quorum;
     let verdict = combine(ping_verdict, &reports, quorum);
-    let rule = match reports.is_empty() {
-        true => quorum_rule(&verdicts, quorum),
-        false => format!("by pings, services and paths (storage_quorum = {quorum})"),
+    let rule = if reports.is_empty() {
+        quorum_rule(&verdicts, quorum)
+    } else {
+        format!("by pings, services and paths (storage_quorum = {quorum})")
     };
     let discovers = node.configuration.settings.storage_probes.storage_discovery;
     findings.add(match verdict {

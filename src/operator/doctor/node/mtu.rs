@@ -43,13 +43,14 @@ pub(super) fn check(node: &Node, findings: &Findings) {
 
     let mut by_mtu: BTreeMap<u32, Vec<Target>> = BTreeMap::new();
     for target in targets {
-        match answering.contains(&target.address) {
-            true => by_mtu.entry(target.mtu).or_default().push(target),
-            false => findings.add(
+        if answering.contains(&target.address) {
+            by_mtu.entry(target.mtu).or_default().push(target);
+        } else {
+            findings.add(
                 Code::mtu_no_reply
                     .found("the host does not answer pings")
                     .about(&target.name),
-            ),
+            );
         }
     }
     for (mtu, targets) in &by_mtu {

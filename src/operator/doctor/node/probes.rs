@@ -49,9 +49,10 @@ fn judge(probe: &ProbeReport) -> Diagnosis {
         Ok(result) if result.is_up() => {
             let millis = result.rtt.unwrap_or_default().as_secs_f64() * 1000.0;
             let found = format!("responded in {millis:.2} ms");
-            match probe.is_local && is_path {
-                true => Code::path_is_local.found(format!("{found}, but it is on a local disk")),
-                false => Code::probe_ok.found(found),
+            if probe.is_local && is_path {
+                Code::path_is_local.found(format!("{found}, but it is on a local disk"))
+            } else {
+                Code::probe_ok.found(found)
             }
         }
         verdict if probe.is_unused => {

@@ -53,9 +53,10 @@ pub(super) fn check_redundancy(
             return Some(Code::links_local_only.found(found));
         }
         ([only], _) => {
-            let too = match storage.contains(*only) {
-                true => ", which also carries storage traffic",
-                false => "",
+            let too = if storage.contains(*only) {
+                ", which also carries storage traffic"
+            } else {
+                ""
             };
             format!(
                 "all readings are sent via {only}{too}: if that link fails, this node cannot report ({paths})"

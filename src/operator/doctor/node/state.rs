@@ -60,9 +60,10 @@ fn check_directory(directory: &Path, user: Option<&AgentUser>) -> Vec<Diagnosis>
     let system = statvfs(directory);
     let is_read_only = system.is_ok_and(|system| system.flags().contains(FsFlags::ST_RDONLY));
     if let Some(user) = user {
-        findings.push(match user.may(MAKE_FILES, &found) && !is_read_only {
-            true => Code::state_writable.found(format!("writable by {user}")),
-            false => Code::state_read_only.found(format!("not writable by {user}")),
+        findings.push(if user.may(MAKE_FILES, &found) && !is_read_only {
+            Code::state_writable.found(format!("writable by {user}"))
+        } else {
+            Code::state_read_only.found(format!("not writable by {user}"))
         });
     }
     findings.push(match system {
@@ -153,8 +154,9 @@ fn spool(directory: PathBuf, capacity: u64) -> Diagnosis {
             "{found}; {damaged} corrupt segments were quarantined"
         ));
     }
-    match bytes > capacity / 2 {
-        true => Code::spool_filling.found(found),
-        false => Code::spool_ok.found(found),
+    if bytes > capacity / 2 {
+        Code::spool_filling.found(found)
+    } else {
+        Code::spool_ok.found(found)
     }
 }

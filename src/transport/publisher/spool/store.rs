@@ -380,9 +380,10 @@ impl<F: Folder> Store<F> {
             if self.segments.len() == 1 {
                 self.is_open = false;
             }
-            let deleted = match segment.is_damaged {
-                true => self.dir.set_aside(segment.number),
-                false => self.dir.remove(segment.number),
+            let deleted = if segment.is_damaged {
+                self.dir.set_aside(segment.number)
+            } else {
+                self.dir.remove(segment.number)
             };
             if deleted.is_err() {
                 return;

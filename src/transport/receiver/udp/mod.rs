@@ -107,9 +107,10 @@ impl UdpReceiver {
             let (mut read, mut repeats) = (0, 0);
             for n in 0..READ_AHEAD {
                 let has_time = pending.is_empty() || is_congested;
-                let flags = match n == 0 && has_time && deadline.is_none() {
-                    true => MsgFlags::empty(),
-                    false => MsgFlags::MSG_DONTWAIT,
+                let flags = if n == 0 && has_time && deadline.is_none() {
+                    MsgFlags::empty()
+                } else {
+                    MsgFlags::MSG_DONTWAIT
                 };
                 let Some(arrived) = self.socket.next(&mut buffer, flags, health) else {
                     break;
@@ -119,9 +120,10 @@ impl UdpReceiver {
                 // repeated frames therefore bypass the buffered datagrams. More and more hosts then stay on this cheap
                 // path.
                 let may_pass = is_congested || !pending.holds_sender_of(&arrived);
-                match may_pass && verifier.take_repeat(datagram, &arrived) {
-                    true => repeats += 1,
-                    false => pending.push(datagram, arrived),
+                if may_pass && verifier.take_repeat(datagram, &arrived) {
+                    repeats += 1;
+                } else {
+                    pending.push(datagram, arrived);
                 }
                 read += 1;
             }

@@ -235,9 +235,10 @@ impl<'a> LayoutReader<'a> {
 
     fn charge(&mut self, bytes: usize) -> Result<(), Refusal> {
         self.charged += bytes;
-        match self.charged <= DECODED_BYTES_MAX {
-            true => Ok(()),
-            false => Err(Refusal::TooLarge),
+        if self.charged <= DECODED_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(Refusal::TooLarge)
         }
     }
 }

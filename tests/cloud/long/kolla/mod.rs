@@ -42,9 +42,10 @@ fn play(lab: &Lab, playbook: &str, arguments: &str) -> Result<String, String> {
     println!("{line}");
     let output = lab.attempt(&Vec::from_iter(line.split_whitespace()));
     assert_no_secret(lab, &text(&output));
-    match output.status.success() {
-        true => Ok(text(&output)),
-        false => Err(text(&output)),
+    if output.status.success() {
+        Ok(text(&output))
+    } else {
+        Err(text(&output))
     }
 }
 

@@ -32,9 +32,10 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
         let report = region.compute_ha(&["coverage"]);
         let instances = host(&report, "node-1")["instances"].as_array().unwrap();
         let is_right = |one: &Json| reasons(one) == expected[one["id"].as_str().unwrap()];
-        match instances.len() == expected.len() && instances.iter().all(is_right) {
-            true => Ok(report),
-            false => Err(format!("{report:#}")),
+        if instances.len() == expected.len() && instances.iter().all(is_right) {
+            Ok(report)
+        } else {
+            Err(format!("{report:#}"))
         }
     });
     assert_eq!(findings(&report), ["marks_unread", "nobody_told"]);
@@ -51,9 +52,10 @@ fn coverage_report_predicts_which_instances_a_failover_recovers() {
         let is_open = |one: &Json| {
             ["planned", "requested", "moving", "moved"].contains(&one["state"].as_str().unwrap())
         };
-        match instances.as_object().unwrap().values().any(is_open) {
-            true => Err(format!("{instances:#}")),
-            false => Ok(instances),
+        if instances.as_object().unwrap().values().any(is_open) {
+            Err(format!("{instances:#}"))
+        } else {
+            Ok(instances)
         }
     });
     for instance in host(&report, "node-1")["instances"].as_array().unwrap() {

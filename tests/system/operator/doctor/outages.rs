@@ -47,11 +47,15 @@ fn serve_openstack(outage: Outage) -> HttpServer {
     HttpServer::start(None, move |request| {
         let path = request.head.split(' ').nth(1).unwrap();
         let (failing, is_hung) = *outage.lock().unwrap();
-        match failing.iter().any(|it| path.contains(it)) {
-            true if is_hung => Response::Hang,
-            true => Response::json(503, "", &json!(null)),
-            false if path == "/v3/auth/tokens" => token(request),
-            false => contents.lock().unwrap().answer(request),
+        let is_failing = failing.iter().any(|it| path.contains(it));
+        if is_failing && is_hung {
+            Response::Hang
+        } else if is_failing {
+            Response::json(503, "", &json!(null))
+        } else if path == "/v3/auth/tokens" {
+            token(request)
+        } else {
+            contents.lock().unwrap().answer(request)
         }
     })
 }

@@ -45,9 +45,10 @@ impl CephClient {
         let own = read(ContainerMount::host_path(mounts, &self.conf));
         let copy = read(excerpt("ceph.conf")).unwrap_or_default();
         let is_same = |own: &CephCluster| own.fsid == copy.fsid && !own.monitors.is_empty();
-        match copy == CephCluster::default() || own.as_ref().is_ok_and(is_same) {
-            true => own,
-            false => Ok(copy),
+        if copy == CephCluster::default() || own.as_ref().is_ok_and(is_same) {
+            own
+        } else {
+            Ok(copy)
         }
     }
 

@@ -142,9 +142,10 @@ fn bounded(entries: impl Iterator<Item = String>) -> Vec<String> {
     let mut bytes = 0;
     let texts = BTreeSet::from_iter(entries).into_iter().map(|text| {
         bytes += text.len() + 2;
-        match bytes <= LIST_BYTES_MAX {
-            true => text,
-            false => "unknown:truncated".to_owned(),
+        if bytes <= LIST_BYTES_MAX {
+            text
+        } else {
+            "unknown:truncated".to_owned()
         }
     });
     texts.collect::<BTreeSet<_>>().into_iter().collect()
@@ -299,9 +300,10 @@ fn network(protocol: &str, host: Option<&str>, name: &str) -> Option<Backing> {
             let host = host?;
             let (export, _file) = name.rsplit_once('/')?;
             let export = export.trim_start_matches('/');
-            Some(Backing::Nfs(match host.contains(':') {
-                true => format!("[{host}]:/{export}"),
-                false => format!("{host}:/{export}"),
+            Some(Backing::Nfs(if host.contains(':') {
+                format!("[{host}]:/{export}")
+            } else {
+                format!("{host}:/{export}")
             }))
         }
         _ => None,

@@ -32,9 +32,10 @@ impl Resolver {
             _ => UNKNOWN.to_owned(),
         };
         let entries = BTreeSet::from_iter(disks.iter().filter(is_rbd).map(entry));
-        match entries.iter().map(String::len).sum::<usize>() <= LIST_BYTES_MAX {
-            true => entries.into_iter().collect(),
-            false => vec![UNKNOWN.to_owned()],
+        if entries.iter().map(String::len).sum::<usize>() <= LIST_BYTES_MAX {
+            entries.into_iter().collect()
+        } else {
+            vec![UNKNOWN.to_owned()]
         }
     }
 }

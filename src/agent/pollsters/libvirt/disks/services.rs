@@ -103,9 +103,10 @@ fn services(of_nova: &[String], of_cinder: &[Vec<String>], disks: &Disks) -> Ser
     let mut unused = BTreeSet::new();
     for cluster in of_cinder {
         let monitors = BTreeSet::from_iter(cluster.iter().filter_map(first_name).cloned());
-        match monitors.is_disjoint(&used) {
-            true => unused.extend(monitors),
-            false => used.extend(monitors),
+        if monitors.is_disjoint(&used) {
+            unused.extend(monitors);
+        } else {
+            used.extend(monitors);
         }
     }
     unused.retain(|name| !used.contains(name));

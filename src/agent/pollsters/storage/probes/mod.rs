@@ -299,17 +299,23 @@ impl Probes {
             (ProbeKind::Nfs, Some(host)) => {
                 let addresses = self.memory.addresses_of(host).into_iter();
                 let spellings = addresses.map(|ip| ip.to_string()).chain([host.to_owned()]);
-                let prefix = |host: String| match host.contains(':') {
-                    true => format!("nfs:[{host}]:"),
-                    false => format!("nfs:{host}:"),
+                let prefix = |host: String| {
+                    if host.contains(':') {
+                        format!("nfs:[{host}]:")
+                    } else {
+                        format!("nfs:{host}:")
+                    }
                 };
                 spellings.map(prefix).collect()
             }
             (ProbeKind::Path, _) => {
                 let location = self.memory.path_location(name).unwrap_or_default();
-                let known = |disk: String| match disk.starts_with(UNKNOWN_DISK) {
-                    true => ANY_STORAGE.to_owned(),
-                    false => disk,
+                let known = |disk: String| {
+                    if disk.starts_with(UNKNOWN_DISK) {
+                        ANY_STORAGE.to_owned()
+                    } else {
+                        disk
+                    }
                 };
                 location.disks.into_iter().map(known).collect()
             }

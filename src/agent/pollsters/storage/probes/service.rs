@@ -93,11 +93,12 @@ impl ServiceProbe {
     fn probe(&self, attempt: &Attempt, best: Option<BestRoute>) -> Result<Outcome, Failure> {
         let ip = self.address.ip();
         let is_local = !ip.is_loopback() && Routes::open()?.is_ours(ip)?;
-        let (interface, route) = match is_local {
+        let (interface, route) = if is_local {
             // Record a local address with the least direct route type, because a virtual IP may later move to another
             // host.
-            true => (None, local_route(ip)),
-            false => self.route().inspect_err(|_| attempt.reached(false))?,
+            (None, local_route(ip))
+        } else {
+            self.route().inspect_err(|_| attempt.reached(false))?
         };
         let compared = best.filter(|_| !is_local).map(|best| best.compare(&route));
         let is_detour = matches!(compared, Some(Compared::Around | Compared::Changed));

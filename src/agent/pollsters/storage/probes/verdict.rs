@@ -162,9 +162,10 @@ pub(crate) fn combine(
 /// clusters, so one is enough.
 fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
     let used = Vec::from_iter(members.iter().copied().filter(|probe| !probe.is_unused));
-    let (members, quorum) = match used.is_empty() {
-        true => (members, Quorum::Any),
-        false => (used.as_slice(), quorum),
+    let (members, quorum) = if used.is_empty() {
+        (members, Quorum::Any)
+    } else {
+        (used.as_slice(), quorum)
     };
     let misses = |members: &[&ProbeReport], quorum| {
         let results = Vec::from_iter(members.iter().map(|probe| probe.result));
