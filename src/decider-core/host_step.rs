@@ -34,7 +34,8 @@ pub(super) struct Output {
 pub(super) fn run(
     context: &Context<'_>,
     state: &mut State,
-    (name, commands): (&str, &[&Command]),
+    name: &str,
+    commands: &[&Command],
     output: &mut Output,
 ) {
     let before = state.stored.incidents.remove(name);
@@ -61,8 +62,6 @@ pub(super) fn run(
         records: &state.stored.hosts,
         incidents: &state.stored.incidents,
     };
-    let reads = (survey.as_deref(), preflight.as_deref());
-    let around = (context.policy, &state.services, fences);
     let mut turn = Turn {
         finding: verdict::find(&case),
         case,
@@ -70,7 +69,15 @@ pub(super) fn run(
         watch,
         facts: context.facts,
         services: &state.services,
-        surveyed: Tenancy::new((name, &hosting), reads, around),
+        surveyed: Tenancy::new(
+            name,
+            &hosting,
+            survey.as_deref(),
+            preflight.as_deref(),
+            context.policy,
+            &state.services,
+            fences,
+        ),
         fleet: &mut state.stored.fleet,
         is_inherited,
         has_powered_off: false,
@@ -90,10 +97,10 @@ pub(super) fn run(
             phases::open(&mut turn, next_id).or_else(|| degradation::open(&mut turn, next_id));
     }
     if let Some(stopped) = boots::stopped_guests(&mut turn) {
-        phases::resume(&mut turn, (&mut incident, next_id), stopped);
+        phases::resume(&mut turn, &mut incident, next_id, stopped);
     }
     for command in commands.iter().filter(|command| !is_explain(command)) {
-        let response = apply_command(&mut turn, (&mut incident, next_id), command);
+        let response = apply_command(&mut turn, &mut incident, next_id, command);
         output.responses.push((command.id, response));
     }
     turn.fleet.last_incident += u64::from(before.is_none() && incident.is_some());
@@ -126,7 +133,7 @@ pub(super) fn run(
         state.unfinished.push(name.to_owned());
     }
     let id = incident.as_ref().map(|one| one.id);
-    store(state, report, &case, (before, incident));
+    store(state, report, &case, before.as_ref(), incident);
     journal(report, case, id, events);
 }
 
@@ -213,13 +220,14 @@ fn is_explain(command: &Command) -> bool {
 
 fn apply_command(
     turn: &mut Turn<'_>,
-    (incident, next_id): (&mut Option<Incident>, u64),
+    incident: &mut Option<Incident>,
+    next_id: u64,
     command: &Command,
 ) -> Response {
     match &command.order {
-        Order::Drill(order) => return drill::order(turn, (command, order), (incident, next_id)),
+        Order::Drill(order) => return drill::order(turn, command, order, incident, next_id),
         Order::Drain(order) => {
-            return drain_order::start(turn, (command, order), (incident, next_id));
+            return drain_order::start(turn, command, order, incident, next_id);
         }
         _ => {}
     }
@@ -251,9 +259,9 @@ fn explain(
         {
             turn.watch.explaining_since = Some(since);
             if is_unchecked {
-                turn.poll_rights()
+                turn.poll_rights();
             } else {
-                turn.poll_survey(Pace::URGENT)
+                turn.poll_survey(Pace::URGENT);
             }
             continue;
         }
@@ -274,7 +282,8 @@ fn store(
     state: &mut State,
     report: &mut Report,
     case: &Case,
-    (before, incident): (Option<Incident>, Option<Incident>),
+    before: Option<&Incident>,
+    incident: Option<Incident>,
 ) {
     let record = state.stored.hosts.get(&case.name);
     if *record.unwrap_or(&HostRecord::default()) != case.record {
@@ -289,12 +298,12 @@ fn store(
     }
     let Some(incident) = incident else { return };
     for (id, instance) in &incident.instances {
-        let known = before.as_ref().and_then(|it| it.instances.get(id));
+        let known = before.and_then(|it| it.instances.get(id));
         if known.is_none_or(|it| it.running_at.is_none()) {
             report.downtimes.extend(incident.downtime(instance));
         }
     }
-    let has_changed = before.as_ref() != Some(&incident);
+    let has_changed = before != Some(&incident);
     let write = Write::Incident(Box::new(incident));
     report.writes.extend(has_changed.then(|| write.clone()));
     state.stored.apply(write);

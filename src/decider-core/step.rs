@@ -70,16 +70,16 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     track_modes(policy, &mut state, &notable.hosts, now);
     state.services.follow_agents(&facts.hosts, &notable.hosts);
     let report = &mut output.report;
-    for finished in state.requests.finish(&facts.replies, policy, timer) {
-        receive(policy, &mut state, facts, finished, report);
+    for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
+        receive(policy, &mut state, facts, request, finished, report);
     }
     state.returns.expire(policy.domain_grace, timer);
-    let hosts = (facts, &notable.hosts[..]);
-    let (rebooted, has_backlog) = boots::track_boots(policy, &mut state.stored, hosts, report);
+    let (rebooted, has_backlog) =
+        boots::track_boots(policy, &mut state.stored, facts, &notable.hosts, report);
     if !has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
-    let mut agenda = agenda(policy, &state, hosts, now, &mut output);
+    let mut agenda = agenda(policy, &state, facts, &notable.hosts, now, &mut output);
     state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
     for name in rebooted {
@@ -94,7 +94,7 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
             timer,
         };
         for (name, commands) in &agenda {
-            host_step::run(&context, &mut state, (name, commands), &mut output);
+            host_step::run(&context, &mut state, name, commands, &mut output);
         }
     }
     list_services(&mut state, facts, timer, output.listing_interval);
@@ -136,7 +136,8 @@ fn receive(
     policy: &Policy,
     state: &mut State,
     facts: &Facts,
-    (request, finished): (Request, Finished<&Outcome>),
+    request: Request,
+    finished: Finished<&Outcome>,
     report: &mut Report,
 ) {
     let (mark, at) = (state.requests.mark(), finished.at);
@@ -166,7 +167,7 @@ fn receive(
             let found = finished.narrow(Outcome::try_as_duplicates_ref).result;
             return state.duplicates.record(found.ok(), known.is_none(), at);
         }
-        Action::CheckDevices => return record_check(state, facts, (&request, finished), report),
+        Action::CheckDevices => return record_check(state, facts, &request, finished, report),
         Action::Disable { .. } | Action::Enable { .. } | Action::ForceDown { .. } => {
             state.services.changed = mark;
         }
@@ -203,7 +204,8 @@ fn event(request: &Request, at: UtcTime, kind: EventKind, message: String) -> Ev
 fn agenda<'a>(
     policy: &Policy,
     state: &State,
-    (facts, notable): (&'a Facts, &[(&String, &Host)]),
+    facts: &'a Facts,
+    notable: &[(&String, &Host)],
     now: UtcTime,
     output: &mut Output,
 ) -> BTreeMap<String, Vec<&'a Command>> {
@@ -229,7 +231,7 @@ fn agenda<'a>(
     let names = BTreeSet::from_iter(names).into_iter().cloned();
     let mut agenda = BTreeMap::from_iter(names.map(|name| (name, Vec::new())));
     for command in &facts.commands {
-        match orders::hosts(&command.order, (policy, facts, &state.stored), now) {
+        match orders::hosts(&command.order, policy, facts, &state.stored, now) {
             Err(why) => output.responses.push((command.id, Response::Refused(why))),
             // A command that concerns no host is executed by the daemon.
             Ok(hosts) if hosts.is_empty() => {
@@ -331,7 +333,8 @@ fn check_devices(state: &mut State, facts: &Facts, timer: Timer) {
 fn record_check(
     state: &mut State,
     facts: &Facts,
-    (request, finished): (&Request, Finished<&Outcome>),
+    request: &Request,
+    finished: Finished<&Outcome>,
     report: &mut Report,
 ) {
     let name = &request.host;
@@ -352,7 +355,7 @@ fn record_check(
         devices.all_levels().map(failed).collect()
     });
     let record = state.stored.hosts.entry(name.clone()).or_default();
-    let changes = record.record_check((facts, name, host, devices), &checks, finished.at);
+    let changes = record.record_check(facts, name, host, devices, &checks, finished.at);
     let event = |change| event(request, finished.at, EventKind::Device, change);
     report.events.extend(changes.into_iter().map(event));
     report.write_host(name, record);

@@ -96,8 +96,9 @@ impl<'a> Spare<'a> {
     pub(super) fn place(&self, host: &str, residents: &mut [Resident<'_>], policy: &Policy) {
         let others = self.emptiest.iter().filter(|(name, _)| *name != host);
         let mut free = Vec::from_iter(others.map(|(_, free)| *free));
-        if let Some(failed) = self.agents.get(host).zip(self.services.get(host)) {
-            let reserved = matching_reserves(self.reserved.iter().copied(), self.agents, failed);
+        if let Some((failed, service)) = self.agents.get(host).zip(self.services.get(host)) {
+            let reserved =
+                matching_reserves(self.reserved.iter().copied(), self.agents, failed, service);
             free.extend(reserved.iter().filter_map(|it| self.free.get(&**it.0)));
         }
         let ranks = ranks(residents.iter().map(|one| &one.workload.server), policy);

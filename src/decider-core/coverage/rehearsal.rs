@@ -123,7 +123,7 @@ impl<'a> Rehearsal<'a> {
             targets: self.targets.count(&host.hosting, service),
             reserves: service.map_or(0, |service| {
                 let hosts = &self.input.facts.hosts;
-                matching_reserves(self.reserved.iter().copied(), hosts, (host, service)).len()
+                matching_reserves(self.reserved.iter().copied(), hosts, host, service).len()
             }),
             ..NovaView::default()
         }

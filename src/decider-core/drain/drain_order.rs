@@ -7,8 +7,10 @@ use crate::{Command, Drain, DrainOrder, EventKind, Incident, Mode, Phase, Respon
 /// Makes the plan. Unless this is a dry run, starts a drain with the given incident ID, or resumes the host's drain.
 pub(crate) fn start(
     turn: &mut Turn<'_>,
-    (command, order): (&Command, &DrainOrder),
-    (incident, id): (&mut Option<Incident>, u64),
+    command: &Command,
+    order: &DrainOrder,
+    incident: &mut Option<Incident>,
+    id: u64,
 ) -> Response {
     if let Some(why) = refusal(turn, order, incident.as_ref()) {
         return Response::Refused(why);

@@ -121,7 +121,7 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
         instance.requested_at.take_if(|_| !has_begun);
         if matches!(state, State::Refused | State::Failed | State::NoCapacity) {
             (instance.refusals, instance.failures) = (0, 0);
-            instances::apply(turn, (id, instance), Some((State::Planned, String::new())));
+            instances::apply(turn, id, instance, Some((State::Planned, String::new())));
         }
     }
 }
@@ -141,7 +141,7 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>, mo
         let outcome = tenancy.drain_outcome(server, moves_stopped);
         let is_delayed = outcome.0 == State::Planned && !instance.may_migrate(timer);
         let change = Some(outcome).filter(|_| !is_delayed);
-        instances::apply(turn, (&server.id, instance), change);
+        instances::apply(turn, &server.id, instance, change);
     }
 }
 
@@ -162,7 +162,7 @@ fn follow_requests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenanc
             }
             Some(_) => None,
         };
-        instances::apply(turn, (id, instance), change);
+        instances::apply(turn, id, instance, change);
     }
     for instance in unconfirmed {
         let what = format!("confirming the migration of {instance}");
@@ -258,7 +258,7 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             it.state == State::Planned && timer.age(it.since) >= RETRY_PAUSE * it.refusals
         };
         if let Some(instance) = instance.filter(is_due)
-            && migrate(turn, (server, instance), tenancy, target)
+            && migrate(turn, server, instance, tenancy, target)
         {
             let earlier = tenancy.unsuccessful_live_migration(&server.id);
             if earlier.is_some_and(|row| row.destination.is_some()) {
@@ -272,7 +272,8 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
 /// Returns whether the instance's migration was requested.
 fn migrate(
     turn: &mut Turn<'_>,
-    (server, instance): (&Server, &mut Instance),
+    server: &Server,
+    instance: &mut Instance,
     tenancy: Tenancy<'_>,
     target: Option<String>,
 ) -> bool {

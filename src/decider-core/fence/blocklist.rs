@@ -42,7 +42,8 @@ impl StorageLevel {
     /// clients, or block a metadata server or another host. Monitors and OSDs keep working while their address is listed.
     pub(crate) fn problem(
         &self,
-        (name, host): (&str, &Host),
+        name: &str,
+        host: &Host,
         facts: &Facts,
         cluster: &CephCluster,
     ) -> Option<String> {

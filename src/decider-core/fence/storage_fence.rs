@@ -62,7 +62,7 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
         None => send(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
         Some(Attempt::Ended(ended, mark)) => match ended.result {
-            Ok(()) => read_back(turn, incident, (mark, turn.timer.held(ended.at))),
+            Ok(()) => read_back(turn, incident, mark, turn.timer.held(ended.at)),
             Err(failure) => Err(failure.message),
         },
     };
@@ -159,7 +159,7 @@ fn refusal(
     cluster: &CephCluster,
 ) -> Option<String> {
     let case = &turn.case;
-    if let Some(problem) = level.problem((&case.name, &case.host), turn.facts, cluster) {
+    if let Some(problem) = level.problem(&case.name, &case.host, turn.facts, cluster) {
         return Some(problem);
     }
     if let Some(address) = case.record.unconfirmed(level, &case.host) {
@@ -198,7 +198,8 @@ fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
 fn read_back(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
-    (mark, waited): (u64, Duration),
+    mark: u64,
+    waited: Duration,
 ) -> Result<(), String> {
     let level = turn.case.devices.storage.clone();
     let Some((blocklist, level)) = incident.blocklist.as_ref().zip(level) else {

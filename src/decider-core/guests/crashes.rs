@@ -91,7 +91,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         let server = tenancy.and_then(|it| it.server(&id));
         let progress = match (server, tenancy) {
             (Some(server), Some(tenancy)) => {
-                reconciler::reconcile(turn, None, (server, tenancy), &mut entry)
+                reconciler::reconcile(turn, None, server, tenancy, &mut entry)
             }
             (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),

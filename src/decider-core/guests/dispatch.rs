@@ -68,12 +68,12 @@ pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
             continue;
         };
         let mut instance = instance.clone();
-        let hold = find_hold(turn, incident, (server, &instance), tenancy);
+        let hold = find_hold(turn, incident, server, &instance, tenancy);
         let is_free = instance.set_hold(turn, &id, hold);
-        if let Some(reason) = wait(turn, incident, (server, &instance), tenancy) {
+        if let Some(reason) = wait(turn, incident, server, &instance, tenancy) {
             turn.waits.extend(is_free.then(|| reason.to_owned()));
-        } else if is_free && clean_up(turn, (&id, &instance), tenancy) {
-            evacuate(turn, incident, (server, &mut instance), tenancy);
+        } else if is_free && clean_up(turn, &id, &instance, tenancy) {
+            evacuate(turn, incident, server, &mut instance, tenancy);
         }
         incident.instances.insert(id, instance);
     }
@@ -82,7 +82,8 @@ pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Ten
 fn evacuate(
     turn: &mut Turn<'_>,
     incident: &mut Incident,
-    (server, instance): (&Server, &mut Instance),
+    server: &Server,
+    instance: &mut Instance,
     tenancy: Tenancy<'_>,
 ) {
     let (id, now) = (&server.id, turn.timer.now);
@@ -114,7 +115,7 @@ fn evacuate(
 
 /// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
 /// evacuation is still requested, because there may be no leftovers.
-fn clean_up(turn: &mut Turn<'_>, (id, instance): (&str, &Instance), tenancy: Tenancy<'_>) -> bool {
+fn clean_up(turn: &mut Turn<'_>, id: &str, instance: &Instance, tenancy: Tenancy<'_>) -> bool {
     // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
     let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
         || instance.failures > 0 && tenancy.was_migrated(id);
@@ -138,7 +139,8 @@ fn clean_up(turn: &mut Turn<'_>, (id, instance): (&str, &Instance), tenancy: Ten
 fn find_hold(
     turn: &Turn<'_>,
     incident: &Incident,
-    (server, instance): (&Server, &Instance),
+    server: &Server,
+    instance: &Instance,
     tenancy: Tenancy<'_>,
 ) -> Option<(Hold, String)> {
     let blocklist = incident.blocklist.as_ref();
@@ -166,7 +168,8 @@ fn find_hold(
 fn wait(
     turn: &Turn<'_>,
     incident: &Incident,
-    (server, instance): (&Server, &Instance),
+    server: &Server,
+    instance: &Instance,
     tenancy: Tenancy<'_>,
 ) -> Option<&'static str> {
     let (policy, timer) = (&turn.case.policy, turn.timer);

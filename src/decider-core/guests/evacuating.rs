@@ -108,7 +108,7 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
             turn.watch.attempts.remove(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
                 let change = instance.answered(result);
-                instances::apply(turn, (id, instance), change);
+                instances::apply(turn, id, instance, change);
             }
         }
     }
@@ -133,7 +133,7 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
             instance.hold = Some(Hold::Unlisted);
             let reason = "the agent reported this guest, but Nova does not list it".to_owned();
-            instances::apply(turn, (id, &mut instance), Some((State::Ineligible, reason)));
+            instances::apply(turn, id, &mut instance, Some((State::Ineligible, reason)));
             incident.instances.insert(id.clone(), instance);
         }
     }
@@ -158,20 +158,20 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             )),
             Some(server) => {
                 instance.hold.take_if(|hold| *hold == Hold::Unlisted);
-                instance.follow((server, tenancy), turn.timer)
+                instance.follow(server, tenancy, turn.timer)
             }
             None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
             None if instance.hold == Some(Hold::Unlisted) => None,
             None => Some((State::Deleted, String::new())),
         };
-        instances::apply(turn, (id, instance), change);
+        instances::apply(turn, id, instance, change);
         let has_reserve = incident
             .reserves
             .iter()
             .any(|it| it.is_untried_by(instance));
-        if instance.is_retry_due((id, tenancy), has_new_target || has_reserve, turn.timer) {
+        if instance.is_retry_due(id, tenancy, has_new_target || has_reserve, turn.timer) {
             let change = instance.retry(id, tenancy);
-            instances::apply(turn, (id, instance), change);
+            instances::apply(turn, id, instance, change);
         }
     }
 }

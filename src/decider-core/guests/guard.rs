@@ -10,7 +10,8 @@ use ha_model::{UtcTime, is_same_host};
 pub(crate) fn objection(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
-    (server, tenancy): (&Server, Tenancy<'_>),
+    server: &Server,
+    tenancy: Tenancy<'_>,
     down_since: UtcTime,
 ) -> Option<String> {
     let instance = incident.and_then(|it| it.instances.get(&server.id));
@@ -55,7 +56,7 @@ pub(crate) fn objection_after_fence(
         .fence
         .as_ref()
         .map_or(incident.phase_since, |it| it.at);
-    objection(turn, Some(incident), (server, tenancy), since)
+    objection(turn, Some(incident), server, tenancy, since)
 }
 
 /// Returns what forbids moving an instance whose host is running.

@@ -141,7 +141,8 @@ impl Instance {
     /// Whether an automatic retry of the evacuation is due.
     pub(crate) fn is_retry_due(
         &self,
-        (id, tenancy): (&str, Tenancy<'_>),
+        id: &str,
+        tenancy: Tenancy<'_>,
         has_new_target: bool,
         timer: Timer,
     ) -> bool {
@@ -203,7 +204,8 @@ impl Instance {
     /// Updates the instance from a survey that includes it, and returns the resulting state change.
     pub(crate) fn follow(
         &mut self,
-        (server, tenancy): (&Server, Tenancy<'_>),
+        server: &Server,
+        tenancy: Tenancy<'_>,
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
@@ -302,7 +304,8 @@ impl Instance {
 /// Updates an instance's state or detail, and journals the change.
 pub(crate) fn apply(
     turn: &mut Turn<'_>,
-    (id, instance): (&str, &mut Instance),
+    id: &str,
+    instance: &mut Instance,
     change: Option<Change>,
 ) {
     let is_new = |(state, detail): &Change| {

@@ -88,7 +88,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         } else {
             instance.map_or(entry.since, |it| it.since)
         };
-        let progress = reconcile(turn, Some(incident), (server, tenancy), &mut entry);
+        let progress = reconcile(turn, Some(incident), server, tenancy, &mut entry);
         let problem = match progress {
             Progress::Reached => None,
             Progress::Stuck(why) => Some((why, Duration::ZERO)),
@@ -106,7 +106,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
         if let Some(instance) = incident.instances.get_mut(&id).filter(|_| !is_here) {
             let change = instance.follow_guest(&entry, server, tenancy);
-            instances::apply(turn, (&id, instance), change);
+            instances::apply(turn, &id, instance, change);
         }
         incident.ledger.insert(id, entry);
     }
@@ -124,7 +124,8 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 pub(crate) fn reconcile(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
-    (server, tenancy): (&Server, Tenancy<'_>),
+    server: &Server,
+    tenancy: Tenancy<'_>,
     entry: &mut Entry,
 ) -> Progress {
     let (timer, id) = (turn.timer, &server.id);
@@ -160,7 +161,7 @@ pub(crate) fn reconcile(
                 turn.log(EventKind::Instance, message);
                 Goal::Off
             }
-            _ => return start(turn, incident, (server, tenancy), entry),
+            _ => return start(turn, incident, server, tenancy, entry),
         },
     };
     entry.set(goal, timer.now);
@@ -220,15 +221,16 @@ fn stop(turn: &mut Turn<'_>, server: &Server, entry: &Entry) -> Progress {
 fn start(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
-    (server, tenancy): (&Server, Tenancy<'_>),
+    server: &Server,
+    tenancy: Tenancy<'_>,
     entry: &mut Entry,
 ) -> Progress {
     let (timer, instance) = (turn.timer, server.id.clone());
-    if let Some(progress) = readiness(turn, incident, (server, tenancy)) {
+    if let Some(progress) = readiness(turn, incident, server, tenancy) {
         return progress;
     }
     let down_since = incident.map_or(entry.since, |it| it.phase_since.max(entry.since));
-    if let Some(why) = guard::objection(turn, incident, (server, tenancy), down_since) {
+    if let Some(why) = guard::objection(turn, incident, server, tenancy, down_since) {
         return Progress::Blocked(why);
     }
     let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
@@ -292,7 +294,8 @@ fn start(
 fn readiness(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
-    (server, tenancy): (&Server, Tenancy<'_>),
+    server: &Server,
+    tenancy: Tenancy<'_>,
 ) -> Option<Progress> {
     let (id, home) = (&server.id, server.host.as_deref().unwrap_or_default());
     let mut services = turn.services.by_host.iter();

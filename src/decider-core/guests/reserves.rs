@@ -61,8 +61,12 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
 }
 
 fn enable_next(turn: &mut Turn<'_>, incident: &Incident, tried: &[Reserve]) -> Option<Reserve> {
-    let failed = (&turn.case.host, turn.service()?);
-    let found = targets::matching_reserves(turn.services.reserves(), &turn.facts.hosts, failed);
+    let found = targets::matching_reserves(
+        turn.services.reserves(),
+        &turn.facts.hosts,
+        &turn.case.host,
+        turn.service()?,
+    );
     let (name, service) = found.into_iter().find(|(name, _)| {
         tried.iter().all(|it| it.host != **name) && !turn.other_incidents.contains_key(*name)
     })?;

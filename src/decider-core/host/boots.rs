@@ -26,7 +26,8 @@ const SPARSE_RATIO: usize = 10;
 pub(crate) fn track_boots(
     policy: &Policy,
     stored: &mut Stored,
-    (facts, hosts): (&Facts, &[(&String, &Host)]),
+    facts: &Facts,
+    hosts: &[(&String, &Host)],
     report: &mut Report,
 ) -> (Vec<String>, bool) {
     let (mut rebooted, mut adopted) = (Vec::new(), Vec::new());

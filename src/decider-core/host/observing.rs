@@ -104,11 +104,11 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         _ => None,
     };
     if turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some() {
-        watch.service_down_at = Some(now)
+        watch.service_down_at = Some(now);
     } else {
-        _ = watch
+        watch
             .service_down_at
-            .take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK)
+            .take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK);
     }
     if verdict == Verdict::Healthy && incident.is_none() && !turn.case.record.has_maintenance {
         turn.case.record.is_abandoned = false;

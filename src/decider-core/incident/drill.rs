@@ -28,8 +28,10 @@ type Checked = Result<String, String>;
 /// Runs the checks. If they pass and this is not a dry run, opens an incident with the given ID.
 pub(crate) fn order(
     turn: &mut Turn<'_>,
-    (command, order): (&Command, &DrillOrder),
-    (incident, id): (&mut Option<Incident>, u64),
+    command: &Command,
+    order: &DrillOrder,
+    incident: &mut Option<Incident>,
+    id: u64,
 ) -> Response {
     let name = turn.case.name.clone();
     if let Some(incident) = incident {

@@ -228,8 +228,8 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.has_disabled || incident.has_forced_down || !incident.levels_off.is_empty();
     let has_guests = incident.owes_guests() || !incident.instances.is_empty();
     if has_changed || has_guests || incident.resumes_drain() {
-        turn.enter(incident, Phase::Releasing, &why)
+        turn.enter(incident, Phase::Releasing, &why);
     } else {
-        turn.close(incident, Ending::Cancelled, why)
+        turn.close(incident, Ending::Cancelled, why);
     }
 }

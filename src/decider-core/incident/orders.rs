@@ -14,7 +14,9 @@ use ha_model::{HostNames, Resolved, UtcTime};
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
 pub(crate) fn hosts(
     order: &Order,
-    (policy, facts, stored): (&Policy, &Facts, &Stored),
+    policy: &Policy,
+    facts: &Facts,
+    stored: &Stored,
     now: UtcTime,
 ) -> Result<Vec<String>, String> {
     let open = |id: &u64| {
@@ -188,7 +190,7 @@ fn approve(
         (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
         instance.is_approved = true;
         let change = instance.retry(id, tenancy);
-        instances::apply(turn, (id, instance), change);
+        instances::apply(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
         entry.is_approved |= entry.goal == Goal::Start;

@@ -64,7 +64,8 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
 /// Schedules a restart of the guests that a reboot has stopped. Uses the host's open incident, or opens a new one.
 pub(crate) fn resume(
     turn: &mut Turn<'_>,
-    (incident, id): (&mut Option<Incident>, u64),
+    incident: &mut Option<Incident>,
+    id: u64,
     stopped: BTreeSet<String>,
 ) {
     let incident = incident.get_or_insert_with(|| {

@@ -54,7 +54,7 @@ impl Context<'_> {
             None => watch.faulty_paths = FaultyPaths::default(),
         }
         if let Some(began) = watch.follow_outage(&host, incident) {
-            state.returns.add((&host.cluster, name), began, timer.now);
+            state.returns.add(&host.cluster, name, began, timer.now);
         }
         let mut peers = self.census.peers(name, &host);
         let returns = state.returns.of(&host.cluster);
@@ -68,9 +68,15 @@ impl Context<'_> {
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
         let (preflight, service) = (watch.preflight(), state.services.of(name));
-        let reads = (watch.survey().map(Arc::as_ref), preflight.as_deref());
-        let around = (policy, &state.services, Fences::of(&state.stored));
-        let tenancy = Tenancy::new((name, &host.hosting), reads, around);
+        let tenancy = Tenancy::new(
+            name,
+            &host.hosting,
+            watch.survey().map(Arc::as_ref),
+            preflight.as_deref(),
+            policy,
+            &state.services,
+            Fences::of(&state.stored),
+        );
         let stakes = tenancy.map(|it| it.stakes(&host.lost_disks(), incident));
         watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
         let survey_error = watch
@@ -88,7 +94,7 @@ impl Context<'_> {
         let crash = mark
             .zip(watch.bmc_log.as_ref())
             .and_then(|(mark, it)| mark.crash(it, timer));
-        let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, (&host, it));
+        let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, &host, it);
         let case = Case {
             at: timer.now,
             policy: policy.clone(),

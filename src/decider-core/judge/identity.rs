@@ -83,7 +83,10 @@ impl HostRecord {
     /// Records the result of checking a running host's fence devices. Returns a description of each change.
     pub(crate) fn record_check(
         &mut self,
-        (facts, name, host, devices): (&Facts, &str, &Host, &Devices),
+        facts: &Facts,
+        name: &str,
+        host: &Host,
+        devices: &Devices,
         checks: &[LevelCheck],
         now: UtcTime,
     ) -> Vec<String> {
@@ -127,14 +130,16 @@ impl HostRecord {
         if let Some(level) = &devices.storage
             && let Some(check) = checks.iter().find(|check| check.level == level.id)
         {
-            changes.extend(self.record_storage_check((facts, name, host), level, check, now));
+            changes.extend(self.record_storage_check(facts, name, host, level, check, now));
         }
         changes
     }
 
     fn record_storage_check(
         &mut self,
-        (facts, name, host): (&Facts, &str, &Host),
+        facts: &Facts,
+        name: &str,
+        host: &Host,
         level: &StorageLevel,
         check: &LevelCheck,
         now: UtcTime,
@@ -146,7 +151,7 @@ impl HostRecord {
         }
         let message = match &check.ceph {
             None => check.power.clone().err(),
-            Some(cluster) => level.problem((name, host), facts, cluster).or_else(|| {
+            Some(cluster) => level.problem(name, host, facts, cluster).or_else(|| {
                 let Some(address) = clients.intersection(&cluster.blocked).next() else {
                     return self
                         .has_unlisted_clients

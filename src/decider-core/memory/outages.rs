@@ -37,7 +37,7 @@ pub(crate) fn has_companion(
 }
 
 impl Returns {
-    pub(crate) fn add(&mut self, (cluster, host): (&str, &str), began: UtcTime, now: UtcTime) {
+    pub(crate) fn add(&mut self, cluster: &str, host: &str, began: UtcTime, now: UtcTime) {
         if between(began, now) >= OUTAGE_MIN {
             let entry = self.0.entry(cluster.to_owned());
             let (outages, latest) = entry.or_insert((Outages::default(), now));

@@ -176,7 +176,8 @@ impl Service {
 pub(crate) fn matching_reserves<'a>(
     services: impl Iterator<Item = (&'a String, &'a Service)>,
     hosts: &BTreeMap<String, Host>,
-    (failed, failed_service): (&Host, &Service),
+    failed: &Host,
+    failed_service: &Service,
 ) -> Vec<(&'a String, &'a Service)> {
     let mut found = Vec::from_iter(services.filter(|(name, service)| {
         let is_usable = |it: &Host| {

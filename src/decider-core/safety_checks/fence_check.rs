@@ -28,7 +28,8 @@ fn assert_checks(base: (Change, Check), changes: &[(&str, Change, Check)]) {
             }
         })
     };
-    assert_outcomes(outcome, base, changes);
+    let (base, expected) = base;
+    assert_outcomes(outcome, base, &expected, changes);
 }
 
 fn become_healthy(it: &mut Situation) {

@@ -134,7 +134,6 @@ impl Situation {
             commands: Vec::new(),
         };
         let (policy, hosting) = (Policy::default(), Hosting::default());
-        let around = (&policy, &self.services, Fences::of(&self.stored));
         let mut turn = Turn {
             finding: verdict::find(&self.case),
             timer: self.case.timer(),
@@ -142,7 +141,15 @@ impl Situation {
             watch: Box::new(self.watch),
             facts: &facts,
             services: &self.services,
-            surveyed: Tenancy::new(("n1", &hosting), (survey.as_ref(), None), around),
+            surveyed: Tenancy::new(
+                "n1",
+                &hosting,
+                survey.as_ref(),
+                None,
+                &policy,
+                &self.services,
+                Fences::of(&self.stored),
+            ),
             other_incidents: &self.stored.incidents,
             fleet: &mut FleetRecord::default(),
             is_inherited: false,
@@ -248,7 +255,8 @@ fn answer<T>(value: T) -> Finished<T> {
 #[track_caller]
 fn assert_outcomes<T: PartialEq + std::fmt::Debug>(
     outcome: fn(Situation) -> T,
-    (base, expected): (Change, T),
+    base: Change,
+    expected: &T,
     changes: &[(&str, Change, T)],
 ) {
     let after = |change: Change| {
@@ -257,7 +265,7 @@ fn assert_outcomes<T: PartialEq + std::fmt::Debug>(
         change(&mut situation);
         outcome(situation)
     };
-    assert_eq!(after(|_| {}), expected, "without a change");
+    assert_eq!(after(|_| {}), *expected, "without a change");
     for (name, change, expected) in changes {
         assert_eq!(after(*change), *expected, "{name}");
     }

@@ -15,12 +15,14 @@ fn assert_starts(base: (Change, Start), changes: &[(&str, Change, Start)]) {
     let outcome = |situation: Situation| {
         situation.turn(|turn, incident| {
             let tenancy = turn.tenancy().unwrap();
-            let instance = (&tenancy.servers[0], tenancy);
-            let objection = guard::objection(turn, Some(incident), instance, NOW.before(10.0));
+            let server = &tenancy.servers[0];
+            let objection =
+                guard::objection(turn, Some(incident), server, tenancy, NOW.before(10.0));
             objection.map_or(Allowed, |_| Refused)
         })
     };
-    assert_outcomes(outcome, base, changes);
+    let (base, expected) = base;
+    assert_outcomes(outcome, base, &expected, changes);
 }
 
 fn blocklist_only(it: &mut Situation) {
@@ -192,7 +194,8 @@ fn an_instance_of_a_running_host_is_moved_only_without_a_copy_or_unfinished_work
     let migrate: Change = |it| it.migrates("live-migration", "queued", "n2");
     assert_outcomes(
         outcome,
-        (|it| it.runs_on("n1"), Allowed),
+        |it| it.runs_on("n1"),
+        &Allowed,
         &[
             ("copy on n2", |it| it.runs_on("n2"), Refused),
             ("migrating", migrate, Refused),

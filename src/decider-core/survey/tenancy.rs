@@ -127,9 +127,13 @@ pub(crate) struct Tenancy<'a> {
 impl<'a> Tenancy<'a> {
     /// Returns None if Nova does not list the host's service, or the survey did not query Nova.
     pub(crate) fn new(
-        (host, hosting): (&'a str, &'a Hosting),
-        (survey, preflight): (Option<&'a Survey>, Option<&'a Preflight>),
-        (policy, services, fences): (&'a Policy, &'a Services, Fences<'a>),
+        host: &'a str,
+        hosting: &'a Hosting,
+        survey: Option<&'a Survey>,
+        preflight: Option<&'a Preflight>,
+        policy: &'a Policy,
+        services: &'a Services,
+        fences: Fences<'a>,
     ) -> Option<Self> {
         let (survey, nova) = (survey?, survey?.nova.as_ref()?);
         Some(Tenancy {
