@@ -78,7 +78,7 @@ impl Scenario {
                 ("timeline:", _) => section = "timeline",
                 ("expect:", _) => section = "expect",
                 ("log:", _) => break,
-                _ if line.ends_with(':') => return Err(ScenarioError::NoSection(number)),
+                _ if is_heading(&line) => return Err(ScenarioError::NoSection(number)),
                 (_, "cloud") => scenario.cloud.push(line),
                 (_, "expect") => scenario.expectations.push(line),
                 (_, "timeline") => match timed(&line).ok_or(ScenarioError::NoTime(number))? {
@@ -135,6 +135,11 @@ impl Scenario {
         }
         problems
     }
+}
+
+/// Returns whether a line looks like the heading of a section. A longer line can end with a colon too, in an address.
+fn is_heading(line: &str) -> bool {
+    line.ends_with(':') && line.split(' ').count() <= 2
 }
 
 /// Splits a line of the timeline into its time and its change.
