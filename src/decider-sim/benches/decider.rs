@@ -24,7 +24,9 @@ use ha_decider_sim::world::trace::Trace;
 use ha_decider_sim::world::{World, utc};
 
 const HOSTS: usize = 10_000;
+/// The target for a step with up to 10 failed hosts.
 const STEP_LIMIT_MS: f64 = 10.0;
+/// The target for a step with more failed hosts.
 const MASS_OUTAGE_LIMIT_MS: f64 = 50.0;
 /// Number of situations, at the start of the list, that have at most 10 failed hosts. The others are mass outages.
 const SMALL_SITUATIONS: usize = 3;
