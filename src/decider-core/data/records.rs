@@ -259,7 +259,7 @@ pub struct Incident {
     pub migration_floor: Option<u64>,
     /// The host's instances by UUID. The map is empty until the host is fenced or drained.
     pub instances: BTreeMap<String, Instance>,
-    /// The instances that were evacuated from the host, whoever requested that, by UUID.
+    /// The instances that were evacuated from the host, also by an administrator, by UUID.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub departures: BTreeMap<String, Departure>,
     /// Present if the incident is a drill that an operator ordered.
