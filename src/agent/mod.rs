@@ -132,7 +132,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let agent = Agent::start(&configuration, &secret)?;
     let parts: Vec<Arc<dyn Part>> = vec![agent.clone()];
     let service = Arc::new(Service::ready(vec![agent.health()]));
-    let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
+    let reloads = Reloads::start(reader, configuration, &log, &service, parts)?;
     runtime.spawn(http::serve(
         settings.agent.http_listen,
         reloads.watch(agent.health()),

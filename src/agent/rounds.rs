@@ -62,7 +62,8 @@ impl Rounds {
     /// Records a completed round.
     pub(super) fn ended(
         &mut self,
-        (took, late): (Duration, Duration),
+        took: Duration,
+        late: Duration,
         samples: &[Sample],
         now: Instant,
     ) {

@@ -205,7 +205,7 @@ impl Task {
             self_fencing.storage(&samples, self.task_config.interval);
         }
         let took = ended.saturating_duration_since(started);
-        self.rounds.ended((took, late), &samples, ended);
+        self.rounds.ended(took, late, &samples, ended);
         self.pollster.record(self.rounds.labels());
         // With discovery, an empty node may have no storage to probe yet.
         let discovers = self.task_config.settings.storage_probes.storage_discovery;

@@ -94,7 +94,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let reloads = Reloads::start(
             reader,
             configuration,
-            (&log, &service),
+            &log,
+            &service,
             vec![collector.part()],
         )?;
         tokio::spawn(http::serve(
@@ -195,8 +196,13 @@ impl Reloadable {
         let (owners, legacy_hosts) = (self.owners.clone(), self.legacy_hosts.clone());
         let heartbeat = self.heartbeat.clone();
         self.controllers.configure(configuration, move |extended| {
-            let known = (&owners, &legacy_hosts, &heartbeat);
-            shared.set(verifier(extended, &secret, known));
+            shared.set(verifier(
+                extended,
+                &secret,
+                &owners,
+                &legacy_hosts,
+                &heartbeat,
+            ));
         });
     }
 }
@@ -245,7 +251,9 @@ impl Collector {
             verifier: Shared::new(verifier(
                 configuration,
                 secret,
-                (&owners, &legacy_hosts, &heartbeat),
+                &owners,
+                &legacy_hosts,
+                &heartbeat,
             )),
             owners,
             legacy_hosts,
@@ -293,8 +301,12 @@ impl Collector {
             settings,
             &reloadable.verifier,
             &health.receivers,
-            (inlet, reloadable.owners.clone(), stopped),
+            &inlet,
+            &reloadable.owners,
+            &stopped,
         );
+        // Only the receivers may hold these, so that the channels close when the receivers end.
+        drop((inlet, stopped));
         consumers.extend(listeners);
         let retention = retention::spawn(Arc::clone(&database));
         let heartbeat = transport.map(|transport| {
@@ -373,7 +385,9 @@ fn consume(
     settings: &Settings,
     verifier: &Shared<Verifier>,
     health: &Arc<ReceiverHealth>,
-    (inlet, owners, stopped): (Inlet, KeyOwners, watch::Receiver<bool>),
+    inlet: &Inlet,
+    owners: &KeyOwners,
+    stopped: &watch::Receiver<bool>,
 ) -> Vec<JoinHandle<()>> {
     let broker = Arc::new(settings.broker.clone());
     let topics = settings.collector.topics.iter();
@@ -436,7 +450,9 @@ fn listen(
 fn verifier(
     configuration: &Configuration,
     secret: &Secret,
-    (owners, legacy_hosts, heartbeat): (&KeyOwners, &LegacyHosts, &Heartbeat),
+    owners: &KeyOwners,
+    legacy_hosts: &LegacyHosts,
+    heartbeat: &Heartbeat,
 ) -> Verifier {
     let TrustSettings {
         host_keys_file: _,

@@ -139,8 +139,8 @@ impl BatchWriter {
         if !self.database.keeps_frames() {
             return Some(None);
         }
-        let size = (self.database.kept_readings(), 0);
-        let vouched = self.persist(size, clock::now(), || self.database.vouch());
+        let size = self.database.kept_readings();
+        let vouched = self.persist(size, 0, clock::now(), || self.database.vouch());
         let (vouched, now) = (vouched.await?, clock::now());
         from.committed(now);
         self.record_frames(vouched.arrivals.iter().map(|it| &*it.frame), now);
@@ -188,8 +188,10 @@ impl BatchWriter {
             since,
             sign,
         } = batch;
-        let size = (messages.len(), messages.len() - receipts.len());
-        let report = self.persist(size, since, || self.database.store(&messages));
+        let only_here = messages.len() - receipts.len();
+        let report = self.persist(messages.len(), only_here, since, || {
+            self.database.store(&messages)
+        });
         let report = report.await?;
         receipts.into_iter().for_each(Receipt::settle);
         self.heartbeat.mark_completed(sign);
@@ -205,7 +207,8 @@ impl BatchWriter {
     /// no copy in RabbitMQ.
     async fn persist<T, F: Future<Output = Result<T, StoreError>>>(
         &self,
-        (size, only_here): (usize, usize),
+        size: usize,
+        only_here: usize,
         since: Instant,
         store: impl Fn() -> F,
     ) -> Option<T> {

@@ -140,7 +140,7 @@ fn members(rabbit: &RabbitSettings, values: &mut Values<'_>) -> Vec<BrokerMember
             }
         }
     }
-    values.limit(option, (members.len(), "brokers"), BROKERS_MAX);
+    values.limit(option, members.len(), "brokers", BROKERS_MAX);
     members
 }
 

@@ -50,7 +50,7 @@ impl Linter {
                 message.push_str(", which is also set and takes precedence");
             }
             let title = format!("[{}] {}", line.entry.section, line.entry.key);
-            self.report(Severity::Warning, message, (file, line.entry.line), title);
+            self.report(Severity::Warning, message, file, line.entry.line, title);
         }
     }
 
@@ -120,7 +120,8 @@ impl Linter {
         &mut self,
         severity: Severity,
         message: impl Into<String>,
-        (file, line): (&str, usize),
+        file: &str,
+        line: usize,
         about: String,
     ) {
         let problem = Problem::new(severity, message).in_file(file, Some(line));
@@ -166,22 +167,21 @@ impl Linter {
                 (self.severity_of_unknown(), message)
             };
             let title = format!("[{}]", shorten(&section.name));
-            self.report(severity, message, (file, section.line), title);
+            self.report(severity, message, file, section.line, title);
         }
     }
 
     fn check_values(&mut self, file: &str, assignments: &[Assignment<'_>]) {
         let mut lines = HashMap::new();
         for Assignment { spec, entry, .. } in assignments.iter().filter(|line| !line.is_shadowed) {
-            let place = (file, entry.line);
             if let Some((severity, message)) = suspicious_content(spec, entry) {
-                self.report(severity, message, place, spec.title());
+                self.report(severity, message, file, entry.line, spec.title());
             }
             if let Some(line) = lines.insert(spec.key(), entry.line)
                 && spec.form != Form::Multi
             {
                 let message = format!("duplicate option; overrides the value on line {line}");
-                self.report(Severity::Warning, message, place, spec.title());
+                self.report(Severity::Warning, message, file, entry.line, spec.title());
             }
         }
     }
@@ -198,7 +198,7 @@ impl Linter {
             None => return,
         };
         let title = format!("[{group}] {}", shorten(&entry.key));
-        self.report(severity, message, (file, entry.line), title);
+        self.report(severity, message, file, entry.line, title);
     }
 
     fn note_foreign(&mut self, group: &str, name: &str) {

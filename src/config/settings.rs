@@ -289,11 +289,11 @@ fn check_gateways(compute: &mut ComputeSettings, values: &mut Values<'_>) {
         }
     }
     let pinged = gateways.iter().filter(|name| is_ping(name)).count();
-    values.limit(option, (pinged, "gateways"), GATEWAYS_MAX);
-    values.limit(option, (gateways.len() - pinged, "services"), SERVICES_MAX);
+    values.limit(option, pinged, "gateways", GATEWAYS_MAX);
+    values.limit(option, gateways.len() - pinged, "services", SERVICES_MAX);
     let probes = StorageProbeSettings::read(values);
     let option = &StorageProbeSettings::storage_paths;
-    values.limit(option, (probes.storage_paths.len(), "paths"), PATHS_MAX);
+    values.limit(option, probes.storage_paths.len(), "paths", PATHS_MAX);
     if probes.storage_probe_interval > SAFE_PROBE_INTERVAL {
         let message = "above 10 s, hosts notice a hung server so far apart that the first may be fenced; \
             keep it well below [decider] grace_period";
@@ -341,7 +341,7 @@ fn check_ratio(compute: &ComputeSettings, values: &mut Values<'_>) {
 fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
     let tags = &compute.host_tags;
     let option = &ComputeSettings::host_tags;
-    values.limit(option, (tags.len(), "tags"), HOST_TAGS_MAX);
+    values.limit(option, tags.len(), "tags", HOST_TAGS_MAX);
     for (index, (key, value)) in tags.iter().enumerate() {
         if tags.iter().take(index).any(|(other, _)| other == key) {
             let message = format!("duplicate tag key in \"{key}:{value}\"");
@@ -359,8 +359,8 @@ fn check_host_tags(compute: &ComputeSettings, values: &mut Values<'_>) {
 }
 
 fn check_plugins(plugins: &PluginSettings, values: &mut Values<'_>) {
-    let declared = (plugins.pollster.len(), "plug-ins");
-    values.limit(&PluginSettings::pollster, declared, PLUGINS_MAX);
+    let declared = plugins.pollster.len();
+    values.limit(&PluginSettings::pollster, declared, "plug-ins", PLUGINS_MAX);
     let user = &plugins.user;
     if matches!(user.as_str(), "" | "root" | "0") {
         let message = format!("found {user:?}, expected an unprivileged user");
@@ -373,7 +373,7 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
     if timeout > BATCH_TIMEOUT_ADVISED {
         let advice = "or less: buffered samples are lost if the collector crashes";
         let option = &CollectorSettings::batch_timeout;
-        warn_duration(values, option, (timeout, BATCH_TIMEOUT_ADVISED), advice);
+        warn_duration(values, option, timeout, BATCH_TIMEOUT_ADVISED, advice);
     }
     if collector.trust.require_proof && collector.trust.host_keys_file.is_none() {
         let message = "requires host keys; set [collector] host_keys_file";
@@ -395,7 +395,8 @@ fn check_collector(collector: &mut CollectorSettings, values: &mut Values<'_>) {
 fn warn_duration(
     values: &mut Values<'_>,
     option: &OptionSpec,
-    (found, advised): (Duration, Duration),
+    found: Duration,
+    advised: Duration,
     advice: &str,
 ) {
     let (found, advised) = (found.as_secs_f64(), advised.as_secs_f64());
@@ -409,13 +410,13 @@ fn check_database(database: &mut DatabaseSettings, values: &mut Values<'_>) {
         let advice = "or less: a fencing tool that counts samples over 240 s would find too few \
             and treat the host as silent";
         let option = &DatabaseSettings::history_interval;
-        warn_duration(values, option, (interval, HISTORY_INTERVAL), advice);
+        warn_duration(values, option, interval, HISTORY_INTERVAL, advice);
     }
     if let Some(kept) = history.keep(true).filter(|kept| *kept < RETENTION_CALM) {
         let advice = "or more: samples could expire within a fencing tool's 240 s window, making \
             the host look silent";
         let option = &DatabaseSettings::metering_time_to_live;
-        warn_duration(values, option, (kept, RETENTION_CALM), advice);
+        warn_duration(values, option, kept, RETENTION_CALM, advice);
     }
     let option = &DatabaseSettings::connection;
     // oslo.db appends `connection_parameters` to the URL.
@@ -539,7 +540,7 @@ fn check_decider(decider: &DeciderSettings, values: &mut Values<'_>) {
     if grace < GRACE_PERIOD_ADVISED {
         let advice = "or more: a brief network outage would fence healthy hosts";
         let option = &DeciderSettings::grace_period;
-        warn_duration(values, option, (grace, GRACE_PERIOD_ADVISED), advice);
+        warn_duration(values, option, grace, GRACE_PERIOD_ADVISED, advice);
     }
 }
 

@@ -85,9 +85,9 @@ impl<'a> Values<'a> {
     }
 
     /// Reports an error if an option has more than `maximum` items.
-    pub(super) fn limit(&mut self, spec: &OptionSpec, (count, of): (usize, &str), maximum: usize) {
+    pub(super) fn limit(&mut self, spec: &OptionSpec, count: usize, items: &str, maximum: usize) {
         if count > maximum {
-            let message = format!("found {count} {of}, expected at most {maximum}");
+            let message = format!("found {count} {items}, expected at most {maximum}");
             self.report(Severity::Error, spec, message);
         }
     }

@@ -95,10 +95,10 @@ impl Database {
         let (is_history_sparse, receptions, steady) =
             (Shared::new(false), Arc::default(), Arc::default());
         let writer = || {
-            let history = (history.clone(), is_history_sparse.clone());
             Writer::new(
                 target.clone(),
-                history,
+                history.clone(),
+                is_history_sparse.clone(),
                 Arc::clone(&receptions),
                 Arc::clone(&steady),
             )

@@ -84,7 +84,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let parts: Vec<Arc<dyn Part>> = vec![agent.clone(), collector.part(), decider.part()];
         let health = vec![agent.health(), collector.health(), decider.health()];
         let service = Arc::new(Service::ready(health));
-        let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
+        let reloads = Reloads::start(reader, configuration, &log, &service, parts)?;
         tokio::spawn(http::serve(
             settings.agent.http_listen,
             reloads.watch(agent.health()),

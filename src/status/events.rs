@@ -84,9 +84,11 @@ pub(crate) fn events_in<'a>(
         };
         (&*host.host, known)
     });
+    let (from, to) = range;
     let mut events = events_from_changes(
         language,
-        range,
+        from,
+        to,
         changes,
         problems.into_iter(),
         &known.collect(),
@@ -141,7 +143,8 @@ fn newest_first(mut events: Vec<Event>) -> Vec<Event> {
 
 fn events_from_changes<'v>(
     language: Language,
-    (from, to): (UtcTime, UtcTime),
+    from: UtcTime,
+    to: UtcTime,
     changes: &'v [ChangeRow],
     problems: impl Iterator<Item = &'v Problem>,
     known: &KnownHosts<'_>,
@@ -551,7 +554,8 @@ mod tests {
     fn change(
         seconds: f64,
         host: &str,
-        (meter, resource): (&str, &str),
+        meter: &str,
+        resource: &str,
         volume: f64,
         before: Option<(f64, f64)>,
     ) -> ChangeRow {
@@ -579,7 +583,8 @@ mod tests {
     fn descriptions(changes: &[ChangeRow], hosts: usize) -> Vec<String> {
         let events = events_from_changes(
             Language::English,
-            (at(100.0), at(1000.0)),
+            at(100.0),
+            at(1000.0),
             changes,
             [].iter(),
             &known(hosts),
@@ -598,22 +603,23 @@ mod tests {
             changes.push(change(
                 from,
                 host,
-                (STORAGE, host),
+                STORAGE,
+                host,
                 0.0,
                 Some((1.0, from - 1.0)),
             ));
             let gateway = format!("{host}/10.0.0.1");
-            let status = ("storage_gateway.status", gateway.as_str());
-            changes.push(change(from, host, status, 1.0, Some((0.0, from - 1.0))));
+            changes.push(change(
+                from,
+                host,
+                "storage_gateway.status",
+                &gateway,
+                1.0,
+                Some((0.0, from - 1.0)),
+            ));
         }
         for host in ["a", "b"] {
-            changes.push(change(
-                262.0,
-                host,
-                (STORAGE, host),
-                1.0,
-                Some((0.0, 261.0)),
-            ));
+            changes.push(change(262.0, host, STORAGE, host, 1.0, Some((0.0, 261.0))));
         }
         changes.sort_by_key(|change| change.since);
         assert_eq!(
@@ -627,7 +633,7 @@ mod tests {
 
     #[test]
     fn event_that_started_earlier_is_clipped_to_the_range() {
-        let back = change(130.0, "a", (STORAGE, "a"), 1.0, Some((0.0, 129.0)));
+        let back = change(130.0, "a", STORAGE, "a", 1.0, Some((0.0, 129.0)));
         assert_eq!(
             descriptions(&[back], 9),
             ["100 a lost storage connectivity for 30 s"]
@@ -636,16 +642,15 @@ mod tests {
 
     #[test]
     fn ongoing_storage_loss_keeps_its_start_time_across_a_reporting_gap() {
-        let storage = ("storage_connectivity", "a");
-        let lost = change(20.0, "a", storage, 0.0, Some((1.0, 19.0)));
-        let again = change(60.0, "a", storage, 0.0, Some((0.0, 40.0)));
+        let lost = change(20.0, "a", STORAGE, "a", 0.0, Some((1.0, 19.0)));
+        let again = change(60.0, "a", STORAGE, "a", 0.0, Some((0.0, 40.0)));
         let known = [lost, again];
         assert_eq!(
             descriptions(&known, 9),
             ["20 a lost storage connectivity (ongoing)"]
         );
         let [lost, again] = known;
-        let back = change(90.0, "a", storage, 1.0, Some((0.0, 89.0)));
+        let back = change(90.0, "a", STORAGE, "a", 1.0, Some((0.0, 89.0)));
         assert_eq!(
             descriptions(&[lost, again, back], 9),
             [""; 0],
@@ -659,7 +664,8 @@ mod tests {
             change(
                 230.0,
                 host,
-                ("compute.heartbeat", host),
+                "compute.heartbeat",
+                host,
                 9.0,
                 Some((8.0, 200.0)),
             )
@@ -686,25 +692,27 @@ mod tests {
         four.get_mut("d").unwrap().last_seen_at = dead.since;
         let events = events_from_changes(
             Language::English,
-            (at(100.0), at(1000.0)),
+            at(100.0),
+            at(1000.0),
             &all,
             [&dead].into_iter(),
             &four,
         );
         let kinds: Vec<EventKind> = events.iter().map(|event| event.kind).collect();
         assert_eq!(kinds, [EventKind::CollectorAway, EventKind::HostUnheard]);
-        let first = change(230.0, "new", ("compute.heartbeat", "new"), 9.0, None);
+        let first = change(230.0, "new", "compute.heartbeat", "new", 9.0, None);
         assert_eq!(descriptions(&[first], 1), [""; 0]);
     }
 
     #[test]
     fn storage_loss_ends_where_reporting_gap_starts_and_repeats_are_not_merged() {
-        let lost = |from| change(from, "a", (STORAGE, "a"), 0.0, Some((1.0, from - 1.0)));
-        let back = |from, until| change(from, "a", (STORAGE, "a"), 1.0, Some((0.0, until)));
+        let lost = |from| change(from, "a", STORAGE, "a", 0.0, Some((1.0, from - 1.0)));
+        let back = |from, until| change(from, "a", STORAGE, "a", 1.0, Some((0.0, until)));
         let resumed = change(
             500.0,
             "a",
-            ("compute.heartbeat", "a"),
+            "compute.heartbeat",
+            "a",
             9.0,
             Some((8.0, 220.0)),
         );
@@ -737,10 +745,16 @@ mod tests {
     #[test]
     fn events_of_removed_hosts_and_gateways_are_not_ongoing() {
         let gateway = |address| {
-            let row = ("storage_gateway.status", address);
-            change(200.0, "a", row, 1.0, Some((0.0, 199.0)))
+            change(
+                200.0,
+                "a",
+                "storage_gateway.status",
+                address,
+                1.0,
+                Some((0.0, 199.0)),
+            )
         };
-        let forgotten = change(300.0, "z", (STORAGE, "z"), 0.0, Some((1.0, 299.0)));
+        let forgotten = change(300.0, "z", STORAGE, "z", 0.0, Some((1.0, 299.0)));
         let changes = [gateway("a/10.0.0.1"), gateway("a/10.0.0.9"), forgotten];
         assert_eq!(
             descriptions(&changes, 1),
@@ -755,7 +769,7 @@ mod tests {
     /// Once its ARP entry has expired, a disconnected gateway alternates between `silent` and `unreachable`.
     #[test]
     fn a_gateway_outage_with_changing_status_is_one_event() {
-        let status = ("storage_gateway.status", "a/10.0.0.1");
+        let (meter, gateway) = ("storage_gateway.status", "a/10.0.0.1");
         let steps = [
             (200.0, 0.0, 1.0),
             (222.0, 1.0, 2.0),
@@ -763,7 +777,7 @@ mod tests {
             (240.0, 1.0, 0.0),
         ];
         let changes =
-            steps.map(|(at, old, new)| change(at, "a", status, new, Some((old, at - 1.0))));
+            steps.map(|(at, old, new)| change(at, "a", meter, gateway, new, Some((old, at - 1.0))));
         assert_eq!(
             descriptions(&changes, 1),
             ["200 a lost connectivity to gateway 10.0.0.1 for 40 s"]
@@ -771,8 +785,14 @@ mod tests {
     }
 
     fn gap(host: &str, from: f64, until: f64) -> ChangeRow {
-        let beat = ("compute.heartbeat", host);
-        change(until, host, beat, 9.0, Some((8.0, from)))
+        change(
+            until,
+            host,
+            "compute.heartbeat",
+            host,
+            9.0,
+            Some((8.0, from)),
+        )
     }
 
     /// The readings that were buffered while the collector was stopped have gaps. Afterwards, the hosts reappear one by
@@ -795,13 +815,7 @@ mod tests {
         changes.sort_by_key(|change| change.since);
         // Add a host that is only probed externally and a host that joins later. Neither sent readings during the
         // outage.
-        changes.push(change(
-            900.0,
-            "new",
-            ("compute.heartbeat", "new"),
-            9.0,
-            None,
-        ));
+        changes.push(change(900.0, "new", "compute.heartbeat", "new", 9.0, None));
         let mut known = known(9);
         let host = known["a"].clone();
         let outside = KnownHost {
@@ -811,7 +825,8 @@ mod tests {
         known.extend([("j", host.clone()), ("new", host), ("router", outside)]);
         let events = events_from_changes(
             Language::English,
-            (at(100.0), at(1000.0)),
+            at(100.0),
+            at(1000.0),
             &changes,
             [].iter(),
             &known,
@@ -848,7 +863,7 @@ mod tests {
     #[test]
     fn identical_instance_state_changes_are_merged_and_counted() {
         let state =
-            |uuid, volume, before| change(300.0, "a", ("instance.state", uuid), volume, before);
+            |uuid, volume, before| change(300.0, "a", "instance.state", uuid, volume, before);
         let changes = [
             state("1", 3.0, Some((1.0, 299.0))),
             state("2", 3.0, Some((1.0, 299.0))),

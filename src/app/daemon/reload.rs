@@ -89,7 +89,8 @@ impl Reloads {
     pub(crate) fn start(
         reader: Reader,
         configuration: Configuration,
-        (log, service): (&Arc<LogGuard>, &Arc<Service>),
+        log: &Arc<LogGuard>,
+        service: &Arc<Service>,
         parts: Vec<Arc<dyn Part>>,
     ) -> Result<Self, DaemonError> {
         accepted(0);

@@ -107,7 +107,7 @@ impl Sender {
             WAITING.clear();
             return Ok(());
         };
-        let (mut sent, deleted) = position(sent, until, (first, last));
+        let (mut sent, deleted) = position(sent, until, first, last);
         if deleted > 0 {
             SAMPLES.add(&[DELETED], deleted);
             tracing::error!(
@@ -167,7 +167,7 @@ impl Sender {
 }
 
 /// Returns the sample ID to resume after, and the number of samples deleted before they were sent.
-fn position(sent: i64, until: i64, (first, last): (i64, i64)) -> (i64, i64) {
+fn position(sent: i64, until: i64, first: i64, last: i64) -> (i64, i64) {
     // SQLite restarts IDs at 1 after all samples have been deleted.
     if first == 1 && last < sent {
         return (0, 0);
@@ -182,7 +182,7 @@ mod tests {
 
     #[test]
     fn position_counts_deleted_samples_and_handles_id_restart() {
-        for (sent, until, range, expected) in [
+        for (sent, until, (first, last), expected) in [
             (5, 9, (1, 12), (5, 0)),
             (5, 9, (6, 12), (5, 0)),
             (5, 9, (8, 12), (7, 2)),
@@ -192,9 +192,9 @@ mod tests {
             (0, 0, (7, 9), (0, 0)),
         ] {
             assert_eq!(
-                position(sent, until, range),
+                position(sent, until, first, last),
                 expected,
-                "{sent} {until} {range:?}"
+                "{sent} {until} {first} {last}"
             );
         }
     }

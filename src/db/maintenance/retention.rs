@@ -220,26 +220,48 @@ pub(crate) async fn plan_step(session: &mut DbSession, sweep: &Sweep) -> Result<
     match sweep.stage {
         Stage::Samples => scan_samples(session, &mut step, now).await?,
         Stage::Resources => {
-            let resource = ("resource", "internal_id", "resource_id");
-            step.found.resources = scan_unused(session, &mut step, now, resource).await?;
+            step.found.resources = scan_unused(
+                session,
+                &mut step,
+                now,
+                "resource",
+                "internal_id",
+                "resource_id",
+            )
+            .await?;
         }
         Stage::Meters => {
-            let meter = ("meter", "id", "meter_id");
-            step.found.meters = scan_unused(session, &mut step, now, meter).await?;
+            step.found.meters =
+                scan_unused(session, &mut step, now, "meter", "id", "meter_id").await?;
         }
         Stage::Seen => scan_seen(session, &mut step, now).await?,
         Stage::Changes => {
             let before = sweep.cutoff(now);
-            scan_oldest(session, &mut step, ("ha_change", "id", "since"), before).await?;
+            scan_oldest(session, &mut step, "ha_change", "id", "since", before).await?;
         }
         Stage::Notifications => {
-            let notifications = ("ha_notification", "message_id", "sent_at");
-            scan_oldest(session, &mut step, notifications, sweep.cutoff(now)).await?;
+            let before = sweep.cutoff(now);
+            scan_oldest(
+                session,
+                &mut step,
+                "ha_notification",
+                "message_id",
+                "sent_at",
+                before,
+            )
+            .await?;
         }
         Stage::Messages | Stage::Over => {
-            let messages = ("ha_seen_message", "message_id", "seen_at");
             let before = now - MESSAGE_HORIZON_MICROS;
-            scan_oldest(session, &mut step, messages, before).await?;
+            scan_oldest(
+                session,
+                &mut step,
+                "ha_seen_message",
+                "message_id",
+                "seen_at",
+                before,
+            )
+            .await?;
         }
     }
     Ok(step)
@@ -288,7 +310,9 @@ async fn scan_unused(
     session: &mut DbSession,
     step: &mut Step,
     now: i64,
-    (table, id, column): (&str, &str, &str),
+    table: &str,
+    id: &str,
+    column: &str,
 ) -> Result<u64, StoreError> {
     let sweep = &mut step.next;
     let operation = "failed to scan for unused resources and meters";
@@ -359,7 +383,9 @@ async fn scan_seen(session: &mut DbSession, step: &mut Step, now: i64) -> Result
 async fn scan_oldest(
     session: &mut DbSession,
     step: &mut Step,
-    (table, key, at): (&str, &str, &str),
+    table: &str,
+    key: &str,
+    at: &str,
     before: i64,
 ) -> Result<(), StoreError> {
     let text =

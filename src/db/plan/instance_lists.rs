@@ -241,7 +241,8 @@ impl InstanceList {
     pub(crate) fn repeat(
         &mut self,
         poll: &InstancePoll<'_, '_>,
-        (downsampling, is_quiet): (Downsampling, bool),
+        downsampling: Downsampling,
+        is_quiet: bool,
         history: &mut HistoryPart,
     ) -> Option<Repeat> {
         let round = &poll.round;

@@ -45,7 +45,8 @@ impl FromRow for StoredSample {
 /// Reads up to `limit` samples with `after < id <= until`, in ID order.
 pub(crate) async fn samples_between(
     session: &mut DbSession,
-    (after, until): (i64, i64),
+    after: i64,
+    until: i64,
     limit: usize,
 ) -> Result<Vec<StoredSample>, StoreError> {
     let select = session.engine().select_samples_first();

@@ -93,7 +93,8 @@ impl Database {
         range: (UtcTime, UtcTime),
         observer: Option<&str>,
     ) -> Result<Vec<ChangeRow>, StoreError> {
-        with_reader!(self, |session| timeline::read(session, range, observer))
+        let (from, to) = range;
+        with_reader!(self, |session| timeline::read(session, from, to, observer))
     }
 
     /// Nova notifications in a time range, newest first.
@@ -101,7 +102,8 @@ impl Database {
         &self,
         range: (UtcTime, UtcTime),
     ) -> Result<Vec<NovaNotification>, StoreError> {
-        with_reader!(self, |session| notifications::read(session, range))
+        let (from, to) = range;
+        with_reader!(self, |session| notifications::read(session, from, to))
     }
 
     /// Loss ratio and round-trip time of each gateway of a host, oldest first. Only one of every `step` samples is
@@ -112,8 +114,9 @@ impl Database {
         range: (UtcTime, UtcTime),
         step: i64,
     ) -> Result<Vec<FigureRow>, StoreError> {
+        let (from, to) = range;
         with_reader!(self, |session| timeline::figures(
-            session, host, range, step
+            session, host, from, to, step
         ))
     }
 
@@ -133,8 +136,9 @@ impl Database {
         range: (i64, i64),
         limit: usize,
     ) -> Result<Vec<StoredSample>, StoreError> {
+        let (after, until) = range;
         with_reader!(self, |session| export::samples_between(
-            session, range, limit
+            session, after, until, limit
         ))
     }
 

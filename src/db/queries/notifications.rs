@@ -11,7 +11,8 @@ const NOTIFICATIONS_MAX: i64 = 10_000;
 /// Reads the notifications sent in a time range, newest first.
 pub(crate) async fn read(
     session: &mut DbSession,
-    (from, to): (UtcTime, UtcTime),
+    from: UtcTime,
+    to: UtcTime,
 ) -> Result<Vec<NovaNotification>, StoreError> {
     let text = "SELECT event, message_id, sent_at, host, destination, instance_id, display_name, reason \
          FROM ha_notification WHERE sent_at >= ? AND sent_at < ? ORDER BY sent_at DESC LIMIT ?";

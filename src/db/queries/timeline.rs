@@ -22,7 +22,8 @@ const LOSSES_SECONDS: f64 = 604_800.0;
 /// from before and after the range, so that an outage that overlaps the range has both its start and its end.
 pub(crate) async fn read(
     session: &mut DbSession,
-    (from, to): (UtcTime, UtcTime),
+    from: UtcTime,
+    to: UtcTime,
     observer: Option<&str>,
 ) -> Result<Vec<ChangeRow>, StoreError> {
     // Both variants of the query have a matching index.
@@ -114,7 +115,8 @@ const FIGURES_MAX: i64 = 25_000;
 pub(crate) async fn figures(
     session: &mut DbSession,
     host: &str,
-    (from, to): (UtcTime, UtcTime),
+    from: UtcTime,
+    to: UtcTime,
     step: i64,
 ) -> Result<Vec<FigureRow>, StoreError> {
     let engine = session.engine();

@@ -14,7 +14,9 @@ use super::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION, TAKEN_OVER, columns
 use crate::db::error::StoreError;
 use crate::db::json;
 use crate::db::plan::rows::MAX_TEXT;
-use crate::db::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, table};
+use crate::db::session::{
+    DbSession, Engine, OnConflict, SqlColumn, SqlTable, UpdateClauses, table,
+};
 use crate::model::{INTERVAL, Value, believed_for, declared_interval};
 
 const OPERATION: &str = "failed to migrate the schema of release 0.1";
@@ -157,21 +159,32 @@ async fn copy_rows(session: &mut DbSession) -> Result<(), StoreError> {
 async fn derive_columns(session: &mut DbSession) -> Result<(), StoreError> {
     const STATES: SqlTable = table("ha_state", OPERATION, OnConflict::Fail);
     let text = "SELECT observer, meter, resource_id, metadata FROM ha_state";
-    let states = session.fetch_all(OPERATION, text, vec![]).await?;
-    let rows = states.into_iter().map(derived_row).collect();
+    let states: Vec<(String, String, String, String)> =
+        session.fetch_all(OPERATION, text, vec![]).await?;
+    let rows = states
+        .into_iter()
+        .map(|(observer, meter, resource, metadata)| {
+            derived_row(observer, meter, resource, &metadata)
+        })
+        .collect();
     let set = "believed_for = wanted.validity, cluster = NULLIF(wanted.tag, '')";
     let on = "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
          AND ha_state.resource_id = wanted.key_resource";
-    session.change(&STATES, (set, on), rows).await?;
+    session
+        .change(&STATES, UpdateClauses { set, on }, rows)
+        .await?;
     let text = "UPDATE ha_observer SET believed_for = coalesce((SELECT state.believed_for FROM ha_state AS state \
          WHERE state.observer = ha_observer.observer ORDER BY state.epoch DESC, state.seq DESC LIMIT 1), 0)";
     session.run_all(OPERATION, text).await
 }
 
 fn derived_row(
-    (observer, meter, resource, metadata): (String, String, String, String),
+    observer: String,
+    meter: String,
+    resource: String,
+    metadata: &str,
 ) -> Vec<SqlColumn> {
-    let metadata = json::read_map(&metadata).unwrap_or_default();
+    let metadata = json::read_map(metadata).unwrap_or_default();
     let validity = believed_for(metadata.get(INTERVAL).and_then(declared_interval));
     let validity = i64::try_from(validity.as_micros()).unwrap_or(i64::MAX);
     let cluster = metadata.get("cluster").and_then(Value::as_str);

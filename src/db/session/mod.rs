@@ -20,7 +20,7 @@ use sqlx::{AssertSqlSafe, SqlSafeStr};
 pub(crate) use self::engine::Engine;
 use self::mysql::{MysqlServers, MysqlSession};
 use self::sqlite::SqliteSession;
-pub(crate) use self::statements::{OnConflict, SqlColumn, SqlTable, table};
+pub(crate) use self::statements::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
 use self::statements::{
     Padding, REPEAT_ROW, ROWS_PER_STATEMENT, change, insert, lookup, statements,
 };
@@ -400,12 +400,11 @@ impl DbSession {
         Ok(all)
     }
 
-    /// Updates rows of an `ha_*` table by key, many keys per statement. `clauses` are the `SET` and `WHERE` clauses,
-    /// which refer to a key's columns as `wanted.COLUMN`.
+    /// Updates rows of an `ha_*` table by key, many keys per statement.
     pub(crate) async fn change(
         &mut self,
         table: &SqlTable,
-        clauses: (&str, &str),
+        clauses: UpdateClauses<'_>,
         keys: Vec<Vec<SqlColumn>>,
     ) -> Result<(), StoreError> {
         let engine = self.engine();

@@ -220,14 +220,23 @@ pub(super) fn lookup(
     }
 }
 
-/// Builds an `UPDATE` from a `SET` clause and a join condition, which refer to the keys as the table `wanted`.
+/// The variable parts of an `UPDATE` by key. Both refer to a key's columns as `wanted.COLUMN`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct UpdateClauses<'a> {
+    pub(crate) set: &'a str,
+    /// The condition that joins a row to its key.
+    pub(crate) on: &'a str,
+}
+
+/// Builds an `UPDATE` of the rows that `count` keys select.
 pub(super) fn change(
     engine: Engine,
     table: &SqlTable,
-    (set, on): (&str, &str),
+    clauses: UpdateClauses<'_>,
     key: &[SqlColumn],
     count: usize,
 ) -> String {
+    let UpdateClauses { set, on } = clauses;
     let wanted = wanted(engine, key, count);
     let table = if table.name == table.alias {
         table.name.to_owned()

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use foldhash::{HashMap, HashSet};
 
-use crate::db::plan::batch::{EpochWindow, KnownState, ReceivePaths, StateKey};
+use crate::db::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
 use crate::db::plan::identity::ObserverEpoch;
 use crate::db::plan::instance_lists::InstanceList;
 use crate::db::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
@@ -253,12 +253,14 @@ impl WriterCache {
     }
 
     /// The cached deduplication record of an epoch.
-    pub(crate) fn window(&self, (observer, epoch): (&str, i64)) -> Option<&EpochWindow> {
+    pub(crate) fn window(&self, key: EpochKey<'_>) -> Option<&EpochWindow> {
+        let (observer, epoch) = key;
         self.observer(observer)?.windows.get(&epoch)
     }
 
     /// Caches the deduplication record of an epoch.
-    pub(crate) fn set_window(&mut self, (observer, epoch): (&str, i64), window: EpochWindow) {
+    pub(crate) fn set_window(&mut self, key: EpochKey<'_>, window: EpochWindow) {
+        let (observer, epoch) = key;
         let runs = window.seen.weight();
         let before = self.observer_mut(observer).windows.insert(epoch, window);
         let more = runs.saturating_sub(before.map_or(0, |before| before.seen.weight()));

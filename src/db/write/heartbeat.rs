@@ -296,7 +296,7 @@ impl Transaction {
                     .then_some(listener.period)
             };
             let through = stored_through.unwrap_or(sent_at);
-            self.put_silence(&tables.overdue, period, (sent_at, through))
+            self.put_silence(&tables.overdue, period, sent_at, through)
                 .await?;
             self.correct_future_times(collector.written).await?;
         }

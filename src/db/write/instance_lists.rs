@@ -9,7 +9,7 @@ use crate::db::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
 use crate::db::plan::rounds;
 use crate::db::plan::rows::{AgentReading, Row};
 use crate::db::schema;
-use crate::db::session::{OnConflict, SqlColumn, SqlTable, table};
+use crate::db::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
 use crate::model::{as_count, meters};
 
 const REPEATS: SqlTable = table(
@@ -85,11 +85,19 @@ impl Transaction {
         let set = "rounds = ha_state.rounds + 1, round_place = wanted.advance, round_before = wanted.repeats, \
              observed_at = wanted.observed, received_at = wanted.received";
         self.session
-            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), rows)
+            .change(
+                &self.layout.table(&REPEATS),
+                UpdateClauses { set, on: ROUND_ROW },
+                rows,
+            )
             .await?;
         let set = "history_at = wanted.at, history_volume = ha_state.volume";
         self.session
-            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), sampled)
+            .change(
+                &self.layout.table(&REPEATS),
+                UpdateClauses { set, on: ROUND_ROW },
+                sampled,
+            )
             .await?;
         let others = Vec::from_iter(polls.others.iter().map(|(host, _)| *host));
         self.apply_repeats(&others).await?;
@@ -149,7 +157,7 @@ impl Transaction {
         let is_migrated = self.cache.is_migrated;
         let list = self.cache.observer_mut(host).instances.as_mut();
         let list = list.filter(|_| is_migrated);
-        Ok(list.and_then(|list| list.repeat(poll, (self.downsampling, self.is_quiet), history)))
+        Ok(list.and_then(|list| list.repeat(poll, self.downsampling, self.is_quiet, history)))
     }
 
     /// Writes the recorded repeats into each instance's own row, so that it matches `ha_present`.
@@ -193,13 +201,20 @@ impl Transaction {
         self.session
             .change(
                 &self.layout.table(&REPEATS),
-                (set, INSTANCE_ROWS),
+                UpdateClauses {
+                    set,
+                    on: INSTANCE_ROWS,
+                },
                 instances,
             )
             .await?;
         let set = "seq = wanted.last, round_place = NULL, round_before = NULL";
         self.session
-            .change(&self.layout.table(&REPEATS), (set, ROUND_ROW), rounds)
+            .change(
+                &self.layout.table(&REPEATS),
+                UpdateClauses { set, on: ROUND_ROW },
+                rounds,
+            )
             .await
     }
 }

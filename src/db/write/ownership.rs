@@ -14,7 +14,7 @@ use crate::db::plan::batch::distinct;
 use crate::db::plan::ownership::{BACKLOG_AGE_MICROS, ForeignHost};
 use crate::db::plan::rows::{AgentReading, ReadingOrder, Row};
 use crate::db::plan::seq_set::SeqSet;
-use crate::db::session::{FromRow, SqlRow, values};
+use crate::db::session::{FromRow, SqlRow, UpdateClauses, values};
 use crate::model::meters;
 
 impl Transaction {
@@ -52,10 +52,10 @@ impl Transaction {
             ]
         };
         let claims = hosts.iter().map(claim).collect();
-        let clauses = (
-            "collector = wanted.owner",
-            "ha_observer.observer = wanted.key_observer",
-        );
+        let clauses = UpdateClauses {
+            set: "collector = wanted.owner",
+            on: "ha_observer.observer = wanted.key_observer",
+        };
         self.session
             .change(&self.layout.table(&OBSERVERS), clauses, claims)
             .await?;

@@ -87,7 +87,8 @@ impl Transaction {
         &mut self,
         overdue: &[Overdue],
         period: impl Fn(&str, &str) -> Option<Period>,
-        (sent_at, stored_through): (i64, i64),
+        sent_at: i64,
+        stored_through: i64,
     ) -> Result<(), StoreError> {
         let (mut doubts, mut proofs) = (Vec::new(), Vec::new());
         for paths in overdue.chunk_by(|a, b| a.name == b.name) {

@@ -25,7 +25,7 @@ use crate::db::plan::probed_host;
 use crate::db::plan::rounds::{self, InRound, Moved};
 use crate::db::plan::rows::AgentReading;
 use crate::db::schema::layout::Layout;
-use crate::db::session::{OnConflict, SqlTable, table, values};
+use crate::db::session::{OnConflict, SqlTable, UpdateClauses, table, values};
 use crate::model::{UtcTime, meters};
 
 /// The newest reading of each observer, meter and resource, with the paths over which it was received.
@@ -44,11 +44,11 @@ const CONFIRMED: SqlTable = table(
 
 /// The `SET` and `WHERE` clauses for [`CONFIRMED`]. The unary plus stops SQLite from using the meter index, which would
 /// scan the instances of all hosts.
-pub(crate) const CONFIRM: (&str, &str) = (
-    "confirmed_at = wanted.at",
-    "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
+pub(crate) const CONFIRM: UpdateClauses<'static> = UpdateClauses {
+    set: "confirmed_at = wanted.at",
+    on: "ha_state.observer = wanted.key_observer AND +ha_state.meter = 'instance.state' \
      AND ha_state.epoch = wanted.key_epoch AND ha_state.seq BETWEEN wanted.first AND wanted.last",
-);
+};
 
 /// The table and error message for the update that records a state's latest history sample. It is needed when the state's
 /// own row is not written, or was updated before its history was stored.
@@ -59,11 +59,11 @@ const SAMPLED: SqlTable = table(
 );
 
 /// The `SET` and `WHERE` clauses for [`SAMPLED`].
-pub(crate) const SAMPLE: (&str, &str) = (
-    "history_at = wanted.at, history_volume = wanted.sample_volume",
-    "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
+pub(crate) const SAMPLE: UpdateClauses<'static> = UpdateClauses {
+    set: "history_at = wanted.at, history_volume = wanted.sample_volume",
+    on: "ha_state.observer = wanted.key_observer AND ha_state.meter = wanted.key_meter \
      AND ha_state.resource_id = wanted.key_resource",
-);
+};
 
 /// The shared rows of states that are polled together.
 pub(super) const SHARED_ROUNDS: SqlTable = table(
@@ -243,7 +243,9 @@ impl Transaction {
         let in_rounds = self.put_shared_rounds(&changes.by_state).await?;
         let (mut states, mut changed, mut sampled) = (Vec::new(), Vec::new(), Vec::new());
         for ((key, change), in_round) in changes.by_state.into_iter().zip(in_rounds) {
-            changed.extend(change.changes.iter().map(|change| change_row(key, change)));
+            for (reading, before) in &change.changes {
+                changed.push(change_row(key, reading, before.as_ref()));
+            }
             if key.meter == meters::STORAGE_CONNECTIVITY.name {
                 changed.extend(lost_storage::rows(key, self.cache.state(key), &change));
             }

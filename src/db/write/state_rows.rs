@@ -119,7 +119,8 @@ pub(super) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
 
 pub(super) fn change_row(
     key: StateKey<'_>,
-    (reading, before): &(AgentReading<'_>, Option<ValueRun>),
+    reading: &AgentReading<'_>,
+    before: Option<&ValueRun>,
 ) -> Vec<SqlColumn> {
     vec![
         ("since", reading.received_at.into()),

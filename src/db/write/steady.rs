@@ -136,13 +136,10 @@ impl Transaction {
         let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
         let mut useless = Vec::new();
         for name in names {
-            let host = (
+            useless.extend(self.steady.lock().register(
                 name,
                 stored.get(name).unwrap_or(&nothing),
                 readings.get(name).unwrap_or(&no_readings),
-            );
-            useless.extend(self.steady.lock().register(
-                host,
                 self.clock(),
                 &mut new_id,
                 publication,

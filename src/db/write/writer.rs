@@ -58,7 +58,8 @@ impl Writer {
     /// Creates a writer that connects on first use.
     pub(crate) fn new(
         target: DbTarget,
-        (history, is_history_sparse): (Shared<HistorySettings>, Shared<bool>),
+        history: Shared<HistorySettings>,
+        is_history_sparse: Shared<bool>,
         receptions: Arc<Mutex<Receptions>>,
         steady: Arc<Mutex<SteadyFrames>>,
     ) -> Self {

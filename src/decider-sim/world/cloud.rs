@@ -229,12 +229,11 @@ impl Cloud {
                 instance,
                 target,
                 is_live,
-            } => {
-                let request = (instance.as_str(), target.clone(), *is_live);
-                self.move_instance(policy, instance, |cloud| {
-                    cloud.nova.migrate(request, &cloud.machines)
-                })
-            }
+            } => self.move_instance(policy, instance, |cloud| {
+                cloud
+                    .nova
+                    .migrate(instance, target.clone(), *is_live, &cloud.machines)
+            }),
             Action::ConfirmMigration { instance } => done(self.nova.confirm(instance)),
             Action::RemoveLeftovers { instance } if has(CloudFault::NoServiceRole) => {
                 let why = format!(

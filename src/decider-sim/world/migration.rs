@@ -28,7 +28,9 @@ pub(super) struct Transfer {
 impl Nova {
     pub fn migrate(
         &mut self,
-        (id, target, is_live): (&str, Option<String>, bool),
+        id: &str,
+        target: Option<String>,
+        is_live: bool,
         machines: &Machines,
     ) -> Result<(), Failure> {
         let server = &self.instances.get(id).ok_or_else(|| not_found(id))?.server;
@@ -42,13 +44,15 @@ impl Nova {
                 "409 Cannot migrate instance {id} in its state"
             )));
         }
-        self.begin_migration((id, target, is_live), machines, false);
+        self.begin_migration(id, target, is_live, machines, false);
         Ok(())
     }
 
     pub(super) fn begin_migration(
         &mut self,
-        (id, target, is_live): (&str, Option<String>, bool),
+        id: &str,
+        target: Option<String>,
+        is_live: bool,
         machines: &Machines,
         confirms_itself: bool,
     ) {

@@ -105,7 +105,7 @@ impl Nova {
             }
             "owner-resizes" | "admin-migrates" if is_running || is_in("stopped") => {
                 let is_live = verb == "admin-migrates" && is_running;
-                self.begin_migration((id, None, is_live), machines, true);
+                self.begin_migration(id, None, is_live, machines, true);
             }
             "owner-deletes" if server.task_state.is_none() && machine.reaches_nova() => {
                 self.delete(id, machines);

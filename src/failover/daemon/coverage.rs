@@ -128,9 +128,11 @@ impl Schedule {
     pub(super) fn poll(
         &mut self,
         connection: &Secret,
-        (journal, token): (&Journal, u64),
+        journal: &Journal,
+        token: u64,
         setup: &Setup,
-        (state, facts): (&State, &Facts),
+        state: &State,
+        facts: &Facts,
     ) {
         if let Some((thread, _)) = self.running.take_if(|(thread, _)| thread.is_finished()) {
             let finished = thread.join().unwrap_or_default();

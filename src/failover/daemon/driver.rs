@@ -295,9 +295,14 @@ impl Driver {
         }
         term.publish_previews(&leadership.journal).await;
         if let Some(state) = &term.state {
-            let lease = (&*leadership.journal, term.token);
-            term.coverage
-                .poll(&self.connection, lease, setup, (state, &self.facts));
+            term.coverage.poll(
+                &self.connection,
+                &leadership.journal,
+                term.token,
+                setup,
+                state,
+                &self.facts,
+            );
         }
         // If the commit fails, the next term detects the blockers again, so no journal entry is lost.
         if let Err(error) = term

@@ -96,7 +96,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
         let decider = Decider::start(&configuration)?;
         let service = Arc::new(Service::ready(vec![decider.health()]));
         let parts = vec![decider.part()];
-        let reloads = Reloads::start(reader, configuration, (&log, &service), parts)?;
+        let reloads = Reloads::start(reader, configuration, &log, &service, parts)?;
         tokio::spawn(http::serve(address, reloads.watch(decider.health())));
         tokio::spawn(reloads.at(hangups));
         end.wait().await;

@@ -49,7 +49,7 @@ pub(super) struct Cluster {
 }
 
 impl Cluster {
-    pub(super) fn new(name: String, mon_host: String, (user, key): (String, Secret)) -> Self {
+    pub(super) fn new(name: String, mon_host: String, user: String, key: Secret) -> Self {
         Cluster {
             name,
             mon_host,
@@ -113,12 +113,12 @@ impl Cluster {
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        let add = ("add", Some(EXPIRY_SECONDS));
-        self.change(add, addresses, deadline).await?;
+        let expiry = Some(EXPIRY_SECONDS);
+        self.change("add", expiry, addresses, deadline).await?;
         // Ceph keeps the expiry time of an existing entry, so a short-lived entry must be removed and added again.
         let short = addresses - &self.blocked(deadline).await?;
         self.unblock(&short, deadline).await?;
-        self.change(add, &short, deadline).await
+        self.change("add", expiry, &short, deadline).await
     }
 
     /// Removes the addresses from the blocklist. Safe to repeat.
@@ -127,12 +127,13 @@ impl Cluster {
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {
-        self.change(("rm", None), addresses, deadline).await
+        self.change("rm", None, addresses, deadline).await
     }
 
     async fn change(
         &self,
-        (verb, expiry): (&str, Option<&str>),
+        verb: &str,
+        expiry: Option<&str>,
         addresses: &BTreeSet<IpAddr>,
         deadline: Deadline,
     ) -> Result<(), Failure> {

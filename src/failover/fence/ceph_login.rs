@@ -70,8 +70,13 @@ impl CephAdmin {
     /// Logs in as the decider does. The new key may be of a type that this host's client cannot read, even though it
     /// reads the administrator's.
     async fn try_login(&self, key: &str) -> Result<(), String> {
-        let login = (USER.to_owned(), Secret::new(key.to_owned()));
-        let cluster = Cluster::new(CLUSTER_NAME.to_owned(), self.mon_host.clone(), login);
+        let key = Secret::new(key.to_owned());
+        let cluster = Cluster::new(
+            CLUSTER_NAME.to_owned(),
+            self.mon_host.clone(),
+            USER.to_owned(),
+            key,
+        );
         let result = cluster
             .run(&["mon", "dump"], Deadline::after(TIMEOUT))
             .await;

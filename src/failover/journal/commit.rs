@@ -100,7 +100,8 @@ async fn load_open_incidents(session: &mut DbSession) -> Result<Vec<Incident>, J
     rows.iter().map(decode_incident).collect()
 }
 
-pub(super) fn decode_incident((id, json): &(i64, String)) -> Result<Incident, JournalError> {
+pub(super) fn decode_incident(row: &(i64, String)) -> Result<Incident, JournalError> {
+    let (id, json) = row;
     decode(INCIDENTS.name, format!("incident {id}"), json)
 }
 

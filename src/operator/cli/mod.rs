@@ -68,7 +68,8 @@ pub(crate) async fn with_database<T>(
 /// machine. Fails if any reading was not sent, or if a broker did not confirm one.
 fn send(
     config: &ConfigArgs,
-    (urls, default_options): (&[String], &str),
+    urls: &[String],
+    default_options: &str,
     readings: impl FnOnce(
         &Settings,
         &Signing,

@@ -57,7 +57,8 @@ pub struct SendArgs {
 pub fn run(args: &ConfigArgs, send: &SendArgs) -> Result<(), DaemonError> {
     super::send(
         args,
-        (send.publisher.as_slice(), ""),
+        send.publisher.as_slice(),
+        "",
         |settings, _, sending, stop| Ok(send_all(send, settings, sending, stop)),
     )
 }

@@ -11,6 +11,9 @@ use crate::model::UtcTime;
 /// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
 const PERIOD_WIDTH_MIN: f64 = 1.0;
 
+/// A start and an end time.
+pub(super) type Period = (UtcTime, UtcTime);
+
 /// The time range that the charts cover, as selected by the `span` query parameter.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -70,7 +73,8 @@ impl TimeAxis {
     }
 
     /// A full-height rectangle over a period, with a tooltip.
-    pub(super) fn period(self, class: &str, (from, to): (UtcTime, UtcTime), text: &str) -> Markup {
+    pub(super) fn period(self, class: &str, period: Period, text: &str) -> Markup {
+        let (from, to) = period;
         let width = (self.x(to) - self.x(from)).max(PERIOD_WIDTH_MIN);
         let x = self.x(from).min(100.0 - width);
         html! { rect .(class) x=(percent(x)) width=(percent(width)) height="100%" { (tooltip(from, text)) } }

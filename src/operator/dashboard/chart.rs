@@ -4,8 +4,8 @@
 
 use maud::{Markup, html};
 
-use super::axis::{TimeAxis, percent, tooltip};
-use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Period, Segment, segments};
+use super::axis::{Period, TimeAxis, percent, tooltip};
+use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Segment, segments};
 use crate::model::storage_probe::is_ping;
 use crate::status::i18n::{Language, tr};
 use crate::status::{gateway_status, probes};

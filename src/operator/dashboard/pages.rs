@@ -62,7 +62,7 @@ pub(super) async fn host(
         let Some(view) = current.hosts.first() else {
             return Ok((StatusCode::NOT_FOUND, host::unknown(cx, &snapshot, &name)));
         };
-        let history = history(cx, &cache, &snapshot, (view, current.now), query.span).await?;
+        let history = history(cx, &cache, &snapshot, view, current.now, query.span).await?;
         let failover = cache.failover.latest_or_fallback().await;
         let page = host::page(cx, &snapshot, &failover, &current, view, &history);
         Ok((StatusCode::OK, page))
@@ -103,7 +103,8 @@ async fn history(
     cx: Context,
     cache: &SnapshotCache,
     snapshot: &FleetSnapshot,
-    (host, now): (&HostView, UtcTime),
+    host: &HostView,
+    now: UtcTime,
     span: Span,
 ) -> Result<History, Arc<str>> {
     let name = host.host.as_str();

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use super::axis::TimeAxis;
+use super::axis::{Period, TimeAxis};
 use crate::model::{
     ChangeRow, FigureRow, INTERVAL, StateRow, UtcTime, believed_for, declared_interval, meters,
 };
@@ -26,9 +26,6 @@ const GAP_FACTOR: f64 = 5.0;
 /// A gap of up to this many seconds between samples is never long enough to interrupt a chart line. The value equals
 /// three default history intervals.
 const JOINED_SECONDS: f64 = 90.0;
-
-/// A start and an end time.
-pub(super) type Period = (UtcTime, UtcTime);
 
 /// A time by the database clock, and a value.
 pub(super) type Point = (UtcTime, f64);
@@ -269,7 +266,7 @@ mod tests {
         }
     }
 
-    fn loss((seconds, ratio): (f64, f64)) -> FigureRow {
+    fn loss(seconds: f64, ratio: f64) -> FigureRow {
         FigureRow {
             meter: meters::GATEWAY_LOSS_RATIO.name.to_string(),
             resource_id: "n/gw".into(),
@@ -313,7 +310,10 @@ mod tests {
 
     fn data(samples: &[(f64, f64)], changes: &[ChangeRow]) -> HostData {
         HostData {
-            samples: samples.iter().copied().map(loss).collect(),
+            samples: samples
+                .iter()
+                .map(|&(seconds, ratio)| loss(seconds, ratio))
+                .collect(),
             changes: changes.to_vec(),
             states: Vec::new(),
             clock_behind: 0.0,

@@ -4,11 +4,11 @@
 
 use maud::{Markup, html};
 
-use super::axis::{Span, TimeAxis};
+use super::axis::{Period, Span, TimeAxis};
 use super::chart::GatewayCharts;
 use super::context::Context;
 use super::layout::{natural_key, timestamp};
-use super::series::{HostData, Period};
+use super::series::HostData;
 use crate::model::meters;
 use crate::status::i18n::tr;
 use crate::status::{DetailedEvent, Event, EventKind, HostView, StorageState};

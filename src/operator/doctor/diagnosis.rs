@@ -92,7 +92,8 @@ impl Diagnosis {
     /// Returns a diagnosis whose code and remedy come from the catalogue of problems, or from the decider.
     pub(super) fn foreign(
         code: &str,
-        (check, severity): (super::Check, Severity),
+        check: super::Check,
+        severity: Severity,
         found: &str,
         remedy: &str,
     ) -> Self {

@@ -121,7 +121,7 @@ fn problem(group: &CodedGroup) -> Option<Diagnosis> {
         Severity::Warn
     };
     let (code, remedy) = (code_name(group.code), group.code.remedy(Language::English));
-    let diagnosis = Diagnosis::foreign(&code, (check, severity), &group.words, &remedy);
+    let diagnosis = Diagnosis::foreign(&code, check, severity, &group.words, &remedy);
     Some(diagnosis.of_hosts(&group.hosts))
 }
 

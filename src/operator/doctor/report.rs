@@ -30,7 +30,8 @@ struct Output<'a> {
 /// Prints the report of checks that began at `started`. `before_auto` lists what must still be done before `auto` mode,
 /// if that concerns the examined machine. Returns an error if a check failed.
 pub(super) fn print(
-    (subject, host): (Subject, &str),
+    subject: Subject,
+    host: &str,
     diagnoses: &[Diagnosis],
     before_auto: Option<&[String]>,
     started: Instant,

@@ -13,9 +13,21 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 /// The number of hosts that also act as observers and probe the other hosts.
 pub(super) const OBSERVERS: u8 = 3;
 
-/// The networks' names and prefixes, from the ranges that are reserved for documentation.
-const MANAGEMENT: (&str, &str) = ("management", "198.51.100");
-const STORAGE: (&str, &str) = ("storage", "192.0.2");
+#[derive(Clone, Copy)]
+struct Network {
+    name: &'static str,
+    /// From the ranges that are reserved for documentation.
+    prefix: &'static str,
+}
+
+const MANAGEMENT: Network = Network {
+    name: "management",
+    prefix: "198.51.100",
+};
+const STORAGE: Network = Network {
+    name: "storage",
+    prefix: "192.0.2",
+};
 
 const GATEWAYS: [&str; 2] = ["192.0.2.201", "192.0.2.202"];
 
@@ -124,11 +136,11 @@ fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
             };
             let about = metadata([
                 ("node", name.into()),
-                ("network", network.0.into()),
+                ("network", network.name.into()),
                 ("address", address(network, host).into()),
             ]);
             let sample = |(meter, volume)| {
-                let resource = format!("{name}/{}", network.0);
+                let resource = format!("{name}/{}", network.name);
                 Sample::new(meter, Volume::Int(volume), resource, now, about.clone())
             };
             let volumes = [
@@ -141,6 +153,6 @@ fn external_probes(cloud: &Cloud, observer: &Host) -> Vec<Sample> {
     samples
 }
 
-fn address((_, prefix): (&str, &str), host: &Host) -> String {
-    format!("{prefix}.{}", host.number)
+fn address(network: Network, host: &Host) -> String {
+    format!("{}.{}", network.prefix, host.number)
 }

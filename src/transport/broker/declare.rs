@@ -167,8 +167,8 @@ impl Link {
             // An earlier run may already have declared this queue as a quorum queue. Accept that without a warning.
             vec![configured, replaced]
         };
-        for (outcome, properties) in candidates {
-            if self.try_declare(queue, properties).await? {
+        for (outcome, (options, arguments)) in candidates {
+            if self.try_declare(queue, options, arguments).await? {
                 return Ok(outcome);
             }
         }
@@ -176,7 +176,7 @@ impl Link {
             passive: true,
             ..options
         };
-        self.try_declare(queue, (passive, FieldTable::default()))
+        self.try_declare(queue, passive, FieldTable::default())
             .await?;
         Ok(Outcome::Different)
     }
@@ -185,7 +185,8 @@ impl Link {
     async fn try_declare(
         &self,
         queue: &Queue,
-        (options, mut arguments): Properties,
+        options: QueueDeclareOptions,
+        mut arguments: FieldTable,
     ) -> Result<bool, BrokerError> {
         // Set the delivery limit only on our own queues. oslo.messaging may also declare a topic's queue, and its
         // declaration would fail if the queue had an extra argument.

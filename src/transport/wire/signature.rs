@@ -84,7 +84,7 @@ fn signed_text<K: AsRef<str>>(message: &[(K, Value)], dialect: Dialect) -> Resul
     let limit = SIGNED_BYTES_MAX + SIGNED_TIMES_MAX * bytes_in(message);
     let mut text = String::with_capacity(TYPICAL_BYTES);
     let mut path = String::with_capacity(TYPICAL_PATH_BYTES);
-    write(&mut text, message, &mut path, (dialect, limit))?;
+    write(&mut text, message, &mut path, dialect, limit)?;
     Ok(text)
 }
 
@@ -94,7 +94,8 @@ fn write<K: AsRef<str>>(
     text: &mut String,
     entries: &[(K, Value)],
     path: &mut String,
-    (dialect, limit): (Dialect, usize),
+    dialect: Dialect,
+    limit: usize,
 ) -> Result<(), Refusal> {
     let entries = entries.iter();
     let mut sorted: Vec<(&str, &Value)> =
@@ -106,7 +107,7 @@ fn write<K: AsRef<str>>(
         match value {
             Value::Map(inner) => {
                 path.push(':');
-                write(text, inner, path, (dialect, limit))?;
+                write(text, inner, path, dialect, limit)?;
             }
             _ if path == KEY => {}
             _ => {

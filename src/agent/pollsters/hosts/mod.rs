@@ -150,8 +150,9 @@ impl Pollster for HostsPollster {
         look_again(&mut attempts, |attempt| {
             path_to(&mut routes, attempt.target)
         });
-        let rule = (self.plan.count, self.interval);
-        let findings = self.networks.round(&attempts, rule);
+        let findings = self
+            .networks
+            .round(&attempts, self.plan.count, self.interval);
         match self.samples(&findings, clock::utc()) {
             samples if samples.is_empty() => self.round_failed(self.networks.unreachable()),
             samples => samples,

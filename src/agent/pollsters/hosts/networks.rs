@@ -96,7 +96,8 @@ impl Networks {
     pub(super) fn round<'t>(
         &mut self,
         attempts: &[Attempt<&'t Target>],
-        (count, interval): (u16, Duration),
+        count: u16,
+        interval: Duration,
     ) -> BTreeMap<&'t str, Vec<Finding>> {
         let mut grouped: BTreeMap<&str, Vec<&Attempt<&Target>>> = BTreeMap::new();
         for attempt in attempts {
@@ -111,7 +112,7 @@ impl Networks {
                 self.lossless.extend(lossless.map(|one| one.address));
             }
             let network = self.networks.entry(name.to_owned()).or_default();
-            let verdicts = network.judge(&attempts, (count, interval));
+            let verdicts = network.judge(&attempts, count, interval);
             if network.responders.is_empty() {
                 self.fault = verdicts.iter().find_map(|(_, verdict)| (*verdict)?.err());
             }
@@ -135,7 +136,8 @@ impl Network {
     fn judge<'t>(
         &mut self,
         attempts: &[&Attempt<&'t Target>],
-        (count, interval): (u16, Duration),
+        count: u16,
+        interval: Duration,
     ) -> Verdicts<'t> {
         let mut groups: BTreeMap<Option<u32>, (Vec<&Target>, Vec<Observation>)> = BTreeMap::new();
         for attempt in attempts {
@@ -229,7 +231,7 @@ mod tests {
         let attempts: Vec<_> = targets.iter().enumerate().map(attempt).collect();
         let mut last = BTreeMap::new();
         for _ in 0..5 {
-            last = networks.round(&attempts, (4, SECOND));
+            last = networks.round(&attempts, 4, SECOND);
         }
         let findings = last.into_iter().flat_map(|(network, findings)| {
             findings.into_iter().map(move |one| {

@@ -87,13 +87,18 @@ pub fn samples(
     for disk in &domain.disks {
         let more = metadata_of([("disk_name", disk.as_str().into())]);
         let resource = format!("{}-{disk}", domain.uuid);
-        guest.device(("block", disk), DISK_COUNTERS, &resource, &more);
+        guest.device("block", disk, DISK_COUNTERS, &resource, &more);
     }
     for interface in &domain.interfaces {
         let resource = format!("{}-{}-{}", domain.name, domain.uuid, interface.name);
         let resource = interface.fref.as_ref().unwrap_or(&resource);
-        let device = ("net", interface.name.as_str());
-        guest.device(device, INTERFACE_COUNTERS, resource, &interface.metadata);
+        guest.device(
+            "net",
+            &interface.name,
+            INTERFACE_COUNTERS,
+            resource,
+            &interface.metadata,
+        );
     }
     // Flavor sizes exist only for Nova instances.
     if let Some(nova) = &domain.nova {
@@ -160,7 +165,8 @@ impl Guest<'_> {
     /// Adds the counters of the device with this kind and name, if libvirt reports it.
     fn device(
         &mut self,
-        (kind, name): (&str, &str),
+        kind: &str,
+        name: &str,
         meters: &[(&str, &str)],
         resource: &str,
         more: &Metadata,

@@ -340,15 +340,28 @@ mod tests {
     const A_TEXT: &str = "0a0a0a0a-0a0a-0a0a-0a0a-0a0a0a0a0a0a";
     const B_TEXT: &str = "0b0b0b0b-0b0b-0b0b-0b0b-0b0b0b0b0b0b";
     const REBOOT: DomainEvent = DomainEvent::Named("reboot", "");
-    const RUNNING: (i64, i64) = (1, 1);
-    const SHUTOFF: (i64, i64) = (5, 1);
+    const RUNNING: Status = Status {
+        state: 1,
+        reason: 1,
+    };
+    const SHUTOFF: Status = Status {
+        state: 5,
+        reason: 1,
+    };
     const HALF_A_MINUTE: Duration = Duration::from_secs(30);
 
     fn inventory() -> Inventory {
         Inventory::new("node-1", HALF_A_MINUTE)
     }
 
-    fn seen(uuid: Uuid, (state, reason): (i64, i64)) -> DomainState {
+    #[derive(Clone, Copy)]
+    struct Status {
+        state: i64,
+        reason: i64,
+    }
+
+    fn seen(uuid: Uuid, status: Status) -> DomainState {
+        let Status { state, reason } = status;
         DomainState {
             uuid,
             state,
@@ -619,7 +632,7 @@ mod tests {
             let mut queried = BTreeMap::new();
             for (which, kind, event, detail, state, reason) in steps {
                 let uuid = [A, B][which];
-                let response = seen(uuid, (state, reason));
+                let response = seen(uuid, Status { state, reason });
                 // Each event is followed by a query for the same instance.
                 if kind == 0 {
                     note(&mut last, inventory.happened(uuid, "instance", DomainEvent::Lifecycle(event, detail), at()));

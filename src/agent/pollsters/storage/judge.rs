@@ -172,7 +172,8 @@ mod tests {
     fn statuses(
         tally: Option<ProbeTally>,
         path: PathState,
-        (directness, from): (Directness, IpAddr),
+        directness: Directness,
+        from: IpAddr,
     ) -> [Result<GatewayStatus, FailReason>; 2] {
         let path = LocalPath {
             state: path,
@@ -391,7 +392,7 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                statuses(tally, path, by),
+                statuses(tally, path, by.0, by.1),
                 [answered_before, never],
                 "{what}"
             );

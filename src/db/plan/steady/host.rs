@@ -74,7 +74,8 @@ impl Host {
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
-        (downsampling, room): (Downsampling, usize),
+        downsampling: Downsampling,
+        room: usize,
         others: &mut Vec<RepeatedFrame>,
     ) {
         if self.series.iter().any(|it| it.shows_path(&frame.path))
@@ -96,7 +97,7 @@ impl Host {
         let index = known.unwrap_or(self.series.len() - 1);
         if let Some(series) = self.series.get_mut(index) {
             self.ended
-                .extend(series.keep(frame, (downsampling, room), others));
+                .extend(series.keep(frame, downsampling, room, others));
         }
     }
 
@@ -200,10 +201,12 @@ impl Host {
     /// Returns what the new registrations vouch for. `epoch` is the host's current one.
     pub(super) fn register(
         &mut self,
-        (epoch, readings): (Option<i64>, &StoredReadings),
+        epoch: Option<i64>,
+        readings: &StoredReadings,
         clock: Clock,
         watermark: &mut impl FnMut(&str, i64) -> Option<i64>,
-        (name, out): (&str, &mut Publication),
+        name: &str,
+        out: &mut Publication,
     ) -> Vec<Fresh> {
         let mut fresh = Vec::new();
         for series in self.series.iter_mut().filter(|it| it.wants_base(clock)) {

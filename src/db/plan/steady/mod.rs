@@ -146,7 +146,7 @@ impl SteadyFrames {
                     None => self.hosts.entry(frame.observer.clone()).or_default(),
                 };
                 let known = host.series();
-                host.keep(frame, (downsampling, room), &mut others);
+                host.keep(frame, downsampling, room, &mut others);
                 self.series += host.series() - known;
             }
             _ => others.push(frame),
@@ -246,7 +246,9 @@ impl SteadyFrames {
     /// useless.
     pub(crate) fn register(
         &mut self,
-        (name, stored, readings): (&str, &StoredHost, &StoredReadings),
+        name: &str,
+        stored: &StoredHost,
+        readings: &StoredReadings,
         clock: Clock,
         new_id: &mut impl FnMut() -> i64,
         out: &mut Publication,
@@ -255,7 +257,7 @@ impl SteadyFrames {
             return Vec::new();
         };
         let mut watermark = |path: &str, timeout| self.watermarks.id(path, timeout, &mut *new_id);
-        let fresh = host.register((stored.epoch, readings), clock, &mut watermark, (name, out));
+        let fresh = host.register(stored.epoch, readings, clock, &mut watermark, name, out);
         stored.useless(readings, &fresh, clock.now)
     }
 

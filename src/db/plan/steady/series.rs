@@ -230,7 +230,8 @@ impl Series {
     pub(super) fn keep(
         &mut self,
         frame: RepeatedFrame,
-        (downsampling, room): (Downsampling, usize),
+        downsampling: Downsampling,
+        room: usize,
         others: &mut Vec<RepeatedFrame>,
     ) -> Option<Registration> {
         let (poll, latest) = (Poll::of(&frame), self.recent.back().copied());

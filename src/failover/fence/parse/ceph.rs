@@ -44,10 +44,12 @@ impl Parser<'_> {
             let values =
                 pairs.filter_map(|(name, value)| (name.trim() == "mon_host").then_some(value));
             let mon_host = join_monitors(values.collect()).ok_or("it has no valid mon_host")?;
+            let (user, key) = user(text.expose())?;
             Ok(Arc::new(Cluster::new(
                 CLUSTER_NAME.to_owned(),
                 mon_host,
-                user(text.expose())?,
+                user,
+                key,
             )))
         });
         let problem = |why| Problem::of_file(format!("{FILE_NAME}: {why}"));
@@ -91,8 +93,8 @@ impl Parser<'_> {
             None => Err("a cluster needs keyring, the name of a file".to_owned()),
         };
         let line = keyring.map_or(entry.line, |node| node.line);
-        let user = user.map_err(|message| self.report(line, message)).ok();
-        Some(Cluster::new(entry.key.to_string(), mon_host?, user?))
+        let (user, key) = user.map_err(|message| self.report(line, message)).ok()?;
+        Some(Cluster::new(entry.key.to_string(), mon_host?, user, key))
     }
 
     fn addresses(&mut self, node: Option<&Node>, key: &str) -> Option<BTreeSet<IpAddr>> {

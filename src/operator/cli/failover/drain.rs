@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::page::{Page, with_detail};
+use super::progress::Sender;
 use super::{Failure, incident, orders, progress, resolve, run};
 use crate::app::format::{self, Format};
 use crate::app::{ConfigArgs, DaemonError, output};
@@ -55,7 +56,8 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
     }
     let what = format!("drain of {}", printable(&args.host));
     let command = async |settings: &Settings, journal: &Journal| {
-        conduct(journal, &(operator(settings), reason), args).await
+        let by = operator(settings);
+        conduct(journal, &Sender { by, reason }, args).await
     };
     run(config, &what, command, |_, outcome| {
         let problem = outcome.problem();
@@ -72,7 +74,7 @@ pub fn drain(config: &ConfigArgs, args: &DrainArgs) -> Result<(), DaemonError> {
 
 async fn conduct(
     journal: &Journal,
-    sender: &(String, &str),
+    sender: &Sender<'_>,
     args: &DrainArgs,
 ) -> Result<Outcome, Failure> {
     let order = Order::Drain(DrainOrder {
@@ -89,7 +91,7 @@ async fn conduct(
     }
     let is_over = |it: &Incident| it.phase != Phase::Draining || !it.needs.is_empty();
     let run = match plan.incident {
-        Some(id) => Some(progress::follow(journal, (id, "drain"), is_shown, is_over).await?),
+        Some(id) => Some(progress::follow(journal, id, "drain", is_shown, is_over).await?),
         None => None,
     };
     Ok(Outcome { plan: *plan, run })

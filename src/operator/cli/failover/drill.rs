@@ -6,6 +6,7 @@ use std::io::{self, IsTerminal};
 use serde_json::{Value, json};
 
 use super::page::Page;
+use super::progress::Sender;
 use super::{Failure, incident, progress, resolve, run};
 use crate::app::format::{self, Format};
 use crate::app::signals::ShutdownSignals;
@@ -88,10 +89,10 @@ async fn conduct(
         level: args.level.into(),
         is_dry_run: true,
     };
-    let sender = (
-        operator(settings),
-        args.reason.as_deref().unwrap_or_default(),
-    );
+    let sender = Sender {
+        by: operator(settings),
+        reason: args.reason.as_deref().unwrap_or_default(),
+    };
     let show = |report: &DrillReport| {
         if is_shown {
             output::write(&render_checks(report))
@@ -115,7 +116,7 @@ async fn conduct(
         show(&report)?;
         return Ok(Outcome { report, run: None });
     };
-    let run = progress::follow(journal, (id, "drill"), is_shown, |_| false).await?;
+    let run = progress::follow(journal, id, "drill", is_shown, |_| false).await?;
     Ok(Outcome {
         report,
         run: Some(run),
@@ -124,7 +125,7 @@ async fn conduct(
 
 async fn send(
     journal: &Journal,
-    sender: &(String, &str),
+    sender: &Sender<'_>,
     order: &DrillOrder,
 ) -> Result<DrillReport, Failure> {
     match progress::await_checks(journal, sender, Order::Drill(order.clone())).await? {

@@ -36,7 +36,7 @@ pub(super) fn to_json(incident: &Incident) -> Value {
         "needs": incident.needs,
         "drain": incident.drain.as_ref().map(drain_json),
         "reserved_hosts": Vec::from_iter(incident.reserves.iter().map(|it| &it.host)),
-        "instances": Vec::from_iter(incident.instances.iter().map(|it| instance_json(incident, it))),
+        "instances": Vec::from_iter(incident.instances.iter().map(|(id, instance)| instance_json(incident, id, instance))),
         "closed_at": Value::from(closed.map(|it| it.at)),
         "outcome": closed.map(|it| &it.message),
     })
@@ -60,7 +60,7 @@ fn fence_json(fence: &Fence) -> Value {
     json!({"at": Value::from(fence.at), "level": level, "operator": operator})
 }
 
-fn instance_json(incident: &Incident, (id, instance): (&String, &Instance)) -> Value {
+fn instance_json(incident: &Incident, id: &str, instance: &Instance) -> Value {
     json!({
         "id": id,
         "name": instance.name,

@@ -18,17 +18,23 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const CHECKS_TIMEOUT: Duration = Duration::from_secs(110);
 
+/// The operator who sends an order, and the reason that they give.
+pub(super) struct Sender<'a> {
+    pub(super) by: String,
+    pub(super) reason: &'a str,
+}
+
 /// Sends the order repeatedly until the leader has finished its checks.
 pub(super) async fn await_checks(
     journal: &Journal,
-    (by, reason): &(String, &str),
+    sender: &Sender<'_>,
     order: Order,
 ) -> Result<Response, Failure> {
     let deadline = clock::now() + CHECKS_TIMEOUT;
     let end = ShutdownSignals::here()?.wait();
     tokio::pin!(end);
     loop {
-        let why = match leader::send(journal, by, reason, order.clone()).await? {
+        let why = match leader::send(journal, &sender.by, sender.reason, order.clone()).await? {
             Ok(Response::Pending) if clock::now() < deadline => tokio::select! {
                 biased;
                 () = &mut end => NoAnswer::Interrupted.to_string(),
@@ -49,7 +55,8 @@ pub(super) async fn await_checks(
 /// Prints the incident's timeline until the incident is closed or `is_over`. `kind` names the operation.
 pub(super) async fn follow(
     journal: &Journal,
-    (id, kind): (u64, &str),
+    id: u64,
+    kind: &str,
     is_shown: bool,
     is_over: impl Fn(&Incident) -> bool,
 ) -> Result<(Incident, Vec<Entry>), Failure> {

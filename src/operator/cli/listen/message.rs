@@ -60,7 +60,8 @@ impl InspectedMessage {
     /// Verifies one message as the collector would.
     pub(super) fn verify<K: AsRef<str> + Clone>(
         message: Result<Vec<(K, Value)>, Refusal>,
-        (verifier, via): (&Verifier, Via<'_>),
+        verifier: &Verifier,
+        via: Via<'_>,
         from: &str,
         now: UtcTime,
     ) -> Self {
@@ -73,7 +74,8 @@ impl InspectedMessage {
     /// Verifies a compact frame as the collector would. The frame's readings are listed even if authentication fails.
     pub(super) fn of_frame(
         datagram: &[u8],
-        (verifier, via): (&Verifier, Via<'_>),
+        verifier: &Verifier,
+        via: Via<'_>,
         from: &str,
         now: UtcTime,
     ) -> Vec<Self> {
@@ -262,7 +264,7 @@ mod tests {
         let message = msgpack::messages(datagram).remove(0);
         let verifier = Verifier::new(Secret::new("right"));
         let now = UtcTime::from_unix_micros(NOW);
-        InspectedMessage::verify(message, (&verifier, Via::Anywhere), "192.0.2.1:5", now)
+        InspectedMessage::verify(message, &verifier, Via::Anywhere, "192.0.2.1:5", now)
     }
 
     #[test]

@@ -129,8 +129,7 @@ impl Listener<'_> {
         via: Via<'_>,
         from: &str,
     ) -> Result<(), DaemonError> {
-        let inspected =
-            InspectedMessage::verify(message, (&self.verifier, via), from, clock::utc());
+        let inspected = InspectedMessage::verify(message, &self.verifier, via, from, clock::utc());
         self.print(&inspected)
     }
 
@@ -141,7 +140,7 @@ impl Listener<'_> {
         via: Via<'_>,
         from: &str,
     ) -> Result<(), DaemonError> {
-        let all = InspectedMessage::of_frame(datagram, (&self.verifier, via), from, clock::utc());
+        let all = InspectedMessage::of_frame(datagram, &self.verifier, via, from, clock::utc());
         all.iter().try_for_each(|inspected| self.print(inspected))
     }
 

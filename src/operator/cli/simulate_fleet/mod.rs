@@ -173,27 +173,32 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
             format!("{faulty} faults requested, but each host can have only one; increase --hosts");
         return Err(DaemonError::failed(what, why));
     }
-    let publishers = (fleet.publisher.as_slice(), crate::config::pipeline::COMPACT);
-    super::send(args, publishers, |_, signing, sending, stop| {
-        let mut hosts = hosts(fleet, signing);
-        let mut observers =
-            Vec::from_iter((1..=fleet.observers).map(|it| SimulatedObserver::new(it, signing)));
-        let (sent, late) = send_all(fleet, (&mut hosts, &mut observers), sending, stop);
-        if let Some(file) = &fleet.manifest {
-            let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
-            let reported = reporting.map(|host| (host.name.clone(), host.reported));
-            manifest::write(file, &reported.collect())?;
-        }
-        let what = format!(
-            "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
-            sent.sent,
-            hosts.len(),
-            sent.messages,
-            sent.bytes,
-            late.as_secs_f64()
-        );
-        Ok((what, sent))
-    })
+    let options = crate::config::pipeline::COMPACT;
+    super::send(
+        args,
+        &fleet.publisher,
+        options,
+        |_, signing, sending, stop| {
+            let mut hosts = hosts(fleet, signing);
+            let mut observers =
+                Vec::from_iter((1..=fleet.observers).map(|it| SimulatedObserver::new(it, signing)));
+            let (sent, late) = send_all(fleet, &mut hosts, &mut observers, sending, stop);
+            if let Some(file) = &fleet.manifest {
+                let reporting = hosts.iter().filter(|host| host.reported.seq > 0);
+                let reported = reporting.map(|host| (host.name.clone(), host.reported));
+                manifest::write(file, &reported.collect())?;
+            }
+            let what = format!(
+                "{} readings from {} hosts in {} messages, {} bytes; maximum send delay {:.1} s",
+                sent.sent,
+                hosts.len(),
+                sent.messages,
+                sent.bytes,
+                late.as_secs_f64()
+            );
+            Ok((what, sent))
+        },
+    )
 }
 
 /// Creates the hosts in sending order. As in a real fleet, this order differs from the order of their names. In name
@@ -242,7 +247,8 @@ fn stable_hash(host: &str, number: u32) -> u128 {
 /// Sends each host's polls on schedule. Returns the send statistics and the maximum delay of a poll.
 fn send_all(
     fleet: &FleetArgs,
-    (hosts, observers): (&mut [SimulatedHost], &mut [SimulatedObserver]),
+    hosts: &mut [SimulatedHost],
+    observers: &mut [SimulatedObserver],
     mut sending: CommandPublishers,
     stop: &Stop,
 ) -> (Sent, Duration) {
@@ -272,7 +278,7 @@ fn send_all(
             late = late.max(now.saturating_duration_since(due));
             for (turn, observer) in (0..).zip(&mut *observers) {
                 if number == turn * fleet.hosts / fleet.observers {
-                    observer.send((fleet, round), &probed, &mut sending, stop);
+                    observer.send(fleet, round, &probed, &mut sending, stop);
                 }
             }
             let has_failed = due >= middle;

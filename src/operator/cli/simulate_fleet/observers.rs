@@ -41,7 +41,8 @@ impl SimulatedObserver {
     /// Sends one round.
     pub(super) fn send(
         &mut self,
-        (fleet, round): (&FleetArgs, u32),
+        fleet: &FleetArgs,
+        round: u32,
         hosts: &[Probed],
         sending: &mut CommandPublishers,
         stop: &Stop,
@@ -64,7 +65,7 @@ impl SimulatedObserver {
                 self.latest = template.map(|it| (hosts.to_vec(), it));
             }
         }
-        if round % rounds_between(INSTANCES_EVERY, fleet.interval) == 0 {
+        if round.is_multiple_of(rounds_between(INSTANCES_EVERY, fleet.interval)) {
             let details = shipped::host_info(&self.name, u32::MAX - self.number, clock::utc());
             sending.send(&self.emit(INSTANCES_EVERY, vec![details]), stop);
         }

@@ -8,9 +8,9 @@ use axum::response::Response;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-use super::filter::{CoverageFilter, Match};
+use super::filter::CoverageFilter;
 use crate::failover::core::coverage::{
-    Counts, FailureOutcome, Finding, InstanceRow, Summary, outcomes,
+    Counts, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
 };
 use crate::operator::coverage_text::UNCHECKED;
 use crate::operator::dashboard::api_response::{ApiError, Pagination, json};
@@ -141,7 +141,7 @@ pub(in crate::operator::dashboard) async fn coverage(
             hosts: part
                 .of(&matches, |it| &it.0.host)
                 .iter()
-                .map(host)
+                .map(|(row, instances)| host(row, instances))
                 .collect(),
         })
     })
@@ -176,7 +176,7 @@ fn failure(outcome: FailureOutcome) -> FailureCoverage {
     }
 }
 
-fn host<'r>((row, instances): &Match<'r>) -> HostCoverage<'r> {
+fn host<'r>(row: &'r HostRow, instances: &[&'r InstanceRow]) -> HostCoverage<'r> {
     HostCoverage {
         host: &row.host,
         cluster: &row.cluster,

@@ -192,7 +192,7 @@ async fn instances(
         return incident
             .instances
             .iter()
-            .map(|it| planned(incident, it))
+            .map(|(id, instance)| planned(incident, id, instance))
             .collect();
     }
     if let Some(preview) = preview.filter(|preview| !preview.instances.is_empty()) {
@@ -210,9 +210,9 @@ async fn instances(
         .collect()
 }
 
-fn planned(incident: &Incident, (id, instance): (&String, &Instance)) -> AffectedInstance {
+fn planned(incident: &Incident, id: &str, instance: &Instance) -> AffectedInstance {
     AffectedInstance {
-        id: id.clone(),
+        id: id.to_owned(),
         name: instance.name.clone(),
         state: instance.state.as_str(),
         since: Some(instance.since),

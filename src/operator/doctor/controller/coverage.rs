@@ -75,7 +75,7 @@ pub(super) fn blocked(blocker: Blocker) -> Diagnosis {
         remedy,
         is_of_cloud: _,
     } = blocker;
-    Diagnosis::foreign(&code, (Check::Host, Severity::Fail), &message, &remedy).about("failover")
+    Diagnosis::foreign(&code, Check::Host, Severity::Fail, &message, &remedy).about("failover")
 }
 
 /// Returns the number of instances in a report.
@@ -165,7 +165,7 @@ fn notes(summary: &Summary) -> impl Iterator<Item = Diagnosis> {
     let findings =
         findings.filter(|it| !matches!(it.reason, Reason::ObserveMode | Reason::LimitedRights));
     findings.map(|it| {
-        let (code, weight) = (it.reason.as_str(), (Check::Host, Severity::Warn));
-        Diagnosis::foreign(code, weight, &it.message, &it.remedy).about(code)
+        let code = it.reason.as_str();
+        Diagnosis::foreign(code, Check::Host, Severity::Warn, &it.message, &it.remedy).about(code)
     })
 }

@@ -116,7 +116,8 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
     );
     let steps = before_auto::steps(&controller, &diagnoses);
     report::print(
-        (Subject::Controller, &host),
+        Subject::Controller,
+        &host,
         &diagnoses,
         Some(&steps),
         started,

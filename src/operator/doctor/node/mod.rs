@@ -78,10 +78,16 @@ pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
         stop: Stop::default(),
         runtime: runtime.handle().clone(),
     };
-    let subject = (Subject::Node, settings.host.as_str());
     let diagnoses = examine(GROUPS, &Arc::new(node), started);
     runtime.shutdown_background();
-    report::print(subject, &diagnoses?, None, started, format)
+    report::print(
+        Subject::Node,
+        &settings.host,
+        &diagnoses?,
+        None,
+        started,
+        format,
+    )
 }
 
 impl Node {
