@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use crate::memory::services::disabled_reason;
 use crate::turn::{Pace, Turn};
-use crate::{Action, Incident, NeedCode, Phase, Service, between, seconds};
+use crate::{Action, Guest, Incident, NeedCode, Phase, Service, between, seconds};
 
 /// How long Nova may take to force the service down before an operator is notified.
 const FORCE_DOWN_TIMEOUT: Duration = seconds(120);
@@ -90,7 +90,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
     if is_wanted {
         let host = turn.facts.hosts.get(&turn.case.name);
         let is_set = host.is_none_or(|it| it.is_in_maintenance());
-        if !is_set {
+        if !is_set && is_seen_empty(turn) {
             let what = "starting the host's maintenance";
             turn.case.record.has_maintenance |= turn.ensure(start, MAINTENANCE_RETRY, what);
         }
@@ -105,6 +105,19 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
         turn.wait("the host's maintenance has not ended");
     }
     !turn.case.record.has_maintenance
+}
+
+/// Whether a recent reading shows no active guest on the host. The incident's record is not enough, since it may come
+/// from a backup.
+fn is_seen_empty(turn: &mut Turn<'_>) -> bool {
+    if let Some(tenancy) = turn.fresh_tenancy() {
+        return !tenancy.own_guests().any(Guest::is_active);
+    }
+    if let Some(list) = turn.guests_since(turn.watch.since) {
+        return !list.guests.iter().any(Guest::is_active);
+    }
+    turn.read(Action::ListGuests, Pace::URGENT);
+    false
 }
 
 /// Disables the service, so that the scheduler places no instances on the host. A failover does not wait for the
