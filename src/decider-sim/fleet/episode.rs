@@ -150,7 +150,8 @@ impl<'a> Episode<'a> {
             }
             if age % operator::DELAY == 10 && self.world.timeline.is_empty() {
                 let is_known = |id: &str| self.oracle.is_known(self.world, &self.trace, id);
-                let lines = operator::correct_guests(self.world, is_known);
+                let mut lines = operator::correct_guests(self.world, is_known);
+                lines.extend(operator::destroy_doubtful_copies(self.world, &self.trace));
                 Operator::bring_back(self.world, lines);
             }
             self.tick(tally);

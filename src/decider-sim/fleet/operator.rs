@@ -191,6 +191,29 @@ pub(super) fn correct_guests(world: &World, is_known: impl Fn(&str) -> bool) -> 
         .collect()
 }
 
+/// Destroys each second copy that was notified, and that the decider leaves to an operator after a failed migration.
+pub(super) fn destroy_doubtful_copies(world: &World, trace: &Trace) -> Vec<String> {
+    let cloud = &world.cloud;
+    let mut lines = Vec::new();
+    for (id, instance) in &cloud.nova.instances {
+        let hosts = cloud.hosts_running(id);
+        if hosts.len() < 2 {
+            continue;
+        }
+        for host in hosts.into_iter().filter(|host| *host != instance.host()) {
+            let latest = cloud.nova.migrations.iter().rfind(|row| {
+                let ends = [row.source.as_deref(), row.destination.as_deref()];
+                row.instance == *id && ends.contains(&Some(host))
+            });
+            let is_in_doubt = latest.is_some_and(|row| row.status == "error");
+            if is_in_doubt && !trace.times(&format!("{host} event duplicate")).is_empty() {
+                lines.push(format!("{id} copy-on {host} is destroyed"));
+            }
+        }
+    }
+    lines
+}
+
 /// Corrects Nova's record of the instances that a failed migration has left on another host.
 fn strays(world: &World, source: Option<&String>) -> Vec<String> {
     let cloud = &world.cloud;
