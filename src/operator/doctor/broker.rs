@@ -1,123 +1,46 @@
-//! Checks login and publishing on each RabbitMQ node, and the state of the sample queues.
+//! Checks the collector's RabbitMQ nodes, sample queues and quarantine queues.
 
-use std::sync::Arc;
-
-use tokio::task::JoinSet;
-
-use super::{Code, Diagnosis};
-use crate::config::BrokerSettings;
-use crate::support::clock;
-use crate::support::log::Chain;
+use super::Controller;
+use crate::operator::doctor::runner::Findings;
+use crate::operator::doctor::{Code, Diagnosis, broker};
 use crate::support::text::counted;
-use crate::transport::broker::{Broker, BrokerError, Link, Queue, QueueState};
+use crate::transport::broker::Link;
 
-/// Queue length above which history counts as delayed. The collector needs more than a few seconds to consume this many
-/// messages.
-const BACKLOG: u32 = 10_000;
-
-/// Checks all cluster members in parallel. `name` is the connection name shown in RabbitMQ. Returns one finding per
-/// member and, if any member works, one open connection. The caller must close that connection, or RabbitMQ logs a
-/// warning.
-pub(super) async fn check_members(
-    settings: &BrokerSettings,
-    name: &str,
-) -> (Vec<Diagnosis>, Option<Link>) {
-    let mut checks = JoinSet::new();
-    for (index, member) in settings.members.iter().enumerate() {
-        let single_member = BrokerSettings {
-            members: vec![member.clone()],
-            ..settings.clone()
-        };
-        let broker = Broker::new(Arc::new(single_member), name);
-        checks.spawn(async move { (index, check_member(&broker).await) });
+/// Runs the broker checks, if the collector consumes from RabbitMQ.
+pub(super) fn check(controller: &Controller, findings: &Findings) {
+    let settings = &controller.settings;
+    let topics = &settings.collector.topics;
+    if !settings.broker.is_chosen || topics.is_empty() {
+        return;
     }
-    let mut answers = checks.join_all().await;
-    answers.sort_by_key(|(index, _)| *index);
-    // An unavailable member causes only a warning as long as at least one member works.
-    let is_any_available = answers.iter().any(|(_, answer)| answer.is_ok());
-    let (mut findings, mut kept) = (Vec::new(), None);
-    for ((_, answer), member) in answers.into_iter().zip(&settings.members) {
-        let diagnosis = match answer {
-            Ok((link, took_ms)) => {
-                if let Some(surplus) = kept.replace(link) {
-                    surplus.close().await;
-                }
-                let user = &member.user;
-                Code::broker_ok.found(format!(
-                    "logged in as {user} in {took_ms:.0} ms; accepts messages"
-                ))
+    controller.runtime.block_on(async {
+        let name = format!("{} doctor", settings.host);
+        let (members, link) = broker::check_members(&settings.broker, &name).await;
+        findings.extend(members);
+        if let Some(link) = link {
+            for topic in topics {
+                findings.add(broker::check_queue(&link, topic).await);
+                findings.add(check_quarantine(&link, topic).await);
             }
-            Err((code, problem)) => code.found(problem).tolerated_if(is_any_available),
-        };
-        findings.push(diagnosis.about(&member.to_string()));
-    }
-    (findings, kept)
-}
-
-/// Connects and checks that publishing is not blocked. Returns the connection and the connect time in milliseconds, or
-/// the code and description of the problem.
-async fn check_member(broker: &Broker) -> Result<(Link, f64), (Code, String)> {
-    let started = clock::now();
-    let describe = |error: BrokerError| (code_of(&error), Chain(&error).to_string());
-    let link = broker.connect().await.map_err(describe)?;
-    let took_ms = (clock::now() - started).as_secs_f64() * 1000.0;
-    let Some(why) = link.why_blocked().await.map_err(describe)? else {
-        return Ok((link, took_ms));
-    };
-    link.close().await;
-    Err((
-        Code::broker_blocking,
-        format!("RabbitMQ is blocking publishers: {why}"),
-    ))
-}
-
-fn code_of(error: &BrokerError) -> Code {
-    match error {
-        BrokerError::Unreachable { .. } => Code::broker_unreachable,
-        BrokerError::TooLate { .. } => Code::broker_hung,
-        BrokerError::Tls { .. } | BrokerError::File { .. } => Code::broker_tls_failed,
-        BrokerError::Login { .. } => Code::broker_login_refused,
-        BrokerError::VirtualHost { .. } => Code::broker_vhost_refused,
-        BrokerError::Failed { .. } => Code::broker_failed,
-    }
-}
-
-/// Checks that a topic's queue exists, has a consumer and has no backlog.
-pub(super) async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
-    check_state(link, &Queue::of_topic(topic).name, |queue| {
-        let Some(queue) = queue else {
-            return Code::queue_missing
-                .found("the queue does not exist, so published messages are discarded");
-        };
-        let found = format!(
-            "{} waiting, {}",
-            counted(queue.messages, "message"),
-            counted(queue.consumers, "consumer")
-        );
-        if queue.consumers == 0 {
-            Code::queue_unconsumed.found(found)
-        } else if queue.messages > BACKLOG {
-            Code::queue_backlog.found(format!(
-                "{found}: history is delayed, but current state is not"
-            ))
-        } else {
-            Code::queue_ok.found(found)
+            link.close().await;
         }
+    });
+}
+
+/// Checks a topic's quarantine queue, which holds messages that could not be decoded or verified.
+async fn check_quarantine(link: &Link, topic: &str) -> Diagnosis {
+    let name = format!("{topic}.quarantine");
+    broker::check_state(link, &name, |queue| match queue {
+        Some(queue) if queue.messages > 0 => {
+            let found = format!(
+                "{} could not be read or verified",
+                counted(queue.messages, "message")
+            );
+            Code::queue_quarantine_used
+                .found(found)
+                .filling("QUEUE", &name)
+        }
+        _ => Code::queue_quarantine_empty.found("no quarantined messages"),
     })
     .await
-}
-
-/// Reads a queue's state and judges it. The state is None if the queue does not exist.
-pub(super) async fn check_state(
-    link: &Link,
-    name: &str,
-    judge: impl FnOnce(Option<QueueState>) -> Diagnosis,
-) -> Diagnosis {
-    let diagnosis = match link.queue_state(name).await {
-        Ok(queue) => judge(queue),
-        Err(error) => Code::queue_unchecked
-            .found(Chain(&error).to_string())
-            .advising(code_of(&error).remedy),
-    };
-    diagnosis.about(name)
 }

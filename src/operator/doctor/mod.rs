@@ -1,38 +1,126 @@
-//! Diagnoses compute nodes (`ceilometer-polling-ha --check`) and controllers (`compute-ha doctor`).
+//! Implements `compute-ha doctor`, which diagnoses a controller and the hosts in its database.
 //!
-//! Each finding has a code from the catalogue, which gives its verdict and its remedy. A check that cannot run reports
-//! why, and never passes. The released [`Finding`] is the form in which a finding is printed.
+//! The command changes nothing in the cloud. Its only write is a request to the leader for a new coverage report.
 
+mod accounts;
+mod before_auto;
 mod broker;
-mod check;
-mod code;
+mod ceph_locks;
 mod codes;
-mod compat;
-#[cfg(feature = "decider")]
-pub mod controller;
-mod diagnosis;
-mod finding;
-#[cfg(feature = "decider")]
-mod fleet;
-#[cfg(all(test, feature = "agent", feature = "decider"))]
-mod manual_tests;
-#[cfg(feature = "agent")]
-pub mod node;
-mod ntp;
-mod ready;
-mod report;
-mod runner;
-mod secrets;
-mod skew;
-mod table;
+mod collector;
+mod conclusion;
+mod coverage;
+mod database;
+mod decider;
+mod fence_checks;
+mod fence_devices;
+mod fence_file;
+mod keys;
+mod openstack;
+mod refresh;
+mod server_logs;
 
-pub use check::{Check, Subject};
-#[cfg(feature = "decider")]
-pub use compat::check_fleet;
-pub use compat::{About, Report};
-pub use finding::{CheckResult, Finding, HOSTS_NAMED_MAX, Hosts, some_of};
-#[cfg(feature = "decider")]
-pub use fleet::FleetContext;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
 
-use code::Code;
-use diagnosis::Diagnosis;
+use tokio::runtime::Handle;
+use tokio::sync::OnceCell;
+
+use super::ntp::check_ntp;
+use super::runner::{Group, examine};
+use super::{Code, Subject, report};
+use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
+use crate::config::AllSettings;
+use crate::config::{Draft, Scope, SetOption};
+use crate::db::Database;
+use crate::status::FleetStatus;
+use crate::support::clock;
+
+/// The groups of checks, which run in parallel. Findings with the same verdict are shown in this order, so the parts
+/// that others depend on come first.
+const GROUPS: &[Group<Controller>] = &[
+    (Code::database_unchecked, database::check),
+    (Code::openstack_unchecked, openstack::check),
+    (Code::ceph_locks_unchecked, ceph_locks::check),
+    (Code::devices_unchecked, fence_devices::check),
+    (Code::collector_unchecked, collector::check),
+    (Code::broker_unchecked, broker::check),
+    (Code::decider_unchecked, decider::check),
+    (Code::fence_agents_unchecked, fence_file::check),
+    (Code::secrets_unchecked, keys::check),
+    (Code::accounts_unchecked, accounts::check),
+    (Code::binary_log_unchecked, server_logs::check),
+    (Code::ntp_unchecked, |_, findings| findings.add(check_ntp())),
+];
+
+/// The context shared by the controller checks.
+struct Controller {
+    args: ConfigArgs,
+    settings: AllSettings,
+    options: Vec<SetOption>,
+    texts: Draft,
+    runtime: Handle,
+    started: Instant,
+    /// Whether this configuration, or a running decider, has a mode other than `observe`.
+    is_failover_enabled: AtomicBool,
+    fleet: OnceCell<Option<FleetStatus>>,
+}
+
+impl Controller {
+    /// Whether the decider may act or has a credential.
+    fn has_decider(&self) -> bool {
+        let decider = &self.settings.decider;
+        decider.may_act() || decider.clouds_file.as_deref().is_some_and(Path::exists)
+    }
+
+    /// Returns the fleet's status, which is read once. If it cannot be read, the database check reports why.
+    async fn fleet(&self) -> Option<&FleetStatus> {
+        let read = async || {
+            let database = Database::open_read_only(&self.settings.database.connection)
+                .await
+                .ok()?;
+            let status = database.status().await;
+            database.close().await;
+            status.ok()
+        };
+        self.fleet.get_or_init(read).await.as_ref()
+    }
+}
+
+/// Runs all controller checks and prints the report.
+pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
+    let Some(loaded) = check_config::load(args, Scope::Collector)? else {
+        return Ok(());
+    };
+    let started = clock::now();
+    let runtime = signals::runtime()?;
+    let host = loaded.settings.host.clone();
+    let settings = AllSettings::new(loaded.settings, &loaded.texts);
+    let controller = Arc::new(Controller {
+        args: args.clone(),
+        is_failover_enabled: settings.decider.may_act().into(),
+        settings,
+        options: loaded.options,
+        texts: loaded.texts,
+        runtime: runtime.handle().clone(),
+        started,
+        fleet: OnceCell::new(),
+    });
+    let diagnoses = examine(GROUPS, &controller, started);
+    runtime.shutdown_background();
+    let diagnoses = conclusion::weigh(
+        diagnoses?,
+        controller.is_failover_enabled.load(Ordering::Relaxed),
+    );
+    let steps = before_auto::steps(&controller, &diagnoses);
+    report::print(
+        Subject::Controller,
+        &host,
+        &diagnoses,
+        Some(&steps),
+        started,
+        format,
+    )
+}
