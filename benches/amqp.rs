@@ -18,7 +18,7 @@ mod support;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::config::pipeline::DeliveryPolicy;
+use ha_config::pipeline::DeliveryPolicy;
 use lapin::options::{
     BasicGetOptions, BasicPublishOptions, ConfirmSelectOptions, QueueDeclareOptions,
 };
@@ -78,7 +78,7 @@ fn body(server: &Server) -> Vec<u8> {
     })
 }
 
-fn round(seq: u64) -> ceilometer_ha::transport::publisher::queue::Batch {
+fn round(seq: u64) -> ha_transport::publisher::queue::Batch {
     (0..READINGS)
         .map(|at| reading("n", seq * READINGS + at))
         .collect()

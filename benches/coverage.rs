@@ -27,16 +27,16 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use ceilometer_ha::config::{self, DeciderSettings, Purpose};
-use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
-use ceilometer_ha::failover::core::{
+use fleet::Fleet;
+use ha_config::{DeciderSettings, Purpose};
+use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
+use ha_decider::daemon::coverage::Job;
+use ha_decider::daemon::{Evidence, Topology};
+use ha_decider::journal::Journal;
+use ha_decider::nova::Nova;
+use ha_decider_core::{
     Decider, Devices, Facts, HostRecord, Lease, Policy, State, Stored, Verification,
 };
-use ceilometer_ha::failover::daemon::coverage::Job;
-use ceilometer_ha::failover::daemon::{Evidence, Topology};
-use ceilometer_ha::failover::journal::Journal;
-use ceilometer_ha::failover::nova::Nova;
-use fleet::Fleet;
 use support::openstack::Request;
 use support::store::Scratch;
 use support::write_private;
@@ -81,7 +81,7 @@ async fn main() {
             prove_listening(&collector, &mut listener).await;
         }
     });
-    let loaded = config::load(Purpose::Everything, &[], &[], "ctl-1", true).unwrap();
+    let loaded = ha_config::load(Purpose::Everything, &[], &[], "ctl-1", true).unwrap();
     let topology = Topology::from(&DeciderSettings::from_draft(&loaded.texts));
     let (facts, state) = leader(
         &Database::open_read_only(url).await.unwrap(),

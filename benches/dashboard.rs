@@ -22,7 +22,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::model::Volume;
+use ha_model::Volume;
 use support::process::{Process, ticks};
 use support::site::{Site, reading, signed};
 use support::{program, query, run, wait_within};

@@ -31,9 +31,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::agent::pollsters::libvirt::link::LibvirtLink;
-use ceilometer_ha::agent::pollsters::libvirt::sys::LibvirtConnection;
-use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
+use ha_agent::pollsters::libvirt::link::LibvirtLink;
+use ha_agent::pollsters::libvirt::sys::LibvirtConnection;
+use ha_agent::pollsters::storage_memory::SharedMemory;
 use support::guest::Guest;
 use support::hypervisor::Hypervisor;
 use support::process::{Process, ticks};

@@ -20,9 +20,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::agent::pollsters::ping::prober;
-use ceilometer_ha::agent::pollsters::ping::round::{Plan, ProbeTarget};
-use ceilometer_ha::agent::pollsters::ping::routes::Routes;
+use ha_agent::pollsters::ping::prober;
+use ha_agent::pollsters::ping::round::{Plan, ProbeTarget};
+use ha_agent::pollsters::ping::routes::Routes;
 use nix::sys::resource::{UsageWho, getrusage};
 use support::lab::Lab;
 

@@ -17,10 +17,10 @@ use std::io::Write;
 use std::path::Path;
 use std::time::Instant;
 
-use ceilometer_ha::model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
-use ceilometer_ha::transport::publisher::spool::disk::DiskFolder;
-use ceilometer_ha::transport::publisher::spool::record::{Position, Record};
-use ceilometer_ha::transport::publisher::spool::store::Store;
+use ha_model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
+use ha_transport::publisher::spool::disk::DiskFolder;
+use ha_transport::publisher::spool::record::{Position, Record};
+use ha_transport::publisher::spool::store::Store;
 
 /// Alternating runs per variant; the median is reported.
 const RUNS: usize = 7;

@@ -10,10 +10,7 @@ mod ceilometer;
 use std::hint::black_box;
 use std::time::Instant;
 
-use ceilometer_ha::model::{
-    Identity, Metadata, Reading, Sample, Secret, UtcTime, Value, Volume, meters,
-};
-use ceilometer_ha::transport::wire;
+use ha_model::{Identity, Metadata, Reading, Sample, Secret, UtcTime, Value, Volume, meters};
 
 /// Time limit for receiving one datagram from a plain Ceilometer sender.
 const LIMIT_US: f64 = 4.0;
@@ -35,9 +32,9 @@ fn main() {
     let secret = ceilometer::secret();
     let reading = reading();
     let path = "udp://192.0.2.6:4953";
-    let signing = wire::Signing::new("openstack", secret.clone());
-    let verifier = wire::Verifier::new(secret.clone());
-    let datagram = wire::encode(&reading, path, &signing);
+    let signing = ha_wire::Signing::new("openstack", secret.clone());
+    let verifier = ha_wire::Verifier::new(secret.clone());
+    let datagram = ha_wire::encode(&reading, path, &signing);
     let plain = plain(&reading, path, &signing);
     let bytes = datagram.len();
     println!("a datagram of {bytes} bytes, median of {RUNS} runs:");
@@ -51,17 +48,18 @@ fn main() {
     );
     let body = body(&reading, &signing);
     let of_body = median_us(BODY_COUNT, || {
-        let (received, refusals) = wire::receive_body(&body, &verifier, wire::Via::Topic("t"));
+        let (received, refusals) =
+            ha_wire::receive_body(&body, &verifier, ha_wire::Via::Topic("t"));
         received.len() + refusals.len()
     }) / f64::from(BODY_MESSAGES);
     println!(
         "that in an AMQP body of {BODY_MESSAGES}: {of_body:.2} us a message, {:.2} times",
         of_body / with_mac
     );
-    let another = wire::Verifier::new(Secret::new("another secret"));
+    let another = ha_wire::Verifier::new(Secret::new("another secret"));
     let refused = median_us(COUNT, || receive(&datagram, &another));
     println!("refuse a forged one: {refused:.2} us");
-    let encode = median_us(COUNT, || wire::encode(&reading, path, &signing).len());
+    let encode = median_us(COUNT, || ha_wire::encode(&reading, path, &signing).len());
     println!("prove, sign and encode: {encode:.2} us");
 
     match peer_us(&datagram) {
@@ -74,33 +72,33 @@ fn main() {
 }
 
 /// Builds a message of the same length without the `ha_*` fields, as a plain Ceilometer sender would send it.
-fn plain(reading: &Reading, path: &str, signing: &wire::Signing) -> Vec<u8> {
-    let message = wire::signed(reading, path, signing).into_iter();
+fn plain(reading: &Reading, path: &str, signing: &ha_wire::Signing) -> Vec<u8> {
+    let message = ha_wire::signed(reading, path, signing).into_iter();
     let mut message: Vec<(String, Value)> = message
         .map(|(key, value)| (key.replace("ha_", "no_"), value))
         .collect();
     signing.sign(&mut message);
     let mut out = rmp::encode::ByteBuf::new();
-    wire::msgpack::write_map(&mut out, &message);
+    ha_wire::msgpack::write_map(&mut out, &message);
     out.into_vec()
 }
 
-fn receive(datagram: &[u8], verifier: &wire::Verifier) -> usize {
-    let (received, refusals) = wire::receive(datagram, verifier, wire::Via::Anywhere);
+fn receive(datagram: &[u8], verifier: &ha_wire::Verifier) -> usize {
+    let (received, refusals) = ha_wire::receive(datagram, verifier, ha_wire::Via::Anywhere);
     received.len() + refusals.len()
 }
 
 /// Builds an AMQP body with `BODY_MESSAGES` copies of the reading.
-fn body(reading: &Reading, signing: &wire::Signing) -> Vec<u8> {
-    let message = wire::signed(reading, "notifier://?topic=t", signing);
-    let notification = wire::envelope::Notification {
+fn body(reading: &Reading, signing: &ha_wire::Signing) -> Vec<u8> {
+    let message = ha_wire::signed(reading, "notifier://?topic=t", signing);
+    let notification = ha_wire::envelope::Notification {
         host: "compute-017.example.org",
         event_type: "t",
         id: 1,
         at: reading.sample.timestamp,
     };
-    let messages: Vec<wire::Message> = (0..BODY_MESSAGES).map(|_| message.clone()).collect();
-    wire::envelope::encode(&notification, &messages).unwrap_or_default()
+    let messages: Vec<ha_wire::Message> = (0..BODY_MESSAGES).map(|_| message.clone()).collect();
+    ha_wire::envelope::encode(&notification, &messages).unwrap_or_default()
 }
 
 /// The median time of one call, in microseconds.

@@ -4,7 +4,7 @@
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::model::Secret;
+use ha_model::Secret;
 
 use crate::backend::{Backend, inject_faults};
 use crate::controllers::{Controllers, with_cores};

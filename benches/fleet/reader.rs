@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Secret, meters};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_model::{Secret, meters};
+use ha_support::clock;
 
 /// The reader's polling interval per host. Measured latencies are too high by up to this much.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -1,9 +1,8 @@
 //! Generates a fleet's readings, with the meters and intervals of the shipped pipeline.
 
-use ceilometer_ha::model::{
+use ha_model::{
     Identity, Metadata, Meter, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::transport::wire;
 
 use super::support::site::SECRET;
 
@@ -124,20 +123,20 @@ fn host_name(host: usize) -> String {
 }
 
 /// Signs and packs the readings as an agent does for an Ethernet MTU, separately for each host and round.
-pub(crate) fn datagrams(readings: &[Reading]) -> Vec<wire::Datagram> {
+pub(crate) fn datagrams(readings: &[Reading]) -> Vec<ha_wire::Datagram> {
     let secret = Secret::new(SECRET);
     let is_end = |one: &Reading, _: &Reading| one.sample.meter.name != meters::HEARTBEAT.name;
     readings
         .chunk_by(is_end)
         .flat_map(|round| {
             let encode = |reading| {
-                wire::encode(
+                ha_wire::encode(
                     reading,
                     "udp://192.0.2.6:4953",
-                    &wire::Signing::new("openstack", secret.clone()),
+                    &ha_wire::Signing::new("openstack", secret.clone()),
                 )
             };
-            wire::pack(round.iter().map(encode).collect(), 1472)
+            ha_wire::pack(round.iter().map(encode).collect(), 1472)
         })
         .collect()
 }
@@ -146,10 +145,10 @@ pub(crate) fn datagrams(readings: &[Reading]) -> Vec<wire::Datagram> {
 pub(crate) fn received(readings: &[Reading]) -> Vec<Received> {
     let secret = Secret::new(SECRET);
     let accepted = datagrams(readings).into_iter().flat_map(|datagram| {
-        let (received, refusals) = wire::receive(
+        let (received, refusals) = ha_wire::receive(
             &datagram.bytes,
-            &wire::Verifier::new(secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(secret.clone()),
+            ha_wire::Via::Anywhere,
         );
         assert!(refusals.is_empty());
         received

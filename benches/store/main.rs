@@ -33,10 +33,9 @@ mod wire;
 
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Received, Secret};
-
 use fleet::{FULL, HOSTS, received, rounds};
+use ha_db::Database;
+use ha_model::{Received, Secret};
 use wire::Wire;
 
 /// Samples per batch: the shipped `batch_size`.

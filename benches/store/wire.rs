@@ -7,9 +7,8 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Reading, Secret, meters};
-use ceilometer_ha::transport::wire;
+use ha_db::Database;
+use ha_model::{Reading, Secret, meters};
 use sqlx::mysql::MySqlConnection;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions};
@@ -142,7 +141,7 @@ impl Wire {
         value.unwrap_or_else(|| panic!("{text}")).parse().unwrap()
     }
 
-    fn send_all(&mut self, datagrams: &[wire::Datagram]) {
+    fn send_all(&mut self, datagrams: &[ha_wire::Datagram]) {
         let mut stored = self.stored();
         for datagram in datagrams {
             while self.sent - stored > IN_FLIGHT {

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::model::{FailReason, GatewayStatus, Sample, Value, Volume, instance_state_name, meters};
+use ha_model::{FailReason, GatewayStatus, Sample, Value, Volume, instance_state_name, meters};
 
 /// Maximum number of tracked resources. An untracked resource is treated as new in every sample.
 const WATCHED_MAX: usize = 65_536;
@@ -146,8 +146,9 @@ fn describe(sample: &Sample, code: i64) -> Option<(String, bool)> {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Metadata, Meter, UtcTime};
+
     use super::*;
-    use crate::model::{Metadata, Meter, UtcTime};
 
     fn sample(meter: Meter, resource: &str, code: i64) -> Sample {
         Sample {
@@ -167,7 +168,7 @@ mod tests {
         let code = FailReason::PluginTimeout.code();
         let failed = [sample(meters::POLLSTER_FAILED, "n/raid", code)];
         assert_eq!(changes.of_round(&failed).len(), 1);
-        let meter = |name| Meter::new(name, crate::model::MeterType::Gauge, "");
+        let meter = |name| Meter::new(name, ha_model::MeterType::Gauge, "");
         let own = [sample(meter("raid.wear"), "n/sda", 1)];
         assert!(
             changes.of_events(&own).is_empty(),

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
+use ha_config::pipeline::Emitter;
+use ha_support::clock;
 use parking_lot::Mutex;
 
 use super::state;
-use crate::config::pipeline::Emitter;
-use crate::support::clock;
 
 /// Detects clock steps larger than the collectors' clock tolerance, if one is configured.
 pub(super) struct ClockWatch {

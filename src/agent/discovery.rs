@@ -7,15 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_app::Configuration;
+use ha_config::{LibvirtSettings, SERVICES_MAX};
+use ha_model::storage_probe::ProbeKind;
+
 use super::pollsters::libvirt::disks::services::{Disks, Search, Services, discover};
 use super::pollsters::libvirt::link::LibvirtLink;
 use super::pollsters::libvirt::{disks, instances};
 use super::pollsters::storage::VERDICT;
 use super::pollsters::storage_memory::SharedMemory;
 use super::wanted;
-use crate::app::Configuration;
-use crate::config::{LibvirtSettings, SERVICES_MAX};
-use crate::model::storage_probe::ProbeKind;
 
 /// Maximum time between two searches. They are as frequent as the polls of the instances, if those are more frequent.
 const INTERVAL_MAX: Duration = Duration::from_secs(30);

@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_app::health::Health;
+use ha_app::process_metrics;
+use ha_support::clock;
+use ha_support::metrics::{self, Metrics, metrics};
+use ha_transport::publisher::queue::Queue;
+use ha_transport::publisher::spool::Spool;
+use ha_transport::publisher::spool::events::SpoolView;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::readiness::Readiness;
 use super::readings;
-use crate::app::health::Health;
-use crate::app::process_metrics;
-use crate::support::clock;
-use crate::support::metrics::{self, Metrics, metrics};
-use crate::transport::publisher::queue::Queue;
-use crate::transport::publisher::spool::Spool;
-use crate::transport::publisher::spool::events::SpoolView;
 
 metrics! {
     /// Metrics that are sampled at scrape time.

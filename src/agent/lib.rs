@@ -1,19 +1,21 @@
 //! Runs the agent: starts, reloads and stops its pollster and publisher threads.
 //!
+//! It may not use the database or OpenStack, or depend on another daemon.
+//!
 //! Each pollster of each source has a thread ([`task`]), and each publisher a thread and a queue ([`publishers`]). Startup
 //! and reload share one code path, which reconciles the running threads with the configuration.
 
 mod changes;
 mod clock_watch;
 pub(crate) mod discovery;
+pub mod doctor;
 mod health;
 mod lost_storage;
 pub mod once;
-pub(crate) mod pipeline_file;
-pub(crate) mod plan;
-#[doc(hidden)]
+pub mod pipeline_file;
+pub mod plan;
 pub mod pollsters;
-pub(crate) mod privileges;
+pub mod privileges;
 mod publishers;
 pub mod readiness;
 mod readings;
@@ -31,6 +33,24 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, mpsc};
 
+use ha_app::health::Health;
+use ha_app::instance_lock;
+use ha_app::reload::{Part, Reader, Reloads};
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::stop::Woken;
+use ha_app::systemd::Service;
+use ha_app::workers::Workers;
+use ha_app::{
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process,
+    process_metrics, reload, secret, signals,
+};
+use ha_config::pipeline::{Emitter, Source, tags};
+use ha_config::{AllSettings, Scope};
+use ha_model::{Secret, Shared, meters};
+use ha_support::clock;
+use ha_support::metrics::Metrics;
+use ha_transport::publisher;
+use ha_wire::Signing;
 use parking_lot::Mutex;
 
 use self::clock_watch::ClockWatch;
@@ -47,30 +67,12 @@ use self::self_fencing::SelfFencing;
 use self::shutdown::{Announcement, RunningInstances};
 use self::storage_paths::Endpoints;
 use self::task::{Mailbox, Task, TaskConfig};
-use crate::agent::pollsters::schedule::Schedule;
-use crate::agent::pollsters::storage::{VERDICT, names};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::agent::pollsters::{
+use crate::pollsters::schedule::Schedule;
+use crate::pollsters::storage::{VERDICT, names};
+use crate::pollsters::storage_memory::SharedMemory;
+use crate::pollsters::{
     Context, PollsterEntry, active, host_info, libvirt, ping, plugins, selects,
 };
-use crate::app::health::Health;
-use crate::app::instance_lock;
-use crate::app::reload::{Part, Reader, Reloads};
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::stop::Woken;
-use crate::app::systemd::Service;
-use crate::app::workers::Workers;
-use crate::app::{
-    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, http, logging, process,
-    process_metrics, reload, secret, signals,
-};
-use crate::config::pipeline::{Emitter, Source, tags};
-use crate::config::{AllSettings, Scope};
-use crate::model::{Secret, Shared, meters};
-use crate::support::clock;
-use crate::support::metrics::Metrics;
-use crate::transport::publisher;
-use crate::transport::wire::Signing;
 
 /// The metrics that the agent exports at `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -96,7 +98,6 @@ pub const METRICS: &[Metrics] = &[
 
 /// If the process was started as the I/O probe helper, runs the helper and exits. Every program that can run an agent
 /// calls this function before parsing its arguments.
-#[doc(hidden)]
 pub fn run_helper_if_requested() {
     if std::env::args_os().skip(1).eq([io_probe::HELPER_FLAG]) {
         io_probe::helper::run();
@@ -199,10 +200,8 @@ struct Handle {
 
 impl Agent {
     /// Loads the saved state and starts all threads.
-    pub(super) fn start(
-        configuration: &Configuration,
-        secret: &Secret,
-    ) -> Result<Arc<Self>, DaemonError> {
+    #[doc(hidden)]
+    pub fn start(configuration: &Configuration, secret: &Secret) -> Result<Arc<Self>, DaemonError> {
         let settings = &configuration.settings;
         let tolerance = settings.collector.trust.clock_tolerance;
         let state = state::start(&settings.state_path, tolerance);
@@ -523,7 +522,7 @@ fn signing(configuration: &Configuration, secret: &Secret) -> Signing {
 }
 
 /// Returns every active pollster of every source.
-pub(super) fn wanted(
+pub(crate) fn wanted(
     configuration: &Configuration,
 ) -> impl Iterator<Item = (&Source, PollsterEntry<'_>)> {
     let Configuration {

@@ -8,8 +8,8 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::model::storage_probe::LOST_STORAGE;
-use crate::model::{Sample, Value, meters};
+use ha_model::storage_probe::LOST_STORAGE;
+use ha_model::{Sample, Value, meters};
 
 const NFS: &str = "nfs:";
 
@@ -59,8 +59,9 @@ fn texts<'a>(sample: &'a Sample, key: &str) -> impl Iterator<Item = &'a str> + u
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Meter, UtcTime, Volume, metadata};
+
     use super::*;
-    use crate::model::{Meter, UtcTime, Volume, metadata};
 
     fn sample(meter: Meter, key: &'static str, list: &str) -> Sample {
         let list = Value::List(list.split(' ').map(Value::from).collect());

@@ -5,25 +5,25 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use ha_app::format::{Format, print_result};
+use ha_app::sender::CommandPublishers;
+use ha_app::workers::{begin, within};
+use ha_app::{
+    ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
+};
+use ha_config::Settings;
+use ha_config::pipeline::{Emitter, tags};
+use ha_model::{Sample, Value, meters};
+use ha_support::clock;
+use ha_transport::publisher::queue::Batch;
 use serde::Serialize;
 
 use super::privileges::RawSockets;
 use super::state;
 use super::task::wants;
 use super::{context, plan, signing, wanted};
-use crate::agent::pollsters::storage::{StoragePollster, VERDICT, names};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::app::format::{Format, print_result};
-use crate::app::sender::CommandPublishers;
-use crate::app::workers::{begin, within};
-use crate::app::{
-    ConfigArgs, Configuration, DaemonError, Stop, instance_lock, logging, process, secret, signals,
-};
-use crate::config::Settings;
-use crate::config::pipeline::{Emitter, tags};
-use crate::model::{Sample, Value, meters};
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
+use crate::pollsters::storage::{StoragePollster, VERDICT, names};
+use crate::pollsters::storage_memory::SharedMemory;
 
 /// Maximum time to wait for a polling round, regardless of the source's interval. A slower round is reported as
 /// unfinished.

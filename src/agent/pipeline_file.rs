@@ -1,18 +1,19 @@
 //! Loads the pipeline file, adds the external probe targets from `hosts_file`, and checks both against the pollsters.
 
-use crate::agent::pollsters::hosts::NAME;
-use crate::agent::pollsters::hosts::list::{HostAddress, List};
-use crate::agent::pollsters::ping::round::PROBES_MAX;
-use crate::agent::pollsters::{known_meters, pollsters_of};
-use crate::app::files;
-use crate::app::{DaemonError, output};
-use crate::config::AllSettings;
-use crate::config::pipeline::{self, Against, Pipeline, Publisher, Source};
-use crate::config::{Namespace, Problem, Settings, Severity, settle};
-use crate::model::meters;
+use ha_app::files;
+use ha_app::{DaemonError, output};
+use ha_config::AllSettings;
+use ha_config::pipeline::{self, Against, Pipeline, Publisher, Source};
+use ha_config::{Namespace, Problem, Settings, Severity, settle};
+use ha_model::meters;
+
+use crate::pollsters::hosts::NAME;
+use crate::pollsters::hosts::list::{HostAddress, List};
+use crate::pollsters::ping::round::PROBES_MAX;
+use crate::pollsters::{known_meters, pollsters_of};
 
 /// Loads the pipeline, and appends its non-fatal problems to `warnings`.
-pub(crate) fn load(
+pub fn load(
     settings: &AllSettings,
     strict: bool,
     warnings: &mut Vec<Problem>,

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use ha_app::{DaemonError, check_config, output};
+use ha_config::pipeline::Pipeline;
+use ha_config::{SetOption, Settings};
+
 use super::self_fencing;
-use crate::agent::pipeline_file;
-use crate::agent::pollsters::storage::VERDICT;
-use crate::agent::pollsters::{PollsterEntry, active, ipmi, libvirt};
-use crate::app::{DaemonError, check_config, output};
-use crate::config::pipeline::Pipeline;
-use crate::config::{self, SetOption, Settings};
+use crate::pipeline_file;
+use crate::pollsters::storage::VERDICT;
+use crate::pollsters::{PollsterEntry, active, ipmi, libvirt};
 
 /// Prints what the agent would run (see [`print_part`]), followed by the daemon settings.
 pub(crate) fn print(
@@ -21,7 +22,7 @@ pub(crate) fn print(
 }
 
 /// Prints the sources, pollsters and publishers that the agent would run.
-pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), DaemonError> {
+pub fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(), DaemonError> {
     let compute = &settings.compute;
     let (host, state_path) = (&settings.host, settings.state_path.display());
     output::print_line!("host {host}, state in {state_path}")?;
@@ -43,8 +44,8 @@ pub(crate) fn print_part(settings: &Settings, pipeline: &Pipeline) -> Result<(),
             print_command(*pollster, settings, source.interval)?;
         }
         pipeline_file::print_hosts(source, settings)?;
-        if runs(&[VERDICT, crate::agent::pollsters::hosts::NAME]) {
-            let timeout = config::effective_timeout(source.interval, compute);
+        if runs(&[VERDICT, crate::pollsters::hosts::NAME]) {
+            let timeout = ha_config::effective_timeout(source.interval, compute);
             let (count, apart) = (compute.ping_count, compute.ping_interval);
             output::print_line!("  {count} probes, {apart:?} apart, timeout {timeout:?}")?;
         }

@@ -4,15 +4,15 @@
 
 use rustix::thread::{self, CapabilitySet};
 
-use crate::agent::pollsters::ping::socket;
+use crate::pollsters::ping::socket;
 
 /// The outcome of trying to drop `CAP_NET_RAW`, the capability that lets a process spoof and capture any packet. Holds
 /// a log message if the process had the capability, or the error that prevented dropping it.
-pub(crate) struct RawSockets(rustix::io::Result<Option<&'static str>>);
+pub struct RawSockets(rustix::io::Result<Option<&'static str>>);
 
 impl RawSockets {
     /// Drops `CAP_NET_RAW` if it is not needed. Other capabilities are unchanged.
-    pub(crate) fn give_up() -> Self {
+    pub fn give_up() -> Self {
         RawSockets(match thread::capabilities(None) {
             Ok(sets) if !sets.permitted.contains(CapabilitySet::NET_RAW) => Ok(None),
             _ if !socket::needs_no_privilege() => Ok(Some(
@@ -25,7 +25,7 @@ impl RawSockets {
     }
 
     /// Logs the outcome. Call this once logging is initialized.
-    pub(crate) fn log_outcome(self) {
+    pub fn log_outcome(self) {
         match self.0 {
             Ok(None) => {}
             Ok(Some(message)) => tracing::info!("{message}"),

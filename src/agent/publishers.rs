@@ -5,23 +5,24 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ha_app::workers::Workers;
+use ha_app::{DRAIN_LIMIT, DaemonError};
+use ha_config::Settings;
+use ha_config::pipeline::{DeliveryPolicy, NotifierTarget, Pipeline, Publisher};
+use ha_support::clock;
+use ha_support::metrics::{self, metrics};
+use ha_transport::publisher::amqp::backlog::Backlog;
+use ha_transport::publisher::amqp::delivery::{self, Delivery};
+use ha_transport::publisher::amqp::{self, NotifierPublisher};
+use ha_transport::publisher::queue::{Batch, Queue};
+use ha_transport::publisher::spool::disk::{DiskFolder, folder_of};
+use ha_transport::publisher::spool::events::{self, SpoolEvent};
+use ha_transport::publisher::spool::{Spool, worker};
+use ha_transport::publisher::udp::{self, UdpPublisher};
+
 use super::Common;
 use super::health::AgentHealth;
 use super::storage_paths::Endpoints;
-use crate::app::workers::Workers;
-use crate::app::{DRAIN_LIMIT, DaemonError};
-use crate::config::Settings;
-use crate::config::pipeline::{DeliveryPolicy, NotifierTarget, Pipeline, Publisher};
-use crate::support::clock;
-use crate::support::metrics::{self, metrics};
-use crate::transport::publisher::amqp::backlog::Backlog;
-use crate::transport::publisher::amqp::delivery::{self, Delivery};
-use crate::transport::publisher::amqp::{self, NotifierPublisher};
-use crate::transport::publisher::queue::{Batch, Queue};
-use crate::transport::publisher::spool::disk::{DiskFolder, folder_of};
-use crate::transport::publisher::spool::events::{self, SpoolEvent};
-use crate::transport::publisher::spool::{Spool, worker};
-use crate::transport::publisher::udp::{self, UdpPublisher};
 
 metrics! {
     /// Queue metrics of each publisher.
@@ -103,7 +104,7 @@ impl Publishers {
             queue: Arc::clone(&queue),
             endpoints: matches!(publisher, Publisher::Udp(_)).then(|| endpoints.clone()),
         });
-        let publisher_metrics = [crate::transport::publisher::METRICS, METRICS];
+        let publisher_metrics = [ha_transport::publisher::METRICS, METRICS];
         metrics::begin(&publisher_metrics, &[("publisher", &path)]);
         let (work, spool) = self.work(publisher, Arc::clone(&queue), endpoints)?;
         let common = Arc::clone(&self.common);

@@ -7,10 +7,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::FailReason;
+use ha_transport::publisher::amqp::delivery::Delivery;
+use ha_transport::publisher::udp::Outcome;
+
 use self::PublisherTrouble::{Blocked, Disconnected, Full, Refused, Unsent};
-use crate::model::FailReason;
-use crate::transport::publisher::amqp::delivery::Delivery;
-use crate::transport::publisher::udp::Outcome;
 
 /// Number of intervals without a completed round after which a pollster counts as stuck.
 const STUCK_AFTER: u32 = 3;
@@ -331,10 +332,12 @@ fn secs(now: Instant, since: Instant) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::support::clock;
-    use crate::transport::publisher::amqp::delivery::Undeliverable;
     use std::io;
+
+    use ha_support::clock;
+    use ha_transport::publisher::amqp::delivery::Undeliverable;
+
+    use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
     const STORAGE: [&str; 2] = ["ha_fast", "storage_connectivity"];

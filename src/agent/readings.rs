@@ -2,9 +2,10 @@
 //!
 //! An unknown value removes its series, because 0 would be read as a failure.
 
-use crate::agent::pollsters::{hosts, libvirt, storage};
-use crate::model::{INSTANCE_STATES, Meter, Sample, Value, Volume, instance_state_name, meters};
-use crate::support::metrics::metrics;
+use ha_model::{INSTANCE_STATES, Meter, Sample, Value, Volume, instance_state_name, meters};
+use ha_support::metrics::metrics;
+
+use crate::pollsters::{hosts, libvirt, storage};
 
 metrics! {
     /// Gauges for this node's latest readings.
@@ -72,10 +73,11 @@ pub(super) fn show(source: &str, pollster: &str, round: Option<&[Sample]>) {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Metadata, UtcTime};
+    use ha_support::clock;
+    use ha_support::metrics;
+
     use super::*;
-    use crate::model::{Metadata, UtcTime};
-    use crate::support::clock;
-    use crate::support::metrics;
 
     fn sample(meter: Meter, volume: Volume, gateway: Option<&str>) -> Sample {
         let gateway = gateway.map(|name| ("gateway".to_owned(), Value::from(name)));

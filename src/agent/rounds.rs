@@ -2,10 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use ha_model::{FailReason, Sample, Volume, meters};
+use ha_support::metrics::{self, metrics};
+
 use super::changes::{Change, Changes};
 use super::readings;
-use crate::model::{FailReason, Sample, Volume, meters};
-use crate::support::metrics::{self, metrics};
 
 metrics! {
     /// Metrics for each source and pollster.

@@ -8,14 +8,15 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_app::Stop;
+use ha_app::workers::within;
+use ha_model::UtcTime;
+use ha_support::clock;
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
+
 use super::state_format::Saved;
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::app::Stop;
-use crate::app::workers::within;
-use crate::model::UtcTime;
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
+use crate::pollsters::storage_memory::SharedMemory;
 
 metrics! {
     /// Metrics for the state file and the epoch.
@@ -286,7 +287,7 @@ mod tests {
         #[derive(serde::Deserialize)]
         struct Released {
             epoch: u64,
-            gateways: crate::agent::pollsters::storage_memory::AgentMemory,
+            gateways: crate::pollsters::storage_memory::AgentMemory,
         }
         for (text, key) in [
             (

@@ -16,7 +16,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::pollsters::storage_memory::MemorySnapshot;
+use crate::pollsters::storage_memory::MemorySnapshot;
 
 const VERSION: u64 = 2;
 

@@ -6,13 +6,14 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use crate::agent::pollsters::ping::path::SourceNetwork;
-use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::agent::pollsters::storage_memory::gateway_key;
-use crate::config::ComputeSettings;
-use crate::model::storage_probe::{LOST_STORAGE, is_ping};
-use crate::model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
+use ha_config::ComputeSettings;
+use ha_model::storage_probe::{LOST_STORAGE, is_ping};
+use ha_model::{GatewayStatus, Sample, Shared, Value, Volume, meters};
+
+use crate::pollsters::ping::path::SourceNetwork;
+use crate::pollsters::ping::routes::{LOOPBACK, Routes, subnet_of};
+use crate::pollsters::storage_memory::SharedMemory;
+use crate::pollsters::storage_memory::gateway_key;
 
 /// The source and destination addresses of a UDP publisher, while it has a socket.
 pub(super) type Endpoints = Shared<Option<(IpAddr, IpAddr)>>;

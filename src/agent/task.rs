@@ -8,6 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
+use ha_app::Stop;
+use ha_app::stop::Woken;
+use ha_config::AllSettings;
+use ha_config::pipeline::MeterFilter;
+use ha_model::{FailReason, Sample, meters};
+use ha_support::clock;
 use parking_lot::Mutex;
 
 use super::Common;
@@ -15,16 +21,10 @@ use super::publishers::PublisherHandle;
 use super::rounds::{Rounds, failures};
 use super::self_fencing::SelfFencing;
 use super::storage_paths;
-use crate::agent::pollsters::libvirt::instances;
-use crate::agent::pollsters::schedule::Schedule;
-use crate::agent::pollsters::storage::VERDICT;
-use crate::agent::pollsters::{Bell, Pollster, selects};
-use crate::app::Stop;
-use crate::app::stop::Woken;
-use crate::config::AllSettings;
-use crate::config::pipeline::MeterFilter;
-use crate::model::{FailReason, Sample, meters};
-use crate::support::clock;
+use crate::pollsters::libvirt::instances;
+use crate::pollsters::schedule::Schedule;
+use crate::pollsters::storage::VERDICT;
+use crate::pollsters::{Bell, Pollster, selects};
 
 /// The settings of a task, excluding the settings that its pollster is built from.
 pub(super) struct TaskConfig {

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
+use ha_config::Problems;
+
 use super::output;
-use crate::config::Problems;
 
 /// The reason for which a program exits early or unsuccessfully.
 #[derive(Debug, thiserror::Error)]
@@ -57,9 +58,6 @@ pub fn exit(result: Result<(), DaemonError>) -> std::process::ExitCode {
         Err(error @ (DaemonError::Config(_) | DaemonError::Read { .. })) => (error, 2),
         Err(error @ DaemonError::Failed { .. }) => (error, 1),
     };
-    output::print_to_stderr(format_args!(
-        "error: {}",
-        crate::support::log::Chain(&error)
-    ));
+    output::print_to_stderr(format_args!("error: {}", ha_support::log::Chain(&error)));
     code.into()
 }

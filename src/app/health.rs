@@ -2,11 +2,10 @@
 
 use std::time::Instant;
 
+use ha_support::clock;
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
-
-use crate::support::clock;
 
 /// When this process last served its metrics.
 static SCRAPED_AT: Mutex<Option<Instant>> = Mutex::new(None);
@@ -46,8 +45,7 @@ pub fn answer(health: &dyn Health, path: &str) -> Response<String> {
 }
 
 /// Whether this process has served its metrics within the last ten minutes.
-#[cfg(feature = "decider")]
-pub(crate) fn is_scraped() -> bool {
+pub fn is_scraped() -> bool {
     let scraped_at = *SCRAPED_AT.lock();
     scraped_at.is_some_and(|at| clock::now().duration_since(at).as_secs() < 600)
 }

@@ -1,5 +1,7 @@
 //! Infrastructure that all programs share.
 //!
+//! It may not use the database, or depend on any one program.
+//!
 //! | module | job |
 //! |---|---|
 //! | `cli` | arguments, manual pages and terminal output |
@@ -10,6 +12,7 @@
 //! | `loader` | reading the configuration files |
 //! | `logging` | log formats and destinations |
 //! | `runtime` | signals, worker threads and shutdown |
+#![forbid(unsafe_code)]
 
 mod cli;
 mod credentials;
@@ -17,7 +20,7 @@ mod daemon;
 mod error;
 pub mod health;
 mod loader;
-pub(crate) mod logging;
+pub mod logging;
 mod runtime;
 
 use std::time::Duration;
@@ -25,18 +28,16 @@ use std::time::Duration;
 pub use cli::args::ConfigArgs;
 pub use cli::format::Format;
 pub use cli::manual::arguments;
+pub use cli::{format, output, sender};
+pub use credentials::{key_files, keys, secret};
+pub use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
 pub use error::{DaemonError, exit};
+pub(crate) use loader::configuration;
+pub use loader::configuration::{ComponentFiles, Configuration};
 pub use loader::files::{load_settings, read_error};
+pub use loader::{check_config, defaults, files};
 pub use runtime::stop::Stop;
-
-#[cfg(feature = "publisher")]
-pub(crate) use cli::sender;
-pub(crate) use cli::{format, output};
-pub(crate) use credentials::{key_files, keys, secret};
-pub(crate) use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
-pub(crate) use loader::configuration::{self, ComponentFiles, Configuration};
-pub(crate) use loader::{check_config, defaults, files};
-pub(crate) use runtime::{signals, stop, workers};
+pub use runtime::{signals, stop, workers};
 
 /// Time allowed after SIGTERM for a daemon to send or store its queued data before it exits.
 pub const DRAIN_LIMIT: Duration = Duration::from_secs(5);

@@ -2,9 +2,9 @@
 
 use std::process::ExitCode;
 
-use ceilometer_ha::app::{self, ConfigArgs};
-use ceilometer_ha::collector::{self, expire};
 use clap::{Parser, Subcommand};
+use ha_app::ConfigArgs;
+use ha_collector::expire;
 
 /// Receive signed readings over UDP and RabbitMQ and store them.
 ///
@@ -42,14 +42,14 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let args: Args = app::arguments();
-    app::exit(match args.command {
-        None => collector::run(&args.config),
+    let args: Args = ha_app::arguments();
+    ha_app::exit(match args.command {
+        None => ha_collector::run(&args.config),
         Some(Command::Dbsync {
             for_downgrade: true,
             ..
-        }) => collector::prepare_downgrade(&args.config),
-        Some(Command::Dbsync { widen, .. }) => collector::dbsync(&args.config, widen),
+        }) => ha_collector::prepare_downgrade(&args.config),
+        Some(Command::Dbsync { widen, .. }) => ha_collector::dbsync(&args.config, widen),
         Some(Command::Expire { dry_run }) => expire::run(&args.config, dry_run),
     })
 }

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::process::ExitCode;
 
-use ceilometer_ha::app::{self, ConfigArgs};
 use ceilometer_ha::standalone;
 use ceilometer_ha::standalone::demo;
 use clap::Parser;
+use ha_app::ConfigArgs;
 
 /// Run the agent, collector, decider and dashboard in one process and show live status.
 ///
@@ -40,15 +40,15 @@ pub(crate) struct Args {
 }
 
 fn main() -> ExitCode {
-    ceilometer_ha::agent::run_helper_if_requested();
-    let mut args: Args = app::arguments();
+    ha_agent::run_helper_if_requested();
+    let mut args: Args = ha_app::arguments();
     if let Some(listen) = args.demo {
-        return app::exit(demo::run(listen));
+        return ha_app::exit(demo::run(listen));
     }
     if args.defaults || ConfigArgs::is_unconfigured::<Args>() {
         args.config.use_defaults::<Args>();
     }
-    app::exit(standalone::run(&args.config))
+    ha_app::exit(standalone::run(&args.config))
 }
 
 fn loopback_address(text: &str) -> Result<SocketAddr, &'static str> {

@@ -2,10 +2,10 @@
 
 use std::process::ExitCode;
 
-use ceilometer_ha::agent::{self, once};
-use ceilometer_ha::app::{self, ConfigArgs, Format};
-use ceilometer_ha::operator::doctor::node;
 use clap::Parser;
+use ha_agent::doctor as node;
+use ha_agent::once;
+use ha_app::{ConfigArgs, Format};
 
 /// Probe this node's storage gateways and publish signed readings.
 ///
@@ -36,13 +36,13 @@ pub(crate) struct Args {
 }
 
 fn main() -> ExitCode {
-    agent::run_helper_if_requested();
-    let args: Args = app::arguments();
-    app::exit(if args.once {
+    ha_agent::run_helper_if_requested();
+    let args: Args = ha_app::arguments();
+    ha_app::exit(if args.once {
         once::run(&args.config, args.publish, args.format)
     } else if args.check {
         node::run(&args.config, args.format)
     } else {
-        agent::run(&args.config)
+        ha_agent::run(&args.config)
     })
 }

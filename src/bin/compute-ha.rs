@@ -2,16 +2,16 @@
 
 use std::process::ExitCode;
 
-use ceilometer_ha::app::{self, ConfigArgs, Format};
-use ceilometer_ha::failover::daemon;
-use ceilometer_ha::operator::cli::{
+use clap::{Parser, Subcommand};
+use ha_app::{ConfigArgs, Format};
+use ha_decider::daemon;
+use ha_operator::cli::{
     clusters, events, failover, forget, history, import_devices, init, key, listen, maintenance,
     migrate_from_original, quarantine, reset_identity, send_sample, setup, setup_database,
     simulate_fleet, status,
 };
-use ceilometer_ha::operator::dashboard;
-use ceilometer_ha::operator::doctor::controller;
-use clap::{Parser, Subcommand};
+use ha_operator::dashboard;
+use ha_operator::doctor as controller;
 
 /// Monitor compute nodes, fence failed ones and evacuate their instances.
 ///
@@ -226,11 +226,11 @@ fn main() -> ExitCode {
         mut config,
         standalone,
         command,
-    } = app::arguments();
+    } = ha_app::arguments();
     if standalone {
         config.use_defaults::<Args>();
     }
-    app::exit(match command {
+    ha_app::exit(match command {
         Command::Init(args) => init::run(&config, &args),
         Command::Setup(args) => setup::run(&config, &args),
         Command::SetupDatabase(args) => setup_database::run(&config, &args),

@@ -7,10 +7,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_app::Configuration;
+use ha_db::Database;
 use parking_lot::Mutex;
-
-use crate::app::Configuration;
-use crate::db::Database;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);
 /// How long startup waits for the first database query.

@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use crate::app::{DaemonError, files};
-use crate::config::{Connection, Settings};
-use crate::db::{Database, StoreError, StoreErrorKind, SwitchState};
-use crate::model::Secret;
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
+use ha_app::{DaemonError, files};
+use ha_config::{Connection, Settings};
+use ha_db::{Database, StoreError, StoreErrorKind, SwitchState};
+use ha_model::Secret;
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
 
 /// The pause between migration attempts after a transient error.
 const RETRY_TRANSIENT: Duration = Duration::from_secs(1);

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
+use ha_app::{ConfigArgs, DaemonError, check_config, output, signals};
+use ha_config::{Loaded, Problem, Problems, Scope, Severity};
+use ha_db::{Database, Expired, Reach, StoreError, Sweep};
+use ha_support::clock;
+
 use super::retention;
-use crate::app::{ConfigArgs, DaemonError, check_config, output, signals};
-use crate::config::{Loaded, Problem, Problems, Scope, Severity};
-use crate::db::{Database, Expired, Reach, StoreError, Sweep};
-use crate::support::clock;
 
 /// Interval between progress reports.
 const PROGRESS_EVERY: Duration = Duration::from_secs(5);

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::status::{FleetStatus, HostState, ProblemKind};
-use crate::support::metrics::{self, metrics};
+use ha_status::{FleetStatus, HostState, ProblemKind};
+use ha_support::metrics::{self, metrics};
 
 /// Maximum number of hosts with their own series. Additional hosts are only counted. One host is enough to raise an
 /// alert, and a fault that affects more hosts than this limit is not host-specific.
@@ -164,9 +164,10 @@ fn limit_clusters<const N: usize>(
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Fleet, ReadingStatus, StateRow, UnknownReason, UtcTime, meters};
+    use ha_support::clock;
+
     use super::*;
-    use crate::model::{Fleet, ReadingStatus, StateRow, UnknownReason, UtcTime, meters};
-    use crate::support::clock;
 
     /// Builds a fleet from (host, cluster, storage verdict) tuples. Each verdict has held for 7 s.
     fn fleet(hosts: impl Iterator<Item = (String, String, ReadingStatus)>) -> FleetStatus {

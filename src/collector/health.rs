@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_app::health::Health;
+use ha_app::process_metrics;
+use ha_support::clock;
+use ha_support::metrics::{self, Metrics};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::fleet;
 use super::observers::Observers;
 use super::readiness::Readiness;
-use crate::app::health::Health;
-use crate::app::process_metrics;
-use crate::support::clock;
-use crate::support::metrics::{self, Metrics};
-use crate::transport::receiver::health::ReceiverHealth;
-use crate::transport::receiver::intake::Outlet;
+use crate::receiver::health::ReceiverHealth;
+use crate::receiver::intake::Outlet;
 
 /// The state behind `/healthz`, `/readyz` and `/metrics`.
 pub(super) struct CollectorHealth {

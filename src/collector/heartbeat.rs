@@ -14,19 +14,19 @@ use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_app::{Configuration, Stop, secret};
+use ha_config::Settings;
+use ha_db::{CollectorHeartbeat, Database, Listened, ListeningCollector};
+use ha_model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Shared, Volume};
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_wire::Signing;
+use ha_wire::keys::{HostKey, KeyRing};
 use tokio::sync::watch;
 
 use super::health::CollectorHealth;
-use crate::app::{Configuration, Stop, secret};
-use crate::config::Settings;
-use crate::db::{CollectorHeartbeat, Database, Listened, ListeningCollector};
-use crate::model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Shared, Volume};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::transport::receiver::intake::Inlet;
-use crate::transport::receiver::verdicts::refused_so_far;
-use crate::transport::wire::keys::{HostKey, KeyRing};
-use crate::transport::wire::{self, Signing};
+use crate::receiver::intake::Inlet;
+use crate::receiver::verdicts::refused_so_far;
 
 /// The heartbeat interval. Each heartbeat also flushes the queued frames of hosts whose readings have not changed. This
 /// interval is therefore also the write interval and the maximum delay of those frames.
@@ -140,7 +140,7 @@ impl Heartbeat {
         };
         let path = format!("udp://{}", socket.peer_addr()?);
         socket
-            .send(&wire::encode(&reading, &path, signing))
+            .send(&ha_wire::encode(&reading, &path, signing))
             .map(drop)
     }
 

@@ -1,4 +1,6 @@
 //! Runs the collector: receives readings over UDP and RabbitMQ, queues them, and stores them in batches.
+//!
+//! It may not act on a host, or depend on another daemon.
 
 mod controllers;
 mod database;
@@ -8,10 +10,11 @@ mod gnocchi;
 mod health;
 mod heartbeat;
 mod observers;
-pub(crate) mod plan;
+pub mod plan;
 mod polling;
 mod probe_targets;
 pub mod readiness;
+pub mod receiver;
 pub(crate) mod retention;
 mod secondary_secret;
 mod socket_activation;
@@ -20,6 +23,22 @@ mod writer;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use ha_app::health::Health;
+use ha_app::instance_lock::Role;
+use ha_app::reload::{Part, Reader, Reloads};
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::systemd::{self, Service};
+use ha_app::workers::Workers;
+use ha_app::{
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
+    process, process_metrics, reload, secret, signals,
+};
+use ha_config::{CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers};
+use ha_db::{Database, ListeningCollector};
+use ha_model::{NovaNotification, Secret, Shared};
+use ha_support::clock;
+use ha_support::metrics::{self, Metrics};
+use ha_wire::{KeyOwners, LegacyHosts, Signing, Verifier, VerifierRules};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
@@ -29,32 +48,14 @@ use self::heartbeat::Heartbeat;
 use self::polling::KEYS_EVERY_AT_FIRST;
 use self::readiness::NOTHING_RECEIVED;
 use self::writer::BatchWriter;
-use crate::app::health::Health;
-use crate::app::instance_lock::Role;
-use crate::app::reload::{Part, Reader, Reloads};
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::systemd::{self, Service};
-use crate::app::workers::Workers;
-use crate::app::{
-    self, ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, Stop, files, http, logging, output,
-    process, process_metrics, reload, secret, signals,
-};
-use crate::config::{
-    CollectorSettings, Loaded, Scope, Settings, TrustSettings, notification_brokers,
-};
-use crate::db::{Database, ListeningCollector};
-use crate::model::{NovaNotification, Secret, Shared};
-use crate::support::clock;
-use crate::support::metrics::{self, Metrics};
-use crate::transport::receiver::amqp::Consumer;
-use crate::transport::receiver::amqp::events::{self, ConsumerEvents};
-use crate::transport::receiver::amqp::nova_events::{self, NotificationListener};
-use crate::transport::receiver::health::ReceiverHealth;
-use crate::transport::receiver::intake::{self, Inlet};
-use crate::transport::receiver::udp::{self, UdpReceiver};
-use crate::transport::receiver::verdicts;
-use crate::transport::receiver::write_queue::Limits;
-use crate::transport::wire::{KeyOwners, LegacyHosts, Signing, Verifier, VerifierRules};
+use crate::receiver::amqp::Consumer;
+use crate::receiver::amqp::events::{self, ConsumerEvents};
+use crate::receiver::amqp::nova_events::{self, NotificationListener};
+use crate::receiver::health::ReceiverHealth;
+use crate::receiver::intake::{self, Inlet};
+use crate::receiver::udp::{self, UdpReceiver};
+use crate::receiver::verdicts;
+use crate::receiver::write_queue::Limits;
 
 /// The metrics that the collector serves under `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -114,7 +115,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 
 /// Creates or migrates the database tables. With `widen`, also converts sample IDs to 64 bits.
 pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = app::check_config::load(args, Scope::Collector)? else {
+    let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
     process::keep_files_private();
@@ -147,9 +148,8 @@ pub fn dbsync(args: &ConfigArgs, widen: bool) -> Result<(), DaemonError> {
 }
 
 /// Restores the tables that the collectors of earlier releases write.
-#[doc(hidden)]
 pub fn prepare_downgrade(args: &ConfigArgs) -> Result<(), DaemonError> {
-    let Some(Loaded { settings, .. }) = app::check_config::load(args, Scope::Collector)? else {
+    let Some(Loaded { settings, .. }) = ha_app::check_config::load(args, Scope::Collector)? else {
         return Ok(());
     };
     process::keep_files_private();
@@ -224,7 +224,8 @@ impl Part for Reloadable {
 
 impl Collector {
     /// Opens the database and the UDP socket, and starts the collector's tasks.
-    pub(super) async fn start(
+    #[doc(hidden)]
+    pub async fn start(
         configuration: &Configuration,
         secret: &Secret,
     ) -> Result<Self, DaemonError> {
@@ -343,7 +344,8 @@ impl Collector {
     }
 
     /// The handle through which a reload applies a new configuration.
-    pub(super) fn part(&self) -> Arc<dyn Part> {
+    #[doc(hidden)]
+    pub fn part(&self) -> Arc<dyn Part> {
         Arc::new(self.reloadable.clone())
     }
 

@@ -4,9 +4,10 @@
 
 use std::time::Instant;
 
-use crate::model::UtcTime;
-use crate::support::metrics::metrics;
-use crate::transport::receiver::ttl_map::TtlMap;
+use ha_model::UtcTime;
+use ha_support::metrics::metrics;
+
+use crate::receiver::ttl_map::TtlMap;
 
 /// Maximum number of tracked observers, far above any fleet size. Additional observers are not counted until entries
 /// expire.
@@ -72,10 +73,12 @@ impl Observers {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::support::clock;
-    use crate::transport::receiver::ttl_map::TTL;
     use std::time::Duration;
+
+    use ha_support::clock;
+
+    use super::*;
+    use crate::receiver::ttl_map::TTL;
 
     #[test]
     fn gauges_report_observers_and_clock_offsets_for_one_minute() {

@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use crate::app::{DaemonError, check_config, output};
-use crate::config::{CollectorSettings, SetOption, Settings, TrustSettings};
+use ha_app::{DaemonError, check_config, output};
+use ha_config::{CollectorSettings, SetOption, Settings, TrustSettings};
 
 /// Prints the complete effective configuration.
 pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
@@ -13,7 +13,7 @@ pub(super) fn print(settings: &Settings, options: &[SetOption]) -> Result<(), Da
 }
 
 /// Prints the collector's own settings: transports, authentication, batching and HTTP endpoints.
-pub(crate) fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError> {
+pub fn print_part(settings: &CollectorSettings) -> Result<(), DaemonError> {
     match settings.udp_address {
         Some(ip) => {
             output::print_line!("receives on udp {}", SocketAddr::new(ip, settings.udp_port))?;

@@ -5,12 +5,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_db::{ChangeFeed, Database};
+use ha_status::FleetStatus;
+use ha_support::clock;
+use ha_support::metrics::metrics;
+use ha_wire::{KeyOwners, LegacyHosts};
+
 use super::fleet::{confirm, show};
-use crate::db::{ChangeFeed, Database};
-use crate::status::FleetStatus;
-use crate::support::clock;
-use crate::support::metrics::metrics;
-use crate::transport::wire::{KeyOwners, LegacyHosts};
 
 metrics! {
     /// Metrics polled from the database.

@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::db::{Database, ForgetOptions, Forgetting, StoreError};
-use crate::model::{ProbeTargets, Shared};
-use crate::support::clock;
-use crate::support::log::now_and_then;
+use ha_db::{Database, ForgetOptions, Forgetting, StoreError};
+use ha_model::{ProbeTargets, Shared};
+use ha_support::clock;
+use ha_support::log::now_and_then;
 
 /// The pause between two reads of the addresses grows with the fleet.
 const PAUSE_PER_HOST: Duration = Duration::from_millis(20);

@@ -158,8 +158,9 @@ impl HeartbeatStatus {
 
 #[cfg(test)]
 mod tests {
+    use ha_support::clock;
+
     use super::*;
-    use crate::support::clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_config::HistorySettings;
+use ha_db::{Database, Expired, Reach, StoreError, Sweep};
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::metrics;
 use tokio::task::JoinHandle;
-
-use crate::config::HistorySettings;
-use crate::db::{Database, Expired, Reach, StoreError, Sweep};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::metrics;
 
 metrics! {
     /// Retention metrics.

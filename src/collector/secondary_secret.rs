@@ -1,8 +1,8 @@
 //! Reports use of the secondary secret, so that the operator can see when a rotation is complete.
 
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
+use ha_support::clock;
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
 
 metrics! {
     /// Use of the secondary secret.

@@ -4,21 +4,22 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_app::Stop;
+use ha_db::error::is_conflict;
+use ha_db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
+use ha_model::Authentication;
+use ha_model::{Received, Shared, Standing, meters};
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::metrics;
+use ha_wire::RepeatedFrame;
+
 use super::health::CollectorHealth;
 use super::heartbeat::Heartbeat;
-use crate::app::Stop;
-use crate::db::error::is_conflict;
-use crate::db::{Database, HeldBack, IdentityConflict, RowRefusal, StoreError, StoreReport};
-use crate::model::Authentication;
-use crate::model::{Received, Shared, Standing, meters};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::metrics;
-use crate::transport::receiver::intake::{DROPPED, Outlet, Work};
-use crate::transport::receiver::latest_state::newest_of;
-use crate::transport::receiver::receipt::Receipt;
-use crate::transport::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
-use crate::transport::wire::RepeatedFrame;
+use crate::receiver::intake::{DROPPED, Outlet, Work};
+use crate::receiver::latest_state::newest_of;
+use crate::receiver::receipt::Receipt;
+use crate::receiver::write_queue::{Batch, Limits, STATE_AFTER, States, portions};
 
 /// The initial pause after a failed write. It doubles up to `RETRY_LONGEST`.
 const RETRY_FIRST: Duration = Duration::from_millis(20);
@@ -28,7 +29,7 @@ const CONFLICT_PAUSE: Duration = RETRY_FIRST.saturating_mul(16);
 /// The maximum pause between retries during shutdown.
 const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 /// Time after the start of shutdown from which failed writes are no longer retried. A retry could wait for a database
-/// lock beyond [`crate::app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
+/// lock beyond [`ha_app::DRAIN_LIMIT`], and the process would then exit without logging the lost readings.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// Kept frames are accounted for at each collector heartbeat, and after this long if none arrives.

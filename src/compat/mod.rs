@@ -1,79 +1,81 @@
-//! The public paths of releases 0.2 and 0.3 whose modules have moved, as re-exports.
+//! The released Rust API, as re-exports from the workspace's crates.
 //!
-//! Nothing else in the crate imports from here, and nothing new is added. A module that kept its name keeps its
-//! released items in place, or in a `compat.rs` of its own. `tests/quick/released_api.rs` guards all of them.
+//! Each item is named, because those crates also export internal ones. Nothing new is added here, and
+//! `tests/quick/released_api.rs` guards every path.
 #![allow(missing_docs)]
 
+#[cfg(feature = "agent")]
+pub mod agent;
+#[cfg(feature = "collector")]
+pub mod collector;
 #[cfg(feature = "decider")]
 pub mod commands;
+pub mod config;
+pub mod model;
 #[cfg(feature = "agent")]
 pub mod pollsters;
 pub mod program;
-#[cfg(feature = "publisher")]
 pub mod publisher;
 #[cfg(feature = "collector")]
 pub mod receiver;
+pub mod status;
 pub mod wire;
 
-#[cfg(feature = "broker")]
 pub mod broker {
-    pub use crate::transport::broker::{
+    pub use ha_transport::broker::{
         Backoff, Broker, BrokerError, CONNECT_LIMIT, Link, Queue, QueueState, REPLY_LIMIT, in_time,
     };
 }
 
 pub mod clock {
-    pub use crate::support::clock::{monotonic, now, utc, wall};
+    pub use ha_support::clock::{monotonic, now, utc, wall};
 }
 
 #[cfg(feature = "decider")]
 pub mod dashboard {
-    pub use crate::operator::dashboard::run;
+    pub use ha_operator::dashboard::run;
 }
 
 #[cfg(any(feature = "agent", feature = "decider"))]
 pub mod doctor {
-    pub use crate::operator::doctor::{
+    pub use ha_doctor::{
         About, Check, CheckResult as Verdict, Finding, HOSTS_NAMED_MAX, Hosts, Report, Subject,
         some_of,
     };
-    #[cfg(feature = "decider")]
-    pub use crate::operator::doctor::{FleetContext as Beside, FleetContext, check_fleet};
+    pub use ha_doctor::{FleetContext as Beside, FleetContext, check_fleet};
 
     #[cfg(feature = "decider")]
     pub mod controller {
-        pub use crate::operator::doctor::controller::run;
+        pub use ha_operator::doctor::run;
     }
 
     #[cfg(feature = "agent")]
     pub mod node {
-        pub use crate::operator::doctor::node::run;
+        pub use ha_agent::doctor::run;
     }
 }
 
 pub mod log {
-    pub use crate::support::log::{Chain, now_and_then};
+    pub use ha_support::log::{Chain, now_and_then};
 }
 
 pub mod metrics {
-    pub use crate::support::metrics::{
+    pub use ha_support::metrics::{
         Age, Amount, Counter, Declaration, Family, Gauge, Histogram, Kind, Metric, Metrics, begin,
         change, forget, render,
     };
 }
 
-#[cfg(feature = "publisher")]
 pub mod pipeline {
-    pub use crate::config::pipeline::{
+    pub use ha_config::pipeline::{
         Against, DEFAULT_UDP_PORT, DeliveryPolicy as Policy, Emitter, KEYS, KnownMeters,
         MeterFilter, NotifierTarget, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
         UdpTarget, differences, matches, may_match_below, parse, quoted, tags,
     };
 }
 
-#[cfg(feature = "storage")]
 pub mod query {
-    pub use crate::status::query::{
+    pub use ha_status::query::{
         Answer, CONDITIONS_MAX, Column, Comparison, Condition, Field, Filter, Format, GROUPS,
         Literal, METERS, QueryError, RESOURCES, Row, SAMPLES, STATISTICS, group,
     };
@@ -81,7 +83,7 @@ pub mod query {
 
 #[cfg(feature = "storage")]
 pub mod storage {
-    pub use crate::db::{
+    pub use ha_db::{
         CHANGES_MAX, ChangeCursor, ChangeCursor as NewsMark, CollectorHeartbeat,
         CollectorHeartbeat as SignOfLife, Database, DatabaseInfo, Expired, FleetChanges,
         FleetChanges as News, ForgetOptions, Forgetting, Forgotten, HeldBack, HostKeyUse,
@@ -92,5 +94,5 @@ pub mod storage {
 }
 
 pub mod web {
-    pub use crate::app::health::{Health, answer};
+    pub use ha_app::health::{Health, answer};
 }

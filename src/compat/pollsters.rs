@@ -1,201 +1,197 @@
-//! The released paths of `agent::pollsters`.
+//! The released paths of `ha_agent::pollsters`.
 
-pub use crate::agent::pollsters::{
+pub use ha_agent::pollsters::{
     Bell, BuiltInPollster, Context, Pollster, PollsterEntry as Listed, PollsterEntry, TABLE,
     failed, known_meters, listed, pollsters_of,
 };
 
 pub mod exec {
-    pub use crate::agent::pollsters::exec::{
+    pub use ha_agent::pollsters::exec::{
         CommandEnd, CommandLimits, CommandOrder, CommandReport, run,
     };
 }
 
 pub mod heartbeat {
-    pub use crate::agent::pollsters::heartbeat::Heartbeat;
+    pub use ha_agent::pollsters::heartbeat::Heartbeat;
 }
 
 pub mod hosts {
-    pub use crate::agent::pollsters::hosts::{HostsPollster, NAME};
+    pub use ha_agent::pollsters::hosts::{HostsPollster, NAME};
 
     pub mod judge {
-        pub use crate::agent::pollsters::hosts::judge::{address, host, missing, network};
+        pub use ha_agent::pollsters::hosts::judge::{address, host, missing, network};
     }
 
     pub mod list {
-        pub use crate::agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
+        pub use ha_agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
     }
 
     pub mod sight {
-        pub use crate::agent::pollsters::hosts::settle::{SETTLE, SettleTimer as Sight};
+        pub use ha_agent::pollsters::hosts::settle::{SETTLE, SettleTimer as Sight};
     }
 }
 
 pub mod ipmi {
-    pub use crate::agent::pollsters::ipmi::{Ipmi, NAME};
+    pub use ha_agent::pollsters::ipmi::{Ipmi, NAME};
 }
 
 pub mod libvirt {
-    pub use crate::agent::pollsters::libvirt::POLLSTERS;
+    pub use ha_agent::pollsters::libvirt::POLLSTERS;
 
     pub mod conversion {
-        pub use crate::agent::pollsters::libvirt::conversion::{METERS, samples};
+        pub use ha_agent::pollsters::libvirt::conversion::{METERS, samples};
     }
 
     pub mod domain {
-        pub use crate::agent::pollsters::libvirt::domain::{
+        pub use ha_agent::pollsters::libvirt::domain::{
             Domain, DomainError, Interface, Nova, parse,
         };
     }
 
     pub mod figures {
-        pub use crate::agent::pollsters::libvirt::conversion::{METERS, samples};
+        pub use ha_agent::pollsters::libvirt::conversion::{METERS, samples};
     }
 
     pub mod hypervisor {
-        pub use crate::agent::pollsters::libvirt::hypervisor::{Hypervisor, NAME};
+        pub use ha_agent::pollsters::libvirt::hypervisor::{Hypervisor, NAME};
     }
 
     pub mod instances {
-        pub use crate::agent::pollsters::libvirt::instances::{EVENTS_MAX, Instances, NAME};
+        pub use ha_agent::pollsters::libvirt::instances::{EVENTS_MAX, Instances, NAME};
     }
 
     pub mod inventory {
-        pub use crate::agent::pollsters::libvirt::inventory::Inventory;
+        pub use ha_agent::pollsters::libvirt::inventory::Inventory;
     }
 
     pub mod link {
-        pub use crate::agent::pollsters::libvirt::link::{LibvirtLink, Pending, THREADS_MAX};
+        pub use ha_agent::pollsters::libvirt::link::{LibvirtLink, Pending, THREADS_MAX};
     }
 
     pub mod report {
-        pub use crate::agent::pollsters::libvirt::report::{
-            Counters, DomainEvent, DomainState, Event,
-        };
+        pub use ha_agent::pollsters::libvirt::report::{Counters, DomainEvent, DomainState, Event};
     }
 
     pub mod state {
-        pub use crate::agent::pollsters::libvirt::state::{
+        pub use ha_agent::pollsters::libvirt::state::{
             Lifecycle, io_error_reason, lifecycle, reason_name, watchdog_action,
         };
     }
 
     pub mod statistics {
-        pub use crate::agent::pollsters::libvirt::statistics::{NAME, Statistics};
+        pub use ha_agent::pollsters::libvirt::statistics::{NAME, Statistics};
     }
 
     pub mod sys {
-        pub use crate::agent::pollsters::libvirt::sys::{
+        pub use ha_agent::pollsters::libvirt::sys::{
             DOMAINS_MAX, EventListener, LibvirtConnection, LibvirtFailure,
         };
     }
 }
 
 pub mod ping {
-    pub use crate::agent::pollsters::ping::reason_of;
+    pub use ha_agent::pollsters::ping::reason_of;
 
     pub mod attempt {
-        pub use crate::agent::pollsters::ping::attempt::{
+        pub use ha_agent::pollsters::ping::attempt::{
             Attempt, Probes, count_probes, look_again, probe, record,
         };
     }
 
     pub mod icmp {
-        pub use crate::agent::pollsters::ping::icmp::{
+        pub use ha_agent::pollsters::ping::icmp::{
             COOKIE_LEN, Family, HEADER_LEN, PROBE_LEN, ProbeReply, SocketKind, echo_request,
             error_of, read, sequence_of_request,
         };
     }
 
     pub mod netlink {
-        pub use crate::agent::pollsters::ping::netlink::{
+        pub use ha_agent::pollsters::ping::netlink::{
             ANSWER_MAX, Hop, KernelLink, KernelRoute, RouteLookup, ask_link, ask_neighbour,
             ask_route, is_silent, read_link, read_route,
         };
     }
 
     pub mod path {
-        pub use crate::agent::pollsters::ping::path::{
+        pub use ha_agent::pollsters::ping::path::{
             Directness, LocalPath, PathState, Route, SourceNetwork as Subnet,
         };
     }
 
     pub mod prober {
-        pub use crate::agent::pollsters::ping::prober::{
+        pub use ha_agent::pollsters::ping::prober::{
             ProbeResults as Findings, ProbeResults, probe, probe_with_packets_of,
         };
     }
 
     pub mod remote_clock {
-        pub use crate::agent::pollsters::ping::remote_clock::behind_ms;
+        pub use ha_agent::pollsters::ping::remote_clock::behind_ms;
     }
 
     pub mod round {
-        pub use crate::agent::pollsters::ping::round::{
+        pub use ha_agent::pollsters::ping::round::{
             BURST, LATENESS_MAX, PROBES_MAX, Plan, ProbeRound, ProbeTally, ProbeTarget as Aim,
             ProbeTarget, SendFault,
         };
     }
 
     pub mod routes {
-        pub use crate::agent::pollsters::ping::routes::{
-            LOOPBACK, Routes, interface_name, subnet_of,
-        };
+        pub use ha_agent::pollsters::ping::routes::{LOOPBACK, Routes, interface_name, subnet_of};
     }
 
     pub mod socket {
-        pub use crate::agent::pollsters::ping::socket::{
+        pub use ha_agent::pollsters::ping::socket::{
             IcmpSocket, RECEIVE_BUFFER, needs_no_privilege, reason_of,
         };
     }
 
     pub mod stamp {
-        pub use crate::agent::pollsters::ping::stamp::{behind_ms, read, request};
+        pub use ha_agent::pollsters::ping::stamp::{behind_ms, read, request};
     }
 
     pub mod verdict {
-        pub use crate::agent::pollsters::ping::verdict::{PingResult, PingVerdict, enough, weigh};
+        pub use ha_agent::pollsters::ping::verdict::{PingResult, PingVerdict, enough, weigh};
     }
 
     pub mod weigh {
-        pub use crate::agent::pollsters::ping::verdict::{PingResult, PingVerdict, enough, weigh};
+        pub use ha_agent::pollsters::ping::verdict::{PingResult, PingVerdict, enough, weigh};
     }
 }
 
 pub mod plugins {
-    pub use crate::agent::pollsters::plugins::Plugin;
+    pub use ha_agent::pollsters::plugins::Plugin;
 }
 
 pub mod schedule {
-    pub use crate::agent::pollsters::schedule::Schedule;
+    pub use ha_agent::pollsters::schedule::Schedule;
 }
 
 pub mod storage {
-    pub use crate::agent::pollsters::storage::{StoragePollster, VERDICT, check_route};
-    pub use crate::agent::pollsters::storage_memory::{AgentMemory, SharedMemory};
+    pub use ha_agent::pollsters::storage::{StoragePollster, VERDICT, check_route};
+    pub use ha_agent::pollsters::storage_memory::{AgentMemory, SharedMemory};
 
     pub mod judge {
-        pub use crate::agent::pollsters::storage::judge::{
+        pub use ha_agent::pollsters::storage::judge::{
             GatewayVerdict, GatewayVerdict as Judged, route, speaker, storage, why_no_verdict,
             without_interface,
         };
     }
 
     pub mod memory {
-        pub use crate::agent::pollsters::storage_memory::{
+        pub use ha_agent::pollsters::storage_memory::{
             ADDRESSES_MAX, AgentMemory, BestRoute, Compared, SharedMemory, gateway_key,
         };
     }
 
     pub mod names {
-        pub use crate::agent::pollsters::storage::names::{REFRESH, RETRY, names_in, refresh};
+        pub use ha_agent::pollsters::storage::names::{REFRESH, RETRY, names_in, refresh};
     }
 
     pub mod protocol {
-        pub use crate::agent::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
+        pub use ha_agent::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
     }
 
     pub mod round {
-        pub use crate::agent::pollsters::storage::round::{Network, Rounds};
+        pub use ha_agent::pollsters::storage::round::{Network, Rounds};
     }
 }

@@ -1,6 +1,6 @@
-//! The released paths of `app`.
+//! The released paths of `ha_app`.
 
-pub use crate::app::{
+pub use ha_app::{
     ConfigArgs, DRAIN_LIMIT, DaemonError, Format, Stop, exit, load_settings, read_error,
 };
 
@@ -8,6 +8,6 @@ pub use crate::app::{
 /// agent's I/O probe helper, runs the helper and never returns.
 pub fn arguments<Arguments: clap::Parser>() -> Arguments {
     #[cfg(feature = "agent")]
-    crate::agent::run_helper_if_requested();
-    crate::app::arguments()
+    ha_agent::run_helper_if_requested();
+    ha_app::arguments()
 }

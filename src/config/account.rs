@@ -13,7 +13,7 @@ use super::{Scope, SecretText};
 
 /// A database account. One without a file of its own is the same as [`Account::Shared`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Account {
+pub enum Account {
     /// `[database] connection`, which every program can read.
     Shared,
     Collector,
@@ -21,7 +21,7 @@ pub(crate) enum Account {
 }
 
 impl Account {
-    pub(crate) fn of(scope: Scope) -> Self {
+    pub fn of(scope: Scope) -> Self {
         match scope {
             Scope::Agent | Scope::Wire => Account::Shared,
             Scope::Collector => Account::Collector,
@@ -33,7 +33,8 @@ impl Account {
 impl Draft {
     /// Returns the file with this account's URL. A connection from a credential or a variable overrides the file, as
     /// it overrides every option.
-    pub(crate) fn account_file(&self, account: Account) -> Option<PathBuf> {
+    #[doc(hidden)]
+    pub fn account_file(&self, account: Account) -> Option<PathBuf> {
         if let Some(Origin::Credential(_) | Origin::Variable(_)) =
             self.origin(&DatabaseSettings::connection)
         {
@@ -49,7 +50,8 @@ impl Draft {
     }
 
     /// Replaces `[database] connection` with the contents of an account's file.
-    pub(crate) fn use_account(&mut self, file: &SecretText) {
+    #[doc(hidden)]
+    pub fn use_account(&mut self, file: &SecretText) {
         let option = &DatabaseSettings::connection;
         if file.is_public {
             let message = format!(

@@ -7,39 +7,40 @@ use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use ha_model::Secret;
+
 use super::draft::Draft;
 use super::options::{
     CatalogSettings, DeciderSettings, LearningSettings, LegacySettings, NotifySettings,
     NovaExchangeSettings, RotationSettings, Settings, SparseSettings, StorageProbeSettings,
 };
 use super::values::Values;
-use crate::model::Secret;
 
 /// The validated settings that the programs use. [`Settings`] is part of the released API and cannot gain fields, so
 /// this type holds the remaining options and dereferences to `Settings` for the rest.
 #[derive(Debug, Clone)]
-pub(crate) struct AllSettings {
+pub struct AllSettings {
     /// The base settings. They are shared with the pollsters, whose public API takes this type.
-    pub(crate) base: Arc<Settings>,
-    pub(crate) storage_probes: StorageProbeSettings,
+    pub base: Arc<Settings>,
+    pub storage_probes: StorageProbeSettings,
     /// The entries that discovery has added to `storage_server_address` although nothing on this node uses them.
-    pub(crate) unused_services: BTreeSet<String>,
+    pub unused_services: BTreeSet<String>,
     /// The directory of the first configuration file.
-    pub(crate) directory: PathBuf,
-    pub(crate) learn_hosts: bool,
-    pub(crate) sparse_history: bool,
-    pub(crate) accept_legacy_agents: Option<bool>,
-    pub(crate) secondary_secret: Option<Secret>,
-    pub(crate) nova_control_exchange: String,
-    pub(crate) catalog: CatalogSettings,
-    pub(crate) decider: DeciderSettings,
-    pub(crate) notify: NotifySettings,
+    pub directory: PathBuf,
+    pub learn_hosts: bool,
+    pub sparse_history: bool,
+    pub accept_legacy_agents: Option<bool>,
+    pub secondary_secret: Option<Secret>,
+    pub nova_control_exchange: String,
+    pub catalog: CatalogSettings,
+    pub decider: DeciderSettings,
+    pub notify: NotifySettings,
 }
 
 impl AllSettings {
     /// Combines `base` with the remaining options. `draft` must be the validated configuration that `base` was read
     /// from.
-    pub(crate) fn new(base: Settings, draft: &Draft) -> Self {
+    pub fn new(base: Settings, draft: &Draft) -> Self {
         let values = &Values::read(draft);
         AllSettings {
             base: Arc::new(base),

@@ -4,9 +4,10 @@
 
 use std::path::Path;
 
+use ha_model::Secret;
+
 use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_part, printable};
 use super::value::{one_of, words};
-use crate::model::Secret;
 
 /// Maximum number of words in a command; longer commands are rejected. Even a wrapper command with all of its options
 /// needs only a few dozen.
@@ -18,7 +19,7 @@ const PLUGIN_NAME_CHARS_MAX: usize = 32;
 
 /// Names that plug-ins may not use: the prefixes of built-in and Ceilometer meters, and the names under which the agent
 /// reports its own failures. This keeps a plug-in from imitating a built-in reading.
-pub(crate) const TAKEN_NAMES: &[&str] = &[
+pub const TAKEN_NAMES: &[&str] = &[
     "central",
     "compute",
     "cpu",

@@ -6,11 +6,11 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use ha_model::Secret;
 use percent_encoding::percent_decode_str;
 
 use super::dns_name::is_dns_name;
 use super::value;
-use crate::model::Secret;
 
 /// Maximum number of servers in one connection URL. Clusters have three or five, and each unreachable server delays
 /// failover by five seconds.
@@ -322,7 +322,7 @@ pub(super) fn server(text: &str, default_port: u16) -> Option<(String, u16)> {
 }
 
 /// Parses a host name or IP address. Addresses are returned in canonical form, without brackets.
-pub(crate) fn host_in(text: &str) -> Option<String> {
+pub fn host_in(text: &str) -> Option<String> {
     let host = value::without_brackets(text);
     match host.parse::<IpAddr>() {
         Ok(address) => Some(address.to_string()),
@@ -446,8 +446,9 @@ pub(super) fn decoded(text: &str, has_plus: bool, what: &str) -> Result<String, 
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn mysql(url: &str) -> MysqlConnection {
         match Connection::parse(url) {

@@ -9,14 +9,14 @@ use super::spec::{InvalidValue, OptionSpec, OptionType, invalid};
 /// A directory of the host that a container sees under another path.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerMount {
-    pub(crate) host: PathBuf,
-    pub(crate) container: PathBuf,
+    pub host: PathBuf,
+    pub container: PathBuf,
 }
 
 impl ContainerMount {
     /// Returns the host's path for a path in the container. The innermost mount applies, and of two on one directory
     /// the last.
-    pub(crate) fn host_path(mounts: &[Self], path: &Path) -> PathBuf {
+    pub fn host_path(mounts: &[Self], path: &Path) -> PathBuf {
         let mounts = mounts.iter().rev();
         let around = mounts.filter_map(|it| Some((it, path.strip_prefix(&it.container).ok()?)));
         match around.min_by_key(|(_, below)| below.components().count()) {

@@ -1,6 +1,6 @@
 //! Validates DNS names (RFC 1123).
 //!
-//! Host names in readings are validated by the less strict `model::is_host_name` instead.
+//! Host names in readings are validated by the less strict `ha_model::is_host_name` instead.
 //!
 //! Pure: no I/O and no clock.
 
@@ -11,7 +11,7 @@ pub(super) const HOST_BYTES_MAX: usize = 253;
 pub(super) const LABEL_BYTES_MAX: usize = 63;
 
 /// Whether `name` is a valid DNS name. A numeric last label is rejected as a mistyped IP address.
-pub(crate) fn is_dns_name(name: &str) -> bool {
+pub fn is_dns_name(name: &str) -> bool {
     let name = name.strip_suffix('.').unwrap_or(name);
     let last = name.rsplit('.').next().unwrap_or_default();
     name.len() <= HOST_BYTES_MAX

@@ -72,7 +72,8 @@ impl Draft {
 
     /// Whether an option is set explicitly, even to its default value. Callers use this to treat a missing file as an
     /// error only if its path was set explicitly.
-    pub(crate) fn is_set(&self, option: &OptionSpec) -> bool {
+    #[doc(hidden)]
+    pub fn is_set(&self, option: &OptionSpec) -> bool {
         !self.setting(option).is_empty()
     }
 

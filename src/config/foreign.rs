@@ -166,8 +166,8 @@ pub(super) fn options_in(group: &str) -> impl Iterator<Item = &'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::lookup::find_by_any_name;
-    use crate::config::options::OPTIONS;
+    use crate::lookup::find_by_any_name;
+    use crate::options::OPTIONS;
 
     #[test]
     fn stock_ceilometer_options_are_recognised_as_foreign() {

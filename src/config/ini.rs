@@ -11,11 +11,11 @@
 
 /// A parsed INI file. Each list is in line order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Document {
+pub struct Document {
     /// Section headers. A section that is opened twice appears twice.
     pub(crate) sections: Vec<Section>,
     /// Assignments.
-    pub(crate) entries: Vec<Entry>,
+    pub entries: Vec<Entry>,
     /// Lines with syntax errors.
     pub(crate) faults: Vec<Fault>,
 }
@@ -31,13 +31,13 @@ pub(crate) struct Section {
 
 /// An assignment.
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Entry {
+pub struct Entry {
     /// The name of the enclosing section, as written.
-    pub(crate) section: String,
+    pub section: String,
     /// The option's name.
-    pub(crate) key: String,
+    pub key: String,
     /// The value, with continuation lines joined by line breaks.
-    pub(crate) value: String,
+    pub value: String,
     /// Whether the whole value was enclosed in quotes.
     pub(crate) is_quoted: bool,
     /// The line number of the option's name, starting at 1.
@@ -96,7 +96,7 @@ pub(crate) enum FaultKind {
 }
 
 /// Parses an INI file.
-pub(crate) fn read(text: &str) -> Document {
+pub fn read(text: &str) -> Document {
     let mut reader = Reader::default();
     for (index, line) in lines(text).enumerate() {
         // Strip a byte order mark from every line, because concatenated files have one at the start of each part.
@@ -255,8 +255,9 @@ fn without_quotes(value: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn entries(text: &str) -> Vec<(String, String, String, usize)> {
         let document = read(text);

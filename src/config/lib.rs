@@ -1,12 +1,15 @@
 //! Turns oslo.config INI files, credentials and environment variables into validated settings.
 //!
+//! It may not read a file or the environment; `ha_app` does that.
+//!
 //! The `sources` module passes each source to the `config` crate, which merges them by precedence. The `values` module
 //! then expands variables in each option declared in [`options`] and parses it. Finally, the `settings` module checks
 //! the options against each other. All problems are reported together.
 //!
-//! The caller reads the files. A relative path is resolved against the directory of the file that contains it.
+//! A relative path is resolved against the directory of the file that contains it.
 //!
 //! Pure: no I/O and no clock.
+#![forbid(unsafe_code)]
 
 use std::path::PathBuf;
 
@@ -22,17 +25,15 @@ mod decider;
 mod dns_name;
 mod draft;
 pub mod foreign;
-pub(crate) mod ini;
+pub mod ini;
 mod layers;
 mod lint;
 pub mod lookup;
 mod names;
-pub(crate) mod nearest;
+pub mod nearest;
 mod notification_brokers;
 pub mod options;
 mod origin;
-#[cfg(feature = "publisher")]
-#[doc(hidden)]
 pub mod pipeline;
 mod problem;
 mod quorum;
@@ -48,49 +49,42 @@ mod substitution;
 mod transport;
 mod value;
 mod values;
-pub(crate) mod weak_secret;
+pub mod weak_secret;
 
-#[cfg(test)]
-pub(crate) use command::TAKEN_NAMES;
-pub use command::{CommandLine, PluginFormat, PluginSpec};
+pub use account::Account;
+pub use all_settings::AllSettings;
+pub use command::{CommandLine, PluginFormat, PluginSpec, TAKEN_NAMES};
 pub use compat::Purpose;
+pub(crate) use connection::joined;
 pub use connection::{
-    Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode,
+    Connection, ConnectionError, ENDPOINTS_MAX, Endpoint, MysqlConnection, Tls, TlsMode, host_in,
 };
+pub use container_mount::ContainerMount;
 pub use decider::{ClusterMode, DeciderMode, DrainMode, SmtpTls};
+pub use dns_name::is_dns_name;
 pub use draft::{Draft, Inputs};
 pub use ha_model::Subnet;
+pub use notification_brokers::notification_brokers;
 pub use options::{
-    AgentSettings, CentralSettings, CollectorSettings, ComputeSettings, CredentialSettings,
-    DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher, GnocchiSettings,
-    IpmiSettings, LearningSettings, LegacySettings, LibvirtSettings, LogSettings, Namespace,
-    NotifierSettings, PluginSettings, ProcessSettings, PublisherSettings, RatioMeaning, Reserved,
-    SelfFencingSettings, Settings, TrustSettings,
+    AgentSettings, CatalogSettings, CentralSettings, CollectorSettings, ComputeSettings,
+    CredentialSettings, DashboardSettings, DatabaseSettings, DeciderSettings, Dispatcher,
+    GnocchiSettings, IpmiSettings, LearningSettings, LegacySettings, LibvirtSettings, LogSettings,
+    Namespace, NotifierSettings, NotifySettings, PluginSettings, ProcessSettings,
+    PublisherSettings, RatioMeaning, Reserved, SelfFencingSettings, Settings, StorageProbeSettings,
+    TrustSettings,
 };
 pub use origin::{Origin, SetOption};
-pub use problem::{Problem, Problems, Severity};
+pub use problem::{Problem, Problems, Severity, settle};
 pub use quorum::Quorum;
 pub use reload::Change;
-#[doc(hidden)]
 pub use scope::Scope;
 pub use secret_text::{SECRET_BYTES_MAX, SecretText};
 pub use settings::{
     EFFECTIVE_TIMEOUT_MIN, FACILITIES, HistorySettings, RECEIVE_BUFFER, RETENTION_CALM,
-    effective_timeout,
+    SERVICES_MAX, effective_timeout,
 };
+pub use storage_entries::services_of;
 pub use transport::{BROKERS_MAX, BrokerMember, BrokerSettings, BrokerTls, Declared};
-
-pub(crate) use account::Account;
-pub(crate) use all_settings::AllSettings;
-pub(crate) use connection::{host_in, joined};
-pub(crate) use container_mount::ContainerMount;
-pub(crate) use dns_name::is_dns_name;
-pub(crate) use notification_brokers::notification_brokers;
-pub(crate) use options::StorageProbeSettings;
-pub(crate) use options::{CatalogSettings, NotifySettings};
-pub(crate) use problem::settle;
-#[cfg(feature = "agent")]
-pub(crate) use {settings::SERVICES_MAX, storage_entries::services_of};
 
 /// Maximum size of a configuration file, in bytes; larger files are rejected. A fully commented `ceilometer.conf` is
 /// about 100 KB.

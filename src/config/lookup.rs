@@ -45,8 +45,9 @@ pub fn same_group(a: &str, b: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::collections::HashSet;
+
+    use super::*;
 
     #[test]
     fn current_and_deprecated_names_are_unique() {

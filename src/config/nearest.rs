@@ -8,18 +8,12 @@ const NAME_CHARS_MAX: usize = 64;
 
 /// Returns the candidate with the smallest edit distance to `name`. The distance may be at most a third of the name's
 /// length or 2, whichever is greater.
-pub(crate) fn nearest<'a>(
-    name: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Option<&'a str> {
+pub fn nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     all_nearest(name, candidates).into_iter().next()
 }
 
 /// Like [`nearest`], but returns all distinct candidates that tie for the smallest distance.
-pub(crate) fn all_nearest<'a>(
-    name: &str,
-    candidates: impl IntoIterator<Item = &'a str>,
-) -> Vec<&'a str> {
+pub fn all_nearest<'a>(name: &str, candidates: impl IntoIterator<Item = &'a str>) -> Vec<&'a str> {
     let count = name.chars().take(NAME_CHARS_MAX + 1).count();
     if count > NAME_CHARS_MAX {
         return Vec::new();

@@ -16,7 +16,7 @@ const URLS_MAX: usize = 32;
 
 /// Returns the brokers listed in `messaging_urls`. The main broker, which carries samples, is put first if it is
 /// configured or if the list is empty.
-pub(crate) fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
+pub fn notification_brokers(settings: &Settings, draft: &Draft) -> Vec<BrokerSettings> {
     let (mut brokers, _) = read(draft);
     if settings.broker.is_chosen || brokers.is_empty() {
         brokers.insert(0, settings.broker.clone());

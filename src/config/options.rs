@@ -14,6 +14,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_model::Secret;
+
 use super::Subnet;
 use super::command::{CommandLine, PluginSpec};
 use super::container_mount::ContainerMount;
@@ -29,7 +31,6 @@ use super::spec::{
 use super::storage_entries;
 use super::transport::BrokerSettings;
 use super::value::{one_of, words};
-use crate::model::Secret;
 
 /// Maximum `ping_count`. At the shortest spacing, 100 pings take a second; more would flood the gateway.
 const PING_COUNT_MAX: i64 = 100;

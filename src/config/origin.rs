@@ -5,8 +5,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use ha_model::Secret;
+
 use super::spec::OptionSpec;
-use crate::model::Secret;
 
 /// Where a value comes from.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,8 +5,9 @@
 use std::fmt;
 use std::path::PathBuf;
 
+use ha_model::closed_list;
+
 use super::origin::Origin;
-use crate::model::closed_list;
 
 closed_list! {
     /// The severity of a configuration problem.
@@ -141,7 +142,7 @@ impl fmt::Display for Problems {
 impl std::error::Error for Problems {}
 
 /// Returns the value with its warnings and notes, or fails with all problems if any is an error.
-pub(crate) fn settle<T>(value: T, problems: Vec<Problem>) -> Result<(T, Vec<Problem>), Problems> {
+pub fn settle<T>(value: T, problems: Vec<Problem>) -> Result<(T, Vec<Problem>), Problems> {
     if problems
         .iter()
         .any(|problem| problem.severity == Severity::Error)

@@ -7,6 +7,9 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ha_model::Secret;
+use ha_model::storage_probe::{backend, is_ping};
+
 use super::connection::{Connection, joined, server};
 use super::decider::DeciderMode;
 use super::layers::PARAMETERS;
@@ -22,8 +25,6 @@ use super::spec::OptionSpec;
 use super::values::Values;
 use super::weak_secret::{Weakness, weakness};
 use super::{broker, notification_brokers};
-use crate::model::Secret;
-use crate::model::storage_probe::{backend, is_ping};
 
 /// Minimum time to wait for a probe reply. With less, scheduling delays on either side would look like packet loss.
 pub const EFFECTIVE_TIMEOUT_MIN: Duration = Duration::from_millis(200);
@@ -42,7 +43,7 @@ pub const RECEIVE_BUFFER: usize = 25 * 1024 * 1024;
 const GATEWAYS_MAX: usize = 1000;
 
 /// Maximum number of services per node; a longer list is rejected. Each service address needs a thread.
-pub(crate) const SERVICES_MAX: usize = 64;
+pub const SERVICES_MAX: usize = 64;
 
 /// Maximum number of `storage_paths`; a longer list is rejected. Each path needs a thread.
 const PATHS_MAX: usize = 32;
@@ -148,8 +149,8 @@ impl DeciderSettings {
     }
 
     /// Whether any cluster is in `auto` mode.
-    #[cfg(feature = "decider")]
-    pub(crate) fn has_auto(&self) -> bool {
+    #[doc(hidden)]
+    pub fn has_auto(&self) -> bool {
         let clusters = self.cluster_modes.iter().map(|entry| entry.mode);
         clusters
             .chain([self.mode])

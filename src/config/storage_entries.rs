@@ -8,10 +8,11 @@
 use std::net::IpAddr;
 use std::path::{Component, Path};
 
+use ha_model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
+
 use super::connection::{host_in, joined, server};
 use super::spec::{InvalidValue, invalid, invalid_part};
 use super::value::items;
-use crate::model::storage_probe::{CEPH_V1_PORT, CEPH_V2_PORT, ProbeKind, is_ping};
 
 /// The supported schemes and their default ports. `tcp://` has no default, which is expressed as the invalid port 0.
 const SCHEMES: [(ProbeKind, u16); 4] = [
@@ -47,8 +48,7 @@ pub(super) fn servers(text: &str, _: &Path) -> Result<String, InvalidValue> {
 
 /// Returns the probe names of the servers of one kind, given as a `HOST[:PORT]` or as a `mon_host` value. An invalid
 /// text has none.
-#[cfg(feature = "agent")]
-pub(crate) fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
+pub fn services_of(kind: ProbeKind, text: &str) -> Vec<String> {
     let names = servers(&format!("{}{text}", kind.prefix()), Path::new("")).unwrap_or_default();
     let names = items(&names).filter(|name| ProbeKind::of(name) == kind);
     names.map(str::to_owned).collect()

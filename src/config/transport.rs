@@ -6,8 +6,9 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ha_model::Secret;
+
 use super::connection::{decoded, joined, server};
-use crate::model::Secret;
 
 /// Maximum number of brokers in one configuration. Clusters have three or five.
 pub const BROKERS_MAX: usize = 16;
@@ -208,8 +209,9 @@ fn unescaped(text: &str, has_plus: bool, what: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// Formats the members as `user:password@host:port`, with IPv6 addresses in brackets.
     fn shown(transport: &Transport) -> Vec<String> {

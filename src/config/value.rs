@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
+use ha_model::Secret;
+
 use super::Subnet;
 use super::dns_name::is_label;
 use super::quorum::Quorum;
 use super::spec::{Form, InvalidValue, OptionSpec, OptionType, invalid, invalid_part};
-use crate::model::Secret;
 
 /// The placeholder displayed for a secret.
 pub(super) const NOT_SHOWN: &str = "set, not shown";
@@ -30,7 +31,7 @@ macro_rules! words {
         $(#[$about:meta])*
         $name:ident { $($(#[$each:meta])+ $variant:ident = $word:literal,)+ }
     )+) => {$(
-        $crate::model::closed_list! {
+        ha_model::closed_list! {
             $(#[$about])*
             #[derive(Default)]
             pub $name { $($(#[$each])+ $variant = $word;)+ }
@@ -341,11 +342,11 @@ impl<T: OptionType> OptionType for Vec<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::options::{
+    use crate::options::{
         ComputeSettings, DatabaseSettings, LogSettings, PublisherSettings, Settings,
         TransportSettings,
     };
-    use crate::config::spec::TypedOption;
+    use crate::spec::TypedOption;
 
     const BASE: &str = "/etc/ha";
 

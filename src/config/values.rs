@@ -7,6 +7,8 @@
 use std::collections::HashMap;
 use std::path::Path;
 
+use ha_model::Secret;
+
 use super::draft::Draft;
 use super::options::OPTIONS;
 use super::origin::{Origin, SetOption};
@@ -14,7 +16,6 @@ use super::problem::{Problem, Severity};
 use super::spec::{Form, Key, Normalised, OptionSpec, OptionType, Reader, TypedOption};
 use super::substitution::Expansion;
 use super::value::NOT_SHOWN;
-use crate::model::Secret;
 
 /// Maximum number of characters of an invalid value that a message quotes.
 const FOUND_CHARS_MAX: usize = 60;

@@ -40,7 +40,7 @@ const PLACEHOLDER_CHARS_MAX: usize = 128;
 
 /// Why a secret offers no protection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Weakness {
+pub enum Weakness {
     #[error("the secret is empty, so this host would generate one that no other host knows")]
     Empty,
     #[error("the secret is publicly known from a published configuration")]
@@ -53,7 +53,7 @@ pub(crate) enum Weakness {
 
 /// Returns the weakness of a secret, if any. Case and surrounding quotes or spaces are ignored, because an attacker
 /// would try those variations.
-pub(crate) fn weakness(secret: &str) -> Option<Weakness> {
+pub fn weakness(secret: &str) -> Option<Weakness> {
     let around = |c: char| c.is_whitespace() || c == '"' || c == '\'';
     let plain = secret.trim_matches(around).to_lowercase();
     let digest = base16ct::lower::encode_string(&Sha256::digest(&plain));
@@ -99,8 +99,9 @@ fn is_placeholder(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn secrets_from_public_guides_are_weak() {

@@ -4,14 +4,14 @@
 
 use std::collections::BTreeSet;
 
+use ha_config::{Account, MysqlConnection};
+use ha_model::Secret;
 use sqlx::AssertSqlSafe;
 
 use super::error::StoreError;
 use super::schema;
 use super::schema::switch::{self, SwitchState};
 use super::session::{Access, DbSession, DbTarget, values};
-use crate::config::{Account, MysqlConnection};
-use crate::model::Secret;
 
 /// The tables that only the decider and the operator's commands write.
 const JOURNAL: [&str; 8] = [
@@ -34,7 +34,7 @@ const READING: &str = "failed to read the privileges";
 
 /// Why the accounts could not be set up.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AccountError {
+pub enum AccountError {
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
@@ -46,7 +46,7 @@ type Grant = (String, String);
 
 /// Brings the database, its schema and the accounts into the wanted state. Returns one line for each change. A dry run
 /// lists the changes that it can foresee.
-pub(crate) async fn set_up(
+pub async fn set_up(
     admin: &MysqlConnection,
     accounts: &[(Account, MysqlConnection)],
     is_dry_run: bool,
@@ -129,7 +129,7 @@ async fn set_up_accounts(
 }
 
 /// Lists the decider's tables that this account may add to or change.
-pub(crate) async fn writable_journal(account: &MysqlConnection) -> Result<Vec<String>, StoreError> {
+pub async fn writable_journal(account: &MysqlConnection) -> Result<Vec<String>, StoreError> {
     let mut session = DbTarget::mysql(account.clone())
         .connect(Access::Read)
         .await?;

@@ -5,7 +5,7 @@ use super::schema;
 use super::session::{Access, DbSession, DbTarget};
 
 /// A database target and its session, if one is open.
-pub(crate) struct ManagedConnection {
+pub struct ManagedConnection {
     target: DbTarget,
     access: Access,
     session: Option<DbSession>,
@@ -13,7 +13,7 @@ pub(crate) struct ManagedConnection {
 
 impl ManagedConnection {
     /// Creates a handle that connects on first use.
-    pub(crate) fn new(target: DbTarget, access: Access) -> Self {
+    pub fn new(target: DbTarget, access: Access) -> Self {
         ManagedConnection {
             target,
             access,
@@ -31,7 +31,7 @@ impl ManagedConnection {
     /// Takes the session, connecting if necessary, and returns whether it was reused. If the caller does not put it
     /// back, because of an error or a cancellation, the next call reconnects. Fails unless the schema version matches
     /// this build's.
-    pub(crate) async fn take(&mut self) -> Result<(DbSession, bool), StoreError> {
+    pub async fn take(&mut self) -> Result<(DbSession, bool), StoreError> {
         if let Some(mut session) = self.session.take() {
             if session.is_in_place().await {
                 return Ok((session, true));
@@ -51,7 +51,7 @@ impl ManagedConnection {
     /// Hands the session back after an operation and passes its result through. After a transient error, the
     /// transaction is rolled back. After any other error, or a failed rollback, the session is discarded because it may
     /// be unusable. For example, SQLite never writes on a connection that was opened while its file was read-only.
-    pub(crate) async fn put_back<T>(
+    pub async fn put_back<T>(
         &mut self,
         mut session: DbSession,
         result: Result<T, StoreError>,
@@ -69,7 +69,7 @@ impl ManagedConnection {
     }
 
     /// Closes the session.
-    pub(crate) async fn close(&mut self) {
+    pub async fn close(&mut self) {
         if let Some(session) = self.session.take() {
             session.close().await;
         }

@@ -4,6 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_config::HistorySettings;
+use ha_model::{Secret, Shared};
+use ha_support::clock;
 use tokio::sync::{Mutex, MutexGuard};
 
 use super::connection::ManagedConnection;
@@ -12,12 +15,10 @@ use super::plan::listening::Receptions;
 use super::plan::steady::SteadyFrames;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
-use crate::config::HistorySettings;
-use crate::model::{Secret, Shared};
-use crate::support::clock;
 
 /// Runs a query on the reader connection. This is a macro because an async closure that borrows the
 /// session cannot be bounded by `Send`.
+#[macro_export]
 macro_rules! with_reader {
     ($database:ident, |$session:ident| $fetch:expr) => {{
         let mut reader = $database.reader.lock().await;
@@ -42,14 +43,16 @@ macro_rules! with_writer {
     }};
 }
 
-pub(crate) use {with_reader, with_writer};
+pub use with_reader;
+pub(crate) use with_writer;
 
 /// An open database. Reads and writes use separate connections, so a read never waits for a write.
 /// Each connection is reopened after a failure.
 pub struct Database {
     pub(super) target: DbTarget,
     writer: Option<Mutex<Writer>>,
-    pub(crate) reader: Mutex<ManagedConnection>,
+    #[doc(hidden)]
+    pub reader: Mutex<ManagedConnection>,
     /// The connection that checks a collector's heartbeats, and when it must be reopened.
     pub(super) recent_reader: Mutex<(ManagedConnection, Instant)>,
     history: Shared<HistorySettings>,
@@ -89,7 +92,8 @@ impl Database {
     }
 
     /// Creates a handle that connects on first use.
-    pub(crate) fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
+    #[doc(hidden)]
+    pub fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
         let (is_history_sparse, receptions, steady) =
@@ -147,7 +151,8 @@ impl Database {
     }
 
     /// Applies `[database] sparse_history`.
-    pub(crate) fn set_sparse_history(&self, is_sparse: bool) {
+    #[doc(hidden)]
+    pub fn set_sparse_history(&self, is_sparse: bool) {
         self.is_history_sparse.set(is_sparse);
     }
 

@@ -2,11 +2,10 @@
 
 use std::path::PathBuf;
 
+use ha_config::ConnectionError;
 use sqlx::error::DatabaseError;
 use sqlx::mysql::MySqlDatabaseError;
 use thiserror::Error;
-
-use crate::config::ConnectionError;
 
 /// A failed database operation. Nothing of its batch was stored.
 #[derive(Debug, Error)]
@@ -166,8 +165,7 @@ pub(crate) fn is_foreign_key_error(error: &StoreError) -> bool {
 }
 
 /// Whether the server rolled the transaction back because of a deadlock or a Galera certification conflict.
-#[cfg(any(feature = "collector", feature = "decider"))]
-pub(crate) fn is_conflict(error: &StoreError) -> bool {
+pub fn is_conflict(error: &StoreError) -> bool {
     let StoreError::Engine {
         source: sqlx::Error::Database(refused),
         ..
@@ -265,11 +263,13 @@ fn is_transient(error: &sqlx::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
-    use sqlx::{ConnectOptions, raw_sql};
     use std::error::Error as _;
     use std::time::Duration;
+
+    use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection};
+    use sqlx::{ConnectOptions, raw_sql};
+
+    use super::*;
 
     async fn refused(conn: &mut SqliteConnection, text: &'static str) -> StoreError {
         let error = raw_sql(text).execute(conn).await.map(|_| ());

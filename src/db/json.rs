@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
-use crate::model::{Metadata, Value};
+use ha_model::{Metadata, Value};
 
 /// How to serialize NaN and infinity, which JSON cannot represent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,5 +1,7 @@
 //! Stores sample history in Ceilometer's tables and current state in the `ha_*` tables.
 //!
+//! It may not receive readings, or decide anything about a failover.
+//!
 //! [`Database`] is the entry point for SQLite, MySQL and MariaDB. Its methods are defined in the
 //! module they belong to:
 //!
@@ -14,22 +16,21 @@
 //! | `accounts` | the accounts on a database server, and their privileges |
 //! | `server_logs` | a server's binary log and redo log settings |
 //! | `session` | connections and SQL dialects |
+#![forbid(unsafe_code)]
 
-#[cfg(feature = "decider")]
-pub(crate) mod accounts;
-pub(crate) mod connection;
-pub(crate) mod database;
-pub(crate) mod error;
+pub mod accounts;
+pub mod connection;
+pub mod database;
+pub mod error;
 mod json;
 mod maintenance;
 mod migrate;
-pub(crate) mod overdue;
+pub mod overdue;
 mod plan;
-pub(crate) mod queries;
-pub(crate) mod schema;
-#[cfg(feature = "decider")]
-pub(crate) mod server_logs;
-pub(crate) mod session;
+pub mod queries;
+pub mod schema;
+pub mod server_logs;
+pub mod session;
 mod store;
 mod write;
 
@@ -37,21 +38,18 @@ pub use self::database::Database;
 pub use self::error::{StoreError, StoreErrorKind};
 pub use self::maintenance::hosts::{ForgetOptions, Forgetting, Forgotten, Reset, Resetting};
 pub use self::maintenance::retention::{Expired, Reach, Sweep};
-#[cfg(feature = "decider")]
-pub(crate) use self::maintenance::windows::MaintenanceChange;
-#[cfg(feature = "decider")]
-pub(crate) use self::plan::first_samples::SMALL_FLEET;
+pub use self::maintenance::windows::MaintenanceChange;
+pub use self::plan::first_samples::SMALL_FLEET;
 pub use self::plan::identity::IdentityConflict;
 pub use self::plan::rows::{HeldBack, RowRefusal};
 pub use self::queries::CHANGES_MAX;
-pub(crate) use self::queries::change_feed::{ChangeFeed, Roster};
+pub use self::queries::change_feed::{ChangeFeed, Roster};
 pub use self::queries::export::StoredSample;
 pub use self::queries::fleet::{ChangeCursor, FleetChanges};
 pub use self::queries::host_keys::{HostKeyUse, users as key_users};
 pub use self::queries::search::{Resources, Samples};
 pub use self::schema::DatabaseInfo;
-#[cfg(feature = "decider")]
-pub(crate) use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
-pub(crate) use self::schema::switch::SwitchState;
+pub use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+pub use self::schema::switch::SwitchState;
 pub use self::write::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
 pub use self::write::report::StoreReport;

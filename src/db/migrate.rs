@@ -1,11 +1,12 @@
 //! The [`Database`] methods that create, migrate and describe the schema.
 
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::schema::switch::{self, SwitchState};
-use crate::db::schema::{self, DatabaseInfo};
-use crate::db::session::DbTarget;
-use crate::model::Secret;
+use ha_model::Secret;
+
+use crate::database::{Database, with_reader};
+use crate::error::StoreError;
+use crate::schema::switch::{self, SwitchState};
+use crate::schema::{self, DatabaseInfo};
+use crate::session::DbTarget;
 
 impl Database {
     /// Creates or migrates the schema, adopting an existing Ceilometer database with its data.
@@ -19,29 +20,33 @@ impl Database {
     }
 
     /// Migrates an outdated schema. Unlike [`Database::dbsync`], it never creates or adopts one.
-    pub(crate) async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
+    #[doc(hidden)]
+    pub async fn upgrade(connection: &Secret) -> Result<Vec<String>, StoreError> {
         schema::upgrade(&DbTarget::of(connection)?).await
     }
 
     /// Switches to the layout in which unchanged readings are not written, unless something stands in the way. Returns
     /// the state that was found.
-    pub(crate) async fn switch_layout(connection: &Secret) -> Result<SwitchState, StoreError> {
+    #[doc(hidden)]
+    pub async fn switch_layout(connection: &Secret) -> Result<SwitchState, StoreError> {
         switch::to_quiet(&DbTarget::of(connection)?).await
     }
 
     /// Restores the layout that earlier releases write. Returns whether it was another.
-    pub(crate) async fn restore_layout(connection: &Secret) -> Result<bool, StoreError> {
+    #[doc(hidden)]
+    pub async fn restore_layout(connection: &Secret) -> Result<bool, StoreError> {
         switch::to_plain(&DbTarget::of(connection)?).await
     }
 
     /// What keeps the database from the layout in which unchanged readings are not written.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn layout_state(&self) -> Result<SwitchState, StoreError> {
+    #[doc(hidden)]
+    pub async fn layout_state(&self) -> Result<SwitchState, StoreError> {
         with_reader!(self, |session| switch::state(session))
     }
 
     /// Lists the hosts that were migrated from release 0.1 and have not authenticated since the migration.
-    pub(crate) async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
+    #[doc(hidden)]
+    pub async fn legacy_hosts(&self) -> Result<Vec<String>, StoreError> {
         with_reader!(self, |session| schema::legacy::hosts(session))
     }
 

@@ -7,14 +7,14 @@ use std::ops::Range;
 
 use sqlx::AssertSqlSafe;
 
-use crate::db::error::StoreError;
-use crate::db::plan::steady::PATH_BLOCK;
-use crate::db::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
-use crate::db::schema::layout::Layout;
-use crate::db::session::{DbSession, FromRow, SqlValue, values};
+use crate::error::StoreError;
+use crate::plan::steady::PATH_BLOCK;
+use crate::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
+use crate::schema::layout::Layout;
+use crate::session::{DbSession, FromRow, SqlValue, values};
 
 /// The shortest timeout of any reading. Queries compare with it first, which avoids the joins for nearly all hosts.
-pub(crate) const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
+pub const TIMEOUT_MICROS_MIN: i64 = 3_000_000;
 
 /// With more doubtful agents than this, listing them saves nothing.
 const DOUBTFUL_MAX: usize = 256;
@@ -23,7 +23,7 @@ const OPERATION: &str = "failed to list hosts with overdue readings";
 
 /// Remembers which agents need the view, until the watermark no longer shows that the others are current.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct OverdueSearch(Option<Doubtful>);
+pub struct OverdueSearch(Option<Doubtful>);
 
 #[derive(Debug, Clone)]
 struct Doubtful {
@@ -34,7 +34,7 @@ struct Doubtful {
 
 impl OverdueSearch {
     /// Must precede each [`Self::fetch`]. Returns the database's layout.
-    pub(crate) async fn prepare(
+    pub async fn prepare(
         &mut self,
         session: &mut DbSession,
         now: i64,
@@ -54,7 +54,7 @@ impl OverdueSearch {
     /// Runs a query that selects only agents that are overdue, dated in the future or in a name conflict. The last two
     /// may be found up to [`TIMEOUT_MICROS_MIN`] late. The query must end in a `WHERE` clause that is a conjunction, and
     /// have `ha_observer` under the alias `agent`.
-    pub(crate) async fn fetch<T: FromRow>(
+    pub async fn fetch<T: FromRow>(
         &self,
         session: &mut DbSession,
         text: String,

@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_config::MysqlConnection;
+use ha_support::clock;
+
 use super::error::StoreError;
 use super::session::{Access, DbSession, DbTarget};
-use crate::config::MysqlConnection;
-use crate::support::clock;
 
 /// How long the growth is measured. Collectors write every second.
 const SAMPLE_TIME: Duration = Duration::from_secs(3);
@@ -24,26 +25,26 @@ const COUNTERS: &str = "SHOW GLOBAL STATUS WHERE variable_name IN ('Binlog_bytes
     'Innodb_rows_updated', 'Innodb_rows_deleted')";
 
 /// The logs of one server.
-pub(crate) struct ServerLogs {
+pub struct ServerLogs {
     /// Whether a commit is on disk when it returns.
-    pub(crate) syncs_commits: bool,
+    pub syncs_commits: bool,
     /// None if the binary log is off.
-    pub(crate) binary: Option<BinaryLog>,
+    pub binary: Option<BinaryLog>,
 }
 
 /// A binary log, which all databases of the server share.
-pub(crate) struct BinaryLog {
-    pub(crate) bytes_per_second: f64,
+pub struct BinaryLog {
+    pub bytes_per_second: f64,
     /// Whether the growth is derived from the number of changed rows.
-    pub(crate) is_estimate: bool,
+    pub is_estimate: bool,
     /// None if the log never expires.
-    pub(crate) retention_seconds: Option<f64>,
+    pub retention_seconds: Option<f64>,
     /// The total size at which the server deletes the oldest files.
-    pub(crate) bytes_max: Option<f64>,
+    pub bytes_max: Option<f64>,
 }
 
 /// Examines the first server that answers.
-pub(crate) async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
+pub async fn examine(login: MysqlConnection) -> Result<ServerLogs, StoreError> {
     let mut session = DbTarget::mysql(login).connect(Access::Read).await?;
     let variables = Values::read(&mut session, VARIABLES).await?;
     let mut binary = None;

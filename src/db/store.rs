@@ -4,16 +4,16 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_model::{NovaNotification, Received};
+use ha_support::clock;
+use ha_wire::RepeatedFrame;
+
 use super::database::{Database, with_writer};
 use super::error::StoreError;
-#[cfg(feature = "collector")]
 use super::write::cross_check;
 use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
 use super::write::report::StoreReport;
 use super::write::steady::Vouched;
-use crate::model::{NovaNotification, Received};
-use crate::support::clock;
-use crate::transport::wire::RepeatedFrame;
 
 /// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
 /// that readers no longer reach, and opening one for each heartbeat would double their cost.
@@ -31,22 +31,26 @@ impl Database {
 
     /// Keeps a frame in memory if it may need no storing, and returns the frames to store. [`Database::vouch`] must
     /// follow.
-    pub(crate) fn keep_unchanged(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
+    #[doc(hidden)]
+    pub fn keep_unchanged(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
         self.steady.lock().keep(frame)
     }
 
     /// Whether [`Database::vouch`] has anything to do.
-    pub(crate) fn keeps_frames(&self) -> bool {
+    #[doc(hidden)]
+    pub fn keeps_frames(&self) -> bool {
         self.steady.lock().has_work()
     }
 
     /// The number of readings that only this process holds.
-    pub(crate) fn kept_readings(&self) -> usize {
+    #[doc(hidden)]
+    pub fn kept_readings(&self) -> usize {
         self.steady.lock().pending_readings()
     }
 
     /// Records the arrival of the kept frames in the watermarks.
-    pub(crate) async fn vouch(&self) -> Result<Vouched, StoreError> {
+    #[doc(hidden)]
+    pub async fn vouch(&self) -> Result<Vouched, StoreError> {
         self.writer()?.await.vouch().await
     }
 
@@ -92,8 +96,8 @@ impl Database {
 
     /// Compares external probe results with the agents' own reports, and stores the resulting corrections. Returns
     /// whether that must be repeated even if no state changes.
-    #[cfg(feature = "collector")]
-    pub(crate) async fn cross_check(&self) -> Result<bool, StoreError> {
+    #[doc(hidden)]
+    pub async fn cross_check(&self) -> Result<bool, StoreError> {
         let corrections = super::database::with_reader!(self, |it| cross_check::find(it))?;
         if corrections.is_empty() {
             return Ok(corrections.has_doubts);

@@ -20,9 +20,7 @@
 //! | `survey` | what Nova and the agents report about a host's instances |
 //! | `memory` | what the leader remembers between steps |
 //! | `data` | facts, actions, commands and stored records |
-
-// The crate is internal, and most fields of its records need no more than their name.
-#![allow(missing_docs)]
+#![forbid(unsafe_code)]
 
 pub mod coverage;
 mod data;

@@ -16,8 +16,7 @@
     clippy::panic,
     clippy::indexing_slicing
 )]
-// The crate is internal, and most fields of its models need no more than their name.
-#![allow(missing_docs)]
+#![forbid(unsafe_code)]
 
 pub mod fleet;
 pub mod scenario;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
+use ha_config::BrokerSettings;
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::text::counted;
+use ha_transport::broker::{Broker, BrokerError, Link, Queue, QueueState};
 use tokio::task::JoinSet;
 
 use super::{Code, Diagnosis};
-use crate::config::BrokerSettings;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::text::counted;
-use crate::transport::broker::{Broker, BrokerError, Link, Queue, QueueState};
 
 /// Queue length above which history counts as delayed. The collector needs more than a few seconds to consume this many
 /// messages.
@@ -18,7 +18,7 @@ const BACKLOG: u32 = 10_000;
 /// Checks all cluster members in parallel. `name` is the connection name shown in RabbitMQ. Returns one finding per
 /// member and, if any member works, one open connection. The caller must close that connection, or RabbitMQ logs a
 /// warning.
-pub(super) async fn check_members(
+pub async fn check_members(
     settings: &BrokerSettings,
     name: &str,
 ) -> (Vec<Diagnosis>, Option<Link>) {
@@ -83,7 +83,7 @@ fn code_of(error: &BrokerError) -> Code {
 }
 
 /// Checks that a topic's queue exists, has a consumer and has no backlog.
-pub(super) async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
+pub async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
     check_state(link, &Queue::of_topic(topic).name, |queue| {
         let Some(queue) = queue else {
             return Code::queue_missing
@@ -108,7 +108,7 @@ pub(super) async fn check_queue(link: &Link, topic: &str) -> Diagnosis {
 }
 
 /// Reads a queue's state and judges it. The state is None if the queue does not exist.
-pub(super) async fn check_state(
+pub async fn check_state(
     link: &Link,
     name: &str,
     judge: impl FnOnce(Option<QueueState>) -> Diagnosis,

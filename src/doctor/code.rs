@@ -1,6 +1,6 @@
 //! Defines the code of a finding: an entry of the catalogue, with its released check, its severity and its remedy.
 //!
-//! The entries are in `codes.rs`, `node/codes.rs` and `controller/codes.rs`.
+//! The entries are in `codes/`.
 //!
 //! Pure: no I/O and no clock.
 
@@ -8,7 +8,7 @@ use super::Check;
 
 /// What a finding means for the verdict.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Severity {
+pub enum Severity {
     Pass,
     Warn,
     Fail,
@@ -22,16 +22,16 @@ pub(crate) enum Severity {
 
 /// One entry of the catalogue.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Code {
+pub struct Code {
     /// The stable name in JSON output.
-    pub(super) name: &'static str,
+    pub name: &'static str,
     /// The released check under which the finding is also reported.
-    pub(super) check: Check,
+    pub check: Check,
     /// The released subject, unless the finding names an item.
-    pub(super) subject: &'static str,
-    pub(super) severity: Severity,
+    pub subject: &'static str,
+    pub severity: Severity,
     /// What to do. Words in capitals are placeholders. Empty for a pass.
-    pub(super) remedy: &'static str,
+    pub remedy: &'static str,
 }
 
 /// Declares codes as constants of [`Code`], grouped by their released check and subject. The doc comment of each is its
@@ -44,7 +44,7 @@ macro_rules! catalogue {
         impl Code {
             $($(
                 #[doc = $meaning]
-                pub(crate) const $name: Code = Code {
+                pub const $name: Code = Code {
                     name: stringify!($name),
                     check: Check::$check,
                     subject: $subject,

@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use ha_support::printer::TableOptions;
+use ha_support::text::sanitize;
 use serde::Serialize;
 
 use super::check::{Check, Subject};
 use super::finding::{CheckResult, Finding};
 use super::skew::offset;
 use super::table;
-use crate::status::TableOptions;
-use crate::support::text::sanitize;
 
 /// A builder for a [`Finding`]: a check and the item that it examines.
 #[must_use]
@@ -155,9 +155,8 @@ impl Report {
 }
 
 /// Runs the fleet checks and returns all findings, including those that passed.
-#[cfg(feature = "decider")]
 pub fn check_fleet(
-    view: &crate::status::FleetView,
+    view: &ha_status::FleetView,
     context: &super::fleet::FleetContext,
 ) -> Vec<Finding> {
     let diagnoses = super::fleet::diagnose(view, &view.coded_problems(), context, false);

@@ -4,27 +4,27 @@
 
 use std::borrow::Cow;
 
+use ha_support::text::sanitize;
 use serde::Serialize;
 
 use super::code::{Code, Severity};
 use super::finding::{CheckResult, Finding};
-use crate::support::text::sanitize;
 
 /// One line of the report: the released finding, and its code. The JSON field names are a stable interface.
 #[must_use]
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Diagnosis {
+pub struct Diagnosis {
     /// The name of a [`Code`], or a code that the decider reported.
-    pub(super) code: Cow<'static, str>,
+    pub code: Cow<'static, str>,
     #[serde(skip)]
-    pub(super) severity: Severity,
+    pub severity: Severity,
     #[serde(flatten)]
-    pub(super) finding: Finding,
+    pub finding: Finding,
 }
 
 impl Code {
     /// Returns a diagnosis with this observation. For a check that could not run, `found` is the reason.
-    pub(super) fn found(self, found: impl AsRef<str>) -> Diagnosis {
+    pub fn found(self, found: impl AsRef<str>) -> Diagnosis {
         let (verdict, prefix) = match self.severity {
             Severity::Pass => (CheckResult::Pass, ""),
             Severity::Warn | Severity::Blocks => (CheckResult::Warn, ""),
@@ -50,26 +50,26 @@ impl Code {
 
 impl Diagnosis {
     /// Names the examined item, such as an address or a path.
-    pub(super) fn about(mut self, subject: &str) -> Self {
+    pub fn about(mut self, subject: &str) -> Self {
         self.finding.subject = sanitize(subject);
         self
     }
 
     /// Replaces a placeholder in the remedy.
-    pub(super) fn filling(self, placeholder: &str, value: impl std::fmt::Display) -> Self {
+    pub fn filling(self, placeholder: &str, value: impl std::fmt::Display) -> Self {
         let advice = self.finding.advice.as_deref().unwrap_or_default();
         let advice = advice.replace(placeholder, &value.to_string());
         self.advising(advice)
     }
 
     /// Replaces the remedy with one for the exact cause, such as that of a reason code. A pass keeps none.
-    pub(super) fn advising(mut self, advice: impl AsRef<str>) -> Self {
+    pub fn advising(mut self, advice: impl AsRef<str>) -> Self {
         self.finding.advice = self.finding.advice.map(|_| sanitize(advice.as_ref()));
         self
     }
 
     /// Lowers a failure to a warning if `is_tolerable`. The code's meaning must state that condition.
-    pub(super) fn tolerated_if(mut self, is_tolerable: bool) -> Self {
+    pub fn tolerated_if(mut self, is_tolerable: bool) -> Self {
         if is_tolerable {
             self.severity = match self.severity {
                 Severity::Pass => Severity::Pass,
@@ -85,12 +85,9 @@ impl Diagnosis {
     pub(super) fn is_unchecked(&self) -> bool {
         matches!(self.severity, Severity::Unchecked | Severity::Unconfirmed)
     }
-}
 
-#[cfg(feature = "decider")]
-impl Diagnosis {
     /// Returns a diagnosis whose code and remedy come from the catalogue of problems, or from the decider.
-    pub(super) fn foreign(
+    pub fn foreign(
         code: &str,
         check: super::Check,
         severity: Severity,
@@ -111,29 +108,29 @@ impl Diagnosis {
     }
 
     /// Attaches the affected hosts, which should be ordered most urgent first.
-    pub(super) fn of_hosts(mut self, hosts: &[String]) -> Self {
+    pub fn of_hosts(mut self, hosts: &[String]) -> Self {
         self.finding = self.finding.of_hosts(hosts);
         self
     }
 
     /// Fails if this stops a failover, or leaves it unconfirmed.
-    pub(super) fn with_failover_enabled(mut self) -> Self {
+    pub fn with_failover_enabled(mut self) -> Self {
         if matches!(self.severity, Severity::Blocks | Severity::Unconfirmed) {
             self.finding.verdict = CheckResult::Fail;
         }
         self
     }
 
-    pub(super) fn is(&self, code: Code) -> bool {
+    pub fn is(&self, code: Code) -> bool {
         self.code == code.name
     }
 
-    pub(super) fn is_any(&self, codes: &[Code]) -> bool {
+    pub fn is_any(&self, codes: &[Code]) -> bool {
         codes.iter().any(|code| self.is(*code))
     }
 }
 
-#[cfg(all(test, feature = "decider"))]
+#[cfg(test)]
 mod tests {
     use super::*;
 

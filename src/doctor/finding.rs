@@ -2,11 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_status::i18n;
+use ha_support::text::sanitize;
 use serde::Serialize;
 
 use super::Check;
-use crate::status::i18n;
-use crate::support::text::sanitize;
 
 /// Maximum number of hosts that a finding names. Any others are only counted. This is enough for an operator to start
 /// with, and a fault that affects more hosts has a common cause.

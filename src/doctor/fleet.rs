@@ -5,14 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ha_status::i18n::{Language, code_name};
+use ha_status::identity::CLOCK_OFF_SECONDS;
+use ha_status::{CodedGroup, CodedProblem, FleetView, HostView, ProblemKind, problem_groups_in};
+use ha_support::text::{age, counted};
+
 use super::code::Severity;
 use super::{Check, Code, Diagnosis, some_of};
-use crate::status::i18n::{Language, code_name};
-use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::status::{
-    CodedGroup, CodedProblem, FleetView, HostView, ProblemKind, problem_groups_in,
-};
-use crate::support::text::{age, counted};
 
 /// Maximum number of hosts named in a finding's text. The rest are counted, and the JSON output names more.
 const NAMED: usize = 5;
@@ -42,7 +41,7 @@ pub struct FleetContext {
 }
 
 /// Runs the fleet checks and returns all findings, including those that passed.
-pub(super) fn diagnose(
+pub fn diagnose(
     view: &FleetView,
     problems: &[CodedProblem],
     context: &FleetContext,
@@ -295,13 +294,13 @@ fn host_key_usage(reporting: &[&HostView], context: &FleetContext) -> Option<Dia
 
 #[cfg(test)]
 mod tests {
-    use super::super::{CheckResult, check_fleet};
-    use super::*;
-    use crate::model::{
+    use ha_model::{
         Fleet, ObserverRow, PathRow, ReadingStatus as RowVerdict, Rival, StateRow, UnknownReason,
         UtcTime, meters,
     };
-    use crate::status;
+
+    use super::super::{CheckResult, check_fleet};
+    use super::*;
 
     /// Builds a fleet with one heartbeat per second. Each tuple holds the host name, the seconds since the host was
     /// last seen on path A and on path B, and the seconds by which its clock is behind.
@@ -374,7 +373,7 @@ mod tests {
     }
 
     fn found(rows: &Fleet, context: &FleetContext, check: Check) -> Vec<(CheckResult, String)> {
-        let findings = check_fleet(&status::view(rows), context).into_iter();
+        let findings = check_fleet(&ha_status::view(rows), context).into_iter();
         let matching = findings.filter(|finding| finding.check == check);
         matching
             .map(|finding| (finding.verdict, finding.found))
@@ -545,7 +544,10 @@ mod tests {
             .iter()
             .map(|name| (name.as_str(), 1, 900, 9))
             .collect();
-        let findings = check_fleet(&status::view(&fleet_of(&hosts)), &FleetContext::default());
+        let findings = check_fleet(
+            &ha_status::view(&fleet_of(&hosts)),
+            &FleetContext::default(),
+        );
         assert!(findings.len() < 8, "{findings:?}");
         let bytes = serde_json::to_string(&findings).unwrap().len();
         assert!(bytes < 10_000, "{bytes} bytes");

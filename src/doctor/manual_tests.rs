@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use super::code::{Code, Severity};
-use crate::failover::core::coverage::Reason;
-use crate::status::ProblemCode;
-use crate::status::i18n::{Language, code_name};
+use ha_decider_core::coverage::Reason;
+use ha_status::ProblemCode;
+use ha_status::i18n::{Language, code_name};
 
-const PAGE: &str = "docs/reference/codes.md";
+use super::code::{Code, Severity};
+
+const PAGE: &str = "../../docs/reference/codes.md";
 
 const FINDINGS: [(&str, &[(Code, &str)]); 4] = [
     ("failover", Code::FAILOVER),

@@ -3,14 +3,15 @@
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ha_app::workers::within;
+
 use super::{Code, Diagnosis};
-use crate::app::workers::within;
 
 /// Timeout for `timedatectl`, which has to activate a service over D-Bus.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Checks whether the clock is synchronized by NTP.
-pub(super) fn check_ntp() -> Diagnosis {
+pub fn check_ntp() -> Diagnosis {
     let result = within("clock", RESPONSE_TIMEOUT, || {
         let mut command = Command::new("timedatectl");
         command

@@ -10,7 +10,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_BYTES_MAX: u64 = 1 << 20;
 
 /// Queries `/readyz` and returns one line per problem, or none if the daemon is ready.
-pub(super) fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>> {
+pub fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>> {
     read(&get(address, "/readyz")?).ok_or_else(|| {
         let message = "unexpected /readyz response; another service may be using the port";
         io::Error::new(io::ErrorKind::InvalidData, message)
@@ -18,7 +18,7 @@ pub(super) fn readiness_problems(address: SocketAddr) -> io::Result<Vec<String>>
 }
 
 /// Returns the value of a metric without labels, or `None` if it is absent.
-pub(super) fn metric(address: SocketAddr, name: &str) -> io::Result<Option<f64>> {
+pub fn metric(address: SocketAddr, name: &str) -> io::Result<Option<f64>> {
     let response = get(address, "/metrics")?;
     let value = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
     Ok(response.lines().find_map(value))

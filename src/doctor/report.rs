@@ -3,13 +3,13 @@
 use std::cmp::Reverse;
 use std::time::Instant;
 
+use ha_app::DaemonError;
+use ha_app::format::{Format, print_result};
+use ha_support::clock;
 use serde::Serialize;
 
 use super::table::{self, Line};
 use super::{CheckResult, Diagnosis, Subject};
-use crate::app::DaemonError;
-use crate::app::format::{Format, print_result};
-use crate::support::clock;
 
 /// The output of `--format json`. The field names are a stable interface. The number of findings depends on the
 /// gateways, publishers and brokers, and on failing fence devices, but not otherwise on the fleet's size.
@@ -29,7 +29,7 @@ struct Output<'a> {
 
 /// Prints the report of checks that began at `started`. `before_auto` lists what must still be done before `auto` mode,
 /// if that concerns the examined machine. Returns an error if a check failed.
-pub(super) fn print(
+pub fn print(
     subject: Subject,
     host: &str,
     diagnoses: &[Diagnosis],
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn a_line_keeps_the_released_columns_and_ends_with_the_code() {
         let diagnoses = [Code::ntp_unchecked.found("why")];
-        let options = crate::status::TableOptions {
+        let options = ha_support::printer::TableOptions {
             width: 200,
             colour: false,
         };

@@ -6,37 +6,38 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 
+use ha_app::workers::{begin, within};
+use ha_app::{DaemonError, output};
+use ha_support::clock;
+
 use super::{Code, Diagnosis};
-use crate::app::workers::{begin, within};
-use crate::app::{DaemonError, output};
-use crate::support::clock;
 
 /// Overall timeout; a group that has not finished by then is reported as timed out. Each check has a shorter timeout of
 /// its own, except for disk and resolver calls, which can hang indefinitely.
-pub(super) const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
+pub const OVERALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for resolving one host name.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A group of checks that runs on one thread: the code to report if it does not finish in time, and the function that
 /// runs its checks.
-pub(super) type Group<C> = (Code, fn(&C, &Findings));
+pub type Group<C> = (Code, fn(&C, &Findings));
 
 /// Receives a group's findings as they are made, so that a later check that hangs cannot hide them.
-pub(super) struct Findings(Sender<Diagnosis>);
+pub struct Findings(Sender<Diagnosis>);
 
 impl Findings {
-    pub(super) fn add(&self, diagnosis: Diagnosis) {
+    pub fn add(&self, diagnosis: Diagnosis) {
         // The send fails once the report has been made without this finding.
         drop(self.0.send(diagnosis));
     }
 
-    pub(super) fn extend(&self, diagnoses: impl IntoIterator<Item = Diagnosis>) {
+    pub fn extend(&self, diagnoses: impl IntoIterator<Item = Diagnosis>) {
         diagnoses.into_iter().for_each(|it| self.add(it));
     }
 }
 
 /// Runs all checks, and returns their findings in the order of the groups. The timeout counts from `started`.
-pub(super) fn examine<C: Send + Sync + 'static>(
+pub fn examine<C: Send + Sync + 'static>(
     groups: &[Group<C>],
     context: &Arc<C>,
     started: Instant,
@@ -64,7 +65,7 @@ pub(super) fn examine<C: Send + Sync + 'static>(
 }
 
 /// Resolves a host name or IP address, waiting at most `RESOLVE_TIMEOUT`.
-pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
+pub fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(address, port)]);
     }

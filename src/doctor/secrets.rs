@@ -5,16 +5,17 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use ha_config::spec::{Form, OptionSpec};
+use ha_config::weak_secret::{Weakness, weakness};
+use ha_config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
+
 use super::{Code, Diagnosis};
-use crate::config::spec::{Form, OptionSpec};
-use crate::config::weak_secret::{Weakness, weakness};
-use crate::config::{DatabaseSettings, Origin, PublisherSettings, SetOption};
 
 /// The permission bit that makes a file world-readable.
 const READ_BY_OTHERS: u32 = 0o004;
 
 /// Returns a finding for each file that holds a secret, plus one more if the signing secret is publicly known.
-pub(super) fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
+pub fn check_files(options: &[SetOption]) -> Vec<Diagnosis> {
     let mut files: BTreeMap<PathBuf, Vec<String>> = BTreeMap::new();
     for option in options.iter().filter(|option| is_secret(option)) {
         if let Origin::File(path, _) | Origin::SecretFile(path) = &option.origin {

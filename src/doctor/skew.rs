@@ -4,13 +4,14 @@
 
 use std::time::Duration;
 
+use ha_status::identity::CLOCK_OFF_SECONDS;
+use ha_support::text::age;
+
 use super::{Code, Diagnosis};
-use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::support::text::age;
 
 /// Judges a clock that is `behind_seconds` behind `reference` (ahead if negative), as measured by `method`. The check
 /// fails if the offset exceeds `tolerance`, because readings with such an offset do not update the current state.
-pub(super) fn offset(
+pub fn offset(
     behind_seconds: f64,
     reference: &str,
     method: &str,

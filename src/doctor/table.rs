@@ -4,8 +4,9 @@
 
 use std::collections::BTreeSet;
 
+use ha_support::printer::{Printer, TableOptions, Tone, tie_code};
+
 use super::finding::{CheckResult, Finding};
-use crate::status::printer::{Printer, TableOptions, Tone, tie_code};
 
 /// Maximum number of findings shown per code and verdict, so that a node with 1,000 gateways does not print 1,000
 /// lines. The rest are counted, and the JSON output has all.

@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ha_decider_core::{Failure, FailureKind, Power};
+
 use super::catalog::{Effect, effect_of};
 use super::device::{Device, program_name};
 use super::options::canonical_name;
 use super::process::{self, Deadline, Invocation, Output, RunError};
-use crate::failover::core::{Failure, FailureKind, Power};
 
 /// The environment variable from which `ipmitool -E` reads the password.
 pub(super) const IPMI_PASSWORD_VARIABLE: &str = "IPMITOOL_PASSWORD";

@@ -1,10 +1,11 @@
 //! Reads a BMC's event log over IPMI, or its host's boot progress over Redfish.
 
+use ha_decider_core::{BmcLog, LogEntry};
+
 use super::device::{Device, Level};
 use super::ipmi::{self, IpmiError};
 use super::process::Deadline;
 use super::redfish;
-use crate::failover::core::{BmcLog, LogEntry};
 
 /// Maximum number of entries in one reading. Each takes a request, since an entry names only its successor.
 const ENTRIES_MAX: usize = 32;

@@ -9,14 +9,14 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use ha_decider_core::{CephCluster, Failure, FailureKind};
+use ha_model::Secret;
+use ha_support::clock;
+use ha_support::text::printable;
 use tokio::sync::Mutex;
 
 use super::ceph_maps as maps;
 use super::process::{self, Deadline, Invocation, RunError};
-use crate::failover::core::{CephCluster, Failure, FailureKind};
-use crate::model::Secret;
-use crate::support::clock;
-use crate::support::text::printable;
 
 pub(super) const PROGRAM: &str = "ceph";
 
@@ -35,7 +35,7 @@ const OUTPUT_BYTES_MAX: u64 = 32 << 20;
 const MESSAGE_CHARS_MAX: usize = 200;
 
 /// How long the result of a cluster check is cached, so that the hourly checks of the cluster's hosts can share it.
-pub(crate) const CHECK_REUSE: Duration = Duration::from_secs(60);
+pub const CHECK_REUSE: Duration = Duration::from_secs(60);
 
 /// An entry of `ceph_clusters` in the devices file.
 #[derive(Debug)]

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use ha_decider_core::Failure;
 use serde::Deserialize;
 
 use super::ceph::Cluster;
 use super::ceph_maps as maps;
 use super::process::Deadline;
-use crate::failover::core::Failure;
 
 /// The time allowed for listing the clients. A later listing could show those of a host that has booted again.
 pub(super) const LISTING_TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,19 +4,20 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_model::Secret;
+use ha_support::text::printable;
+
 use super::ceph::{Cluster, PROGRAM};
 use super::ceph_maps as maps;
 use super::process::{self, Deadline, Invocation};
-use crate::model::Secret;
-use crate::support::text::printable;
 
 /// The name of the login file, which lies beside the devices file.
-pub(crate) const FILE_NAME: &str = "ceph_login.conf";
+pub const FILE_NAME: &str = "ceph_login.conf";
 
 /// The name of the login file's cluster in `ceph` levels.
 pub(super) const CLUSTER_NAME: &str = "main";
 
-pub(crate) const USER: &str = "client.compute-ha";
+pub const USER: &str = "client.compute-ha";
 
 /// The only commands that the user may run. It has no access to any data.
 const COMMANDS: [&str; 6] = [
@@ -34,14 +35,14 @@ const CLIENT_ADVICE: &str =
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A Ceph cluster, reached with an administrator's `ceph.conf`.
-pub(crate) struct CephAdmin {
+pub struct CephAdmin {
     config: PathBuf,
     mon_host: String,
 }
 
 impl CephAdmin {
     /// Reads the monitors' addresses, which also tests the login.
-    pub(crate) async fn connect(config: &Path) -> Result<CephAdmin, String> {
+    pub async fn connect(config: &Path) -> Result<CephAdmin, String> {
         let output = run(config, &["mon", "dump", "--format=json"]).await;
         let output = output.map_err(|why| format!("{why}; {CLIENT_ADVICE}"))?;
         let monitors = maps::monitors(&output).ok_or("ceph mon dump: unexpected output")?;
@@ -53,7 +54,7 @@ impl CephAdmin {
 
     /// Creates the user or resets its capabilities, keeping its key, and tries its login. Returns the text of the login
     /// file.
-    pub(crate) async fn create_login(&self) -> Result<Secret, String> {
+    pub async fn create_login(&self) -> Result<Secret, String> {
         let caps = COMMANDS
             .map(|it| format!("allow command \"{it}\""))
             .join(", ");

@@ -5,9 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
+use ha_model::UtcTime;
 use serde::Deserialize;
-
-use crate::model::UtcTime;
 
 /// Maps each blocklist entry to its expiry time.
 pub(super) type Blocklist = BTreeMap<String, String>;

@@ -4,9 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::is_same_host;
+
 use super::device::{Device, HostEntry};
 use super::problem::Problem;
-use crate::model::is_same_host;
 
 /// The ports of SSH, Telnet, HTTP, SNMP, HTTPS and IPMI. Entries with the same address and any of these ports count as
 /// one device.

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_decider_core::StorageLevel;
+use ha_model::Secret;
 use sha2::{Digest, Sha256};
 
 use super::catalog::{Effect, effect_of, is_external};
 use super::options::{boolean, is_address, is_secret};
-use crate::failover::core::StorageLevel;
-use crate::model::Secret;
 
 /// All names of `fence_ipmilan`, each with a flag that is true if the agent defaults to `lanplus` under that name.
 const IPMI_AGENTS: [(&str, bool); 7] = [
@@ -235,7 +235,7 @@ impl Device {
             .iter()
             .fold(line.to_owned(), |line, text| line.replace(text, "\0"));
         let shown = redacted.chars().take(MESSAGE_CHARS_MAX).collect::<String>();
-        crate::support::text::printable(&shown.replace('\0', "***"))
+        ha_support::text::printable(&shown.replace('\0', "***"))
     }
 }
 

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ha_decider_core::{
+    BmcLog, CephCluster, Devices, Failure, FailureKind, LevelCheck, LogEntry, Power, StorageLevel,
+};
+use ha_model::{HostNames, Resolved};
 
 use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::file::DevicesFile;
 use super::process::Deadline;
 use super::{agent, bmc_log, ceph_clients, kdump, redfish, system_uuid};
-use crate::failover::core::{
-    BmcLog, CephCluster, Devices, Failure, FailureKind, LevelCheck, LogEntry, Power, StorageLevel,
-};
-use crate::model::{HostNames, Resolved};
 
 /// The fence devices of the known hosts. Cheap to clone.
 ///

@@ -6,6 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_decider_core::Failure;
+use ha_model::Secret;
+use ha_support::text::{paste_hint, printable};
+
 use super::catalog::{Effect, effect_of};
 use super::ceph::{self, Cluster};
 use super::ceph_clients::{self, CephClient};
@@ -13,9 +17,6 @@ use super::device::{Device, HostEntry};
 use super::problem::{LoadError, Problem};
 use super::process::Deadline;
 use super::{agent, ceph_login, conflicts, parse, process, secret_file, yaml};
-use crate::failover::core::Failure;
-use crate::model::Secret;
-use crate::support::text::{paste_hint, printable};
 
 /// A validated devices file, including the secrets read from its password files and keyrings. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -74,7 +75,7 @@ impl DevicesFile {
     }
 
     /// Whether any host has a Ceph level.
-    pub(crate) fn has_ceph_level(&self) -> bool {
+    pub fn has_ceph_level(&self) -> bool {
         self.hosts.iter().any(|host| host.storage.is_some())
     }
 
@@ -93,7 +94,7 @@ impl DevicesFile {
     }
 
     /// One warning for each agent that is not known to cut the power.
-    pub(crate) fn unknown_agents(&self) -> BTreeSet<String> {
+    pub fn unknown_agents(&self) -> BTreeSet<String> {
         let agents = self.devices().map(|(_, device)| device.agent_name());
         let unknown = BTreeSet::from_iter(agents).into_iter();
         let unknown = unknown.filter(|agent| effect_of(agent) == Effect::Unknown);

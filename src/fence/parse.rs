@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use ha_model::{Secret, is_host_name};
+
 use self::ceph::is_storage_level;
 use super::ceph::Cluster;
 use super::device::{Device, HostEntry, Level};
 use super::options::{boolean, canonical_name, is_network_address, validate};
 use super::problem::Problem;
 use super::yaml::{Entry, Node, Value};
-use crate::model::{Secret, is_host_name};
 
 /// The default port of `fence_kdump_send`.
 const KDUMP_PORT: u16 = 7410;

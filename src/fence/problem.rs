@@ -6,7 +6,7 @@ use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
-use crate::support::text::sanitize;
+use ha_support::text::sanitize;
 
 /// Why a devices file was not loaded.
 #[derive(Debug, thiserror::Error)]

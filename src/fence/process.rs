@@ -13,13 +13,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
+use ha_support::clock;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, timeout_at};
-
-use crate::support::clock;
 
 /// The default maximum output per stream. A program that writes more is killed.
 const OUTPUT_BYTES_MAX: u64 = 256 << 10;

@@ -2,6 +2,7 @@
 
 use std::{env, fs};
 
+use ha_support::log::Chain;
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, StatusCode};
 use serde_json::Value;
@@ -9,7 +10,6 @@ use tokio::time::timeout_at;
 
 use super::device::Device;
 use super::process::Deadline;
-use crate::support::log::Chain;
 
 /// Maximum size of a Redfish document; a system resource has about 10 kB.
 const DOCUMENT_BYTES_MAX: usize = 1 << 20;

@@ -5,26 +5,25 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
+use ha_app::key_files;
+use ha_support::files::read_whole;
 use nix::unistd::{AccessFlags, Group, Uid, User, access};
 
-use crate::app::key_files;
-use crate::support::files::read_whole;
-
 /// The user and group of the packaged decider.
-pub(crate) const DECIDER: &str = "compute-ha-decider";
+pub const DECIDER: &str = "compute-ha-decider";
 
 /// Maximum file size; 10,000 hosts need about 2 MB.
 pub(super) const BYTES_MAX: u64 = 16 << 20;
 
 /// A file's contents.
-pub(crate) struct Contents {
-    pub(crate) text: String,
+pub struct Contents {
+    pub text: String,
     /// If other users have access to the file, a description of the problem and its fix.
-    pub(crate) exposure: Option<String>,
+    pub exposure: Option<String>,
 }
 
 /// Reads a regular UTF-8 file, without its byte order mark.
-pub(crate) fn read(path: &Path) -> io::Result<Contents> {
+pub fn read(path: &Path) -> io::Result<Contents> {
     let (bytes, metadata) = read_bytes(path)?;
     // Reject NUL bytes, because the YAML parser treats them as the end of the file.
     let text = String::from_utf8(bytes)
@@ -38,7 +37,7 @@ pub(crate) fn read(path: &Path) -> io::Result<Contents> {
 }
 
 /// Reads a regular file in any encoding.
-pub(crate) fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
+pub fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
     // Use `O_NONBLOCK`, because opening a FIFO would otherwise block.
     let file = File::options()
         .read(true)
@@ -55,7 +54,7 @@ pub(crate) fn read_bytes(path: &Path) -> io::Result<(Vec<u8>, Metadata)> {
 }
 
 /// Checks that [`write`] could create the file and any missing directory.
-pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
+pub fn check_writable(path: &Path) -> io::Result<()> {
     let path = std::path::absolute(path)?;
     let existing = path.ancestors().skip(1).find(|it| it.exists());
     let directory = existing
@@ -65,7 +64,7 @@ pub(crate) fn check_writable(path: &Path) -> io::Result<()> {
 }
 
 /// Replaces a file atomically. Only its owner can read it and, if root writes it, the packaged decider's group.
-pub(crate) fn write(path: &Path, text: &str) -> io::Result<()> {
+pub fn write(path: &Path, text: &str) -> io::Result<()> {
     fs::create_dir_all(path.parent().unwrap_or(path))?;
     let group = Group::from_name(DECIDER).ok().flatten();
     match group.filter(|_| Uid::effective().is_root()) {

@@ -1,11 +1,11 @@
 //! Reads a machine's system UUID from its BMC.
 
+use ha_model::{hyphenated, is_placeholder};
 use serde_json::Value;
 
 use super::device::Device;
 use super::process::Deadline;
 use super::{ipmi, redfish};
-use crate::model::{hyphenated, is_placeholder};
 
 /// The IPMI command Get System GUID. `ipmitool mc guid` sends it too, but guesses the byte order, and its guess differs
 /// between versions.

@@ -3,6 +3,8 @@
 //! Pure: no I/O and no clock. It uses no other crate of this project.
 //!
 //! `ceilometer_ha::model` re-exports the released items. Every other public item is `#[doc(hidden)]`.
+#![forbid(unsafe_code)]
+#![warn(missing_docs)]
 
 mod closed_list;
 mod compat;

@@ -4,10 +4,9 @@
 
 use std::time::Duration;
 
+use ha_config::CredentialSettings;
+use ha_model::{Secret, UtcTime};
 use serde_json::{Value, json};
-
-use crate::config::CredentialSettings;
-use crate::model::{Secret, UtcTime};
 
 /// The fraction of a token's lifetime after which the token is renewed. The remaining time lets Nova finish the
 /// operations that use the token.
@@ -19,7 +18,7 @@ const ASSUMED_LIFETIME_SECONDS: f64 = 600.0;
 
 /// The credentials for a Keystone login.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Credentials {
+pub enum Credentials {
     Password {
         user: Reference,
         password: Secret,
@@ -39,23 +38,23 @@ pub(crate) enum Credentials {
 
 /// Identifies a user or project by ID or by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Reference {
+pub enum Reference {
     Id(String),
     Name { name: String, domain: Named },
 }
 
 /// Identifies a domain by ID or by name.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Named {
+pub enum Named {
     Id(String),
     Name(String),
 }
 
 /// The project that a token is scoped to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Project {
-    pub(crate) id: String,
-    pub(crate) name: String,
+pub struct Project {
+    pub id: String,
+    pub name: String,
 }
 
 impl From<&CredentialSettings> for Credentials {

@@ -11,22 +11,22 @@ const LISTED_MAX: usize = 12;
 
 /// The criteria that select a service endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     /// The service type, such as `compute`.
-    pub(crate) service: &'static str,
+    pub service: &'static str,
     /// The API's version in URLs, such as `v2.1`.
-    pub(crate) version: &'static str,
-    pub(crate) interface: String,
-    pub(crate) region: Option<String>,
+    pub version: &'static str,
+    pub interface: String,
+    pub region: Option<String>,
     /// A configured URL that overrides the catalog.
-    pub(crate) url: Option<String>,
+    pub url: Option<String>,
     /// The name of the option that sets `url`, for use in error messages.
-    pub(crate) url_option: &'static str,
+    pub url_option: &'static str,
 }
 
 /// Why the catalog does not identify one endpoint.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CatalogError {
+pub enum CatalogError {
     #[error("Keystone's catalog has no {0} service; register it or set {1}")]
     NoService(&'static str, &'static str),
     #[error("no {0} endpoint in Keystone's catalog matches interface and region_name; it has {1}")]

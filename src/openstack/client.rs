@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
 use reqwest::header::{HeaderMap, HeaderValue};
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
@@ -14,32 +15,31 @@ use super::catalog::{self, Endpoint};
 use super::error::Error;
 use super::http::{Api, parse_url, to_json, with_version};
 use super::tls::TlsFiles;
-use crate::support::clock;
 
 const MICROVERSION_HEADER: &str = "openstack-api-version";
 
 /// The settings for connecting and authenticating to a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) auth_url: String,
-    pub(crate) credentials: Credentials,
-    pub(crate) endpoint: Endpoint,
-    pub(crate) tls: TlsFiles,
+pub struct Settings {
+    pub auth_url: String,
+    pub credentials: Credentials,
+    pub endpoint: Endpoint,
+    pub tls: TlsFiles,
 }
 
 /// One request.
-pub(crate) struct Call<'a> {
-    pub(crate) method: Method,
+pub struct Call<'a> {
+    pub method: Method,
     /// The URL path segments that come after the API version.
-    pub(crate) path: &'a [&'a str],
-    pub(crate) query: &'a [(&'a str, &'a str)],
-    pub(crate) body: Option<&'a Value>,
+    pub path: &'a [&'a str],
+    pub query: &'a [(&'a str, &'a str)],
+    pub body: Option<&'a Value>,
     /// Overrides the client's default microversion.
-    pub(crate) microversion: Option<&'static str>,
+    pub microversion: Option<&'static str>,
 }
 
 /// A client that concurrent tasks can share.
-pub(crate) struct Client {
+pub struct Client {
     settings: Settings,
     timeout: Duration,
     /// The headers sent with every call.
@@ -63,7 +63,7 @@ struct Session {
 }
 
 impl<'a> Call<'a> {
-    pub(crate) fn get(path: &'a [&'a str], query: &'a [(&'a str, &'a str)]) -> Self {
+    pub fn get(path: &'a [&'a str], query: &'a [(&'a str, &'a str)]) -> Self {
         Call {
             method: Method::GET,
             path,
@@ -73,7 +73,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    pub(crate) fn with_body(method: Method, path: &'a [&'a str], body: &'a Value) -> Self {
+    pub fn with_body(method: Method, path: &'a [&'a str], body: &'a Value) -> Self {
         Call {
             method,
             path,
@@ -83,8 +83,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    #[cfg(feature = "decider")]
-    pub(crate) fn at(self, microversion: &'static str) -> Self {
+    pub fn at(self, microversion: &'static str) -> Self {
         let microversion = Some(microversion);
         Call {
             microversion,
@@ -95,7 +94,7 @@ impl<'a> Call<'a> {
 
 impl Client {
     /// Creates a client without doing any I/O.
-    pub(crate) fn new(settings: Settings, timeout: Duration) -> Self {
+    pub fn new(settings: Settings, timeout: Duration) -> Self {
         Client {
             settings,
             timeout,
@@ -106,22 +105,20 @@ impl Client {
     }
 
     /// Requests a microversion, such as `compute 2.59`.
-    pub(crate) fn with_microversion(mut self, version: &'static str) -> Self {
+    pub fn with_microversion(mut self, version: &'static str) -> Self {
         let version = HeaderValue::from_static(version);
         self.headers.insert(MICROVERSION_HEADER, version);
         self
     }
 
     /// Makes the requests count as those of an OpenStack service, if the token has the role `service`.
-    #[cfg(feature = "decider")]
-    pub(crate) fn acting_as_service(mut self) -> Self {
+    pub fn acting_as_service(mut self) -> Self {
         self.acts_as_service = true;
         self
     }
 
     /// Returns a copy of the client with its own session.
-    #[cfg(feature = "decider")]
-    pub(crate) fn detached(&self) -> Self {
+    pub fn detached(&self) -> Self {
         Client {
             headers: self.headers.clone(),
             ..Client::new(self.settings.clone(), self.timeout)
@@ -129,8 +126,7 @@ impl Client {
     }
 
     /// Creates a client for another service, with the same credentials, interface and region. `version` may be empty.
-    #[cfg(feature = "decider")]
-    pub(crate) fn for_service(&self, service: &'static str, version: &'static str) -> Self {
+    pub fn for_service(&self, service: &'static str, version: &'static str) -> Self {
         let mut settings = self.settings.clone();
         settings.endpoint = Endpoint {
             service,
@@ -143,7 +139,7 @@ impl Client {
     }
 
     /// Returns the deadline for an operation that starts now, however many requests it makes.
-    pub(crate) fn deadline(&self) -> Instant {
+    pub fn deadline(&self) -> Instant {
         clock::now() + self.timeout
     }
 
@@ -151,16 +147,12 @@ impl Client {
     ///
     /// The request is retried in only one case: when a token cached from an earlier call is rejected with 401. That is
     /// safe, because a service returns 401 before it processes the request.
-    pub(crate) async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
+    pub async fn call(&self, call: &Call<'_>, deadline: Instant) -> Result<Value, Error> {
         Ok(to_json(&self.call_raw(call, deadline).await?))
     }
 
     /// Like [`Client::call`], without parsing the body.
-    pub(crate) async fn call_raw(
-        &self,
-        call: &Call<'_>,
-        deadline: Instant,
-    ) -> Result<Vec<u8>, Error> {
+    pub async fn call_raw(&self, call: &Call<'_>, deadline: Instant) -> Result<Vec<u8>, Error> {
         let started_at = clock::now();
         let session = self.session(deadline).await?;
         match self.send(&session, call, deadline).await {
@@ -176,19 +168,17 @@ impl Client {
     }
 
     /// The token's project.
-    pub(crate) async fn project(&self, deadline: Instant) -> Result<Option<Project>, Error> {
+    pub async fn project(&self, deadline: Instant) -> Result<Option<Project>, Error> {
         Ok(self.session(deadline).await?.project.clone())
     }
 
     /// Whether the token has the role `service`.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn has_service_role(&self, deadline: Instant) -> Result<bool, Error> {
+    pub async fn has_service_role(&self, deadline: Instant) -> Result<bool, Error> {
         Ok(self.session(deadline).await?.has_service_role)
     }
 
     /// The service types in the token's catalog.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
+    pub async fn service_types(&self, deadline: Instant) -> Result<BTreeSet<String>, Error> {
         Ok(self
             .session(deadline)
             .await?
@@ -199,8 +189,7 @@ impl Client {
     }
 
     /// The endpoint URLs in the token's catalog, by service type.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn catalog(
+    pub async fn catalog(
         &self,
         deadline: Instant,
     ) -> Result<BTreeMap<String, BTreeSet<String>>, Error> {
@@ -209,7 +198,7 @@ impl Client {
 
     /// Checks that Keystone is up by requesting its version document. A response from another service is not enough,
     /// because services cache tokens.
-    pub(crate) async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
+    pub async fn check_keystone(&self, deadline: Instant) -> Result<(), Error> {
         let keystone = &self.session(deadline).await?.keystone;
         let url = keystone.url(&[], &[]);
         let sending = keystone.send(Method::GET, url, HeaderMap::new(), None, deadline);

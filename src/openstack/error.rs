@@ -2,11 +2,11 @@
 
 use std::io;
 
+use ha_support::text::sanitize;
 use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::catalog::CatalogError;
-use crate::support::text::sanitize;
 
 /// How many characters of an error response are quoted.
 const QUOTED_CHARS_MAX: usize = 300;
@@ -16,7 +16,7 @@ pub(super) type Cause = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failed request.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Error {
+pub enum Error {
     #[error("cannot use {name}")]
     Tls { name: String, source: io::Error },
     /// The URL is not quoted, because it may contain a password.
@@ -43,7 +43,7 @@ pub(crate) enum Error {
 
 impl Error {
     /// The HTTP status with which the service answered.
-    pub(crate) fn status(&self) -> Option<StatusCode> {
+    pub fn status(&self) -> Option<StatusCode> {
         match self {
             Error::Status { status, .. } => Some(*status),
             _ => None,
@@ -65,7 +65,7 @@ fn quote(body: &Value) -> String {
 }
 
 /// Joins the lines of a service's message into one line, and truncates it.
-pub(crate) fn one_line(text: &str) -> String {
+pub fn one_line(text: &str) -> String {
     let words = Vec::from_iter(text.split_whitespace()).join(" ");
     sanitize(&format!("{words:.QUOTED_CHARS_MAX$}"))
 }

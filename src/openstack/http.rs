@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
 use reqwest::header::{ACCEPT, CONTENT_TYPE, HeaderMap};
 use reqwest::{Method, Url, redirect, retry};
 use rustls_connector::rustls::ClientConfig;
@@ -14,7 +15,6 @@ use serde_json::Value;
 
 use super::error::{Cause, Error};
 use super::tls::{self, TlsFiles};
-use crate::support::clock;
 
 /// Maximum size of a response body. It is enough for a page of instances that all have the maximum user data and
 /// metadata that Nova allows.
@@ -46,7 +46,7 @@ pub(super) fn parse_url(text: &str, name: &'static str) -> Result<Url, Error> {
 
 /// Appends `version` to the URL's path. An existing version segment, such as `v2.0`, and everything after it are
 /// removed first.
-pub(crate) fn with_version(mut url: Url, version: &str) -> Url {
+pub fn with_version(mut url: Url, version: &str) -> Url {
     let is_version = |segment: &&str| {
         let number = segment.strip_prefix(['v', 'V']).unwrap_or_default();
         !number.is_empty() && number.chars().all(|c| c.is_ascii_digit() || c == '.')
@@ -61,7 +61,7 @@ pub(crate) fn with_version(mut url: Url, version: &str) -> Url {
 }
 
 /// A client that sends each request once, on a new connection, and follows no redirect.
-pub(crate) fn client_builder(tls: ClientConfig) -> reqwest::ClientBuilder {
+pub fn client_builder(tls: ClientConfig) -> reqwest::ClientBuilder {
     reqwest::Client::builder()
         .tls_backend_preconfigured(tls)
         .pool_max_idle_per_host(0)
@@ -186,7 +186,7 @@ fn cause(error: &reqwest::Error) -> Cause {
 }
 
 /// Returns the message of the innermost error. The outer errors only name the HTTP library's layers.
-pub(crate) fn innermost(mut error: &dyn std::error::Error) -> String {
+pub fn innermost(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
     }

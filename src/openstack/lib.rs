@@ -1,25 +1,23 @@
 //! The OpenStack client: Keystone authentication and HTTP requests for any service.
+//!
+//! It may not know what a request means for a failover; `ha_decider::nova` does.
+#![forbid(unsafe_code)]
 
 mod auth;
 mod catalog;
-pub(crate) mod client;
-#[cfg(feature = "decider")]
-pub(crate) mod clouds;
-pub(crate) mod error;
-pub(crate) mod http;
-pub(crate) mod tls;
+pub mod client;
+pub mod clouds;
+pub mod error;
+pub mod http;
+pub mod tls;
 mod trust;
 
-pub(crate) use reqwest::{Method, StatusCode};
+pub use reqwest::{Method, StatusCode};
 
-pub(crate) use self::auth::Project;
-#[cfg(feature = "decider")]
-pub(crate) use self::auth::{Credentials, Reference};
-pub(crate) use self::catalog::Endpoint;
-pub(crate) use self::client::{Call, Client, Settings};
-#[cfg(feature = "decider")]
+pub use self::auth::{Credentials, Project, Reference};
+pub use self::catalog::Endpoint;
+pub use self::client::{Call, Client, Settings};
 pub use self::clouds::CloudsError;
-pub(crate) use self::error::Error;
-pub(crate) use self::tls::TlsFiles;
-#[cfg(feature = "decider")]
-pub(crate) use self::trust::Trust;
+pub use self::error::Error;
+pub use self::tls::TlsFiles;
+pub use self::trust::Trust;

@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ha_support::files::read_whole;
 use rustls_connector::rustls::crypto::ring;
 use rustls_connector::rustls::{ClientConfig, RootCertStore};
 use rustls_connector::rustls_native_certs;
@@ -13,7 +14,6 @@ use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::error::{Cause, Error};
 use super::trust::Trust;
-use crate::support::files::read_whole;
 
 /// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -22,16 +22,16 @@ const SYSTEM_CAS: &str = "the system's CA certificates";
 
 /// The PEM files for HTTPS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct TlsFiles {
+pub struct TlsFiles {
     /// The CA file, which replaces the system's CAs.
-    pub(crate) ca: Option<PathBuf>,
+    pub ca: Option<PathBuf>,
     /// The client certificate and its key.
-    pub(crate) identity: Option<(PathBuf, PathBuf)>,
+    pub identity: Option<(PathBuf, PathBuf)>,
 }
 
 /// Builds the TLS configuration, reading the files with blocking I/O. If `files` is None, as for plain HTTP, the
 /// configuration trusts no server.
-pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
+pub fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
     let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|error| unusable(Path::new("TLS"), error))?;
@@ -52,7 +52,7 @@ pub(crate) fn config(files: Option<&TlsFiles>) -> Result<ClientConfig, Error> {
 }
 
 /// Builds a verifier that trusts the certificates in `ca`, or the system's CA certificates if `ca` is None.
-pub(crate) fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
+pub fn trust(ca: Option<&Path>) -> Result<Trust, Error> {
     let trusted = match ca {
         Some(path) => certificates(path)?,
         None => rustls_native_certs::load_native_certs().certs,

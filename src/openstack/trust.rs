@@ -22,7 +22,7 @@ const COMMON_NAME: [u8; 5] = [0x06, 0x03, 0x55, 0x04, 0x03];
 /// A server certificate that is itself in the trust store may have the CA flag, and may have its host name only in the
 /// subject's common name. Its validity period and its name are still checked.
 #[derive(Debug)]
-pub(crate) struct Trust {
+pub struct Trust {
     webpki_verifier: Arc<WebPkiServerVerifier>,
     trusted: Vec<CertificateDer<'static>>,
 }

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
-use crate::failover::core::coverage::{HostFailure, Protection};
-use crate::failover::core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
-use crate::status::ProblemKind;
-use crate::status::i18n::{Language, code_name};
+use ha_decider_core::coverage::{HostFailure, Protection};
+use ha_decider_core::{Ending, Gate, InstanceState, Mode, NeedCode, Phase, Verdict};
+use ha_status::ProblemKind;
+use ha_status::i18n::{Language, code_name};
 
 /// The files and directories whose code shows translated messages. Subdirectories are not included.
 const SOURCES: [&str; 6] = [
-    "src/status",
-    "src/standalone/demo",
-    "src/operator/incident_summary.rs",
-    "src/operator/dashboard",
-    "src/operator/dashboard/failover",
-    "src/operator/dashboard/coverage",
+    "../status",
+    "../standalone/demo",
+    "incident_summary.rs",
+    "dashboard",
+    "dashboard/failover",
+    "dashboard/coverage",
 ];
 
 /// The keys that the dashboard derives from the decider's codes.

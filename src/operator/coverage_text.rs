@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::failover::core::coverage::{FailureOutcome, HostFailure, Summary};
-use crate::support::text::printable;
+use ha_decider_core::coverage::{FailureOutcome, HostFailure, Summary};
+use ha_support::text::printable;
 
 /// Risks that the report cannot check, because neither Nova's listings nor the agents show them. Each could prevent a
 /// recovery or make it unsafe.

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider_core::{Ending, Incident, InstanceState, Phase};
+use ha_status::i18n::{Language, tr};
+use ha_status::open_incidents::OpenIncident;
+use ha_status::{CodedProblem, FleetJson};
+use ha_support::text::printable;
 use serde::Serialize;
-
-use crate::failover::core::{Ending, Incident, InstanceState, Phase};
-use crate::status::i18n::{Language, tr};
-use crate::status::open_incidents::OpenIncident;
-use crate::status::{CodedProblem, FleetJson};
-use crate::support::text::printable;
 
 /// A snapshot of all monitored hosts, with the decider's open incidents.
 #[derive(Serialize, utoipa::ToSchema)]

@@ -10,25 +10,25 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::Agent;
-use crate::agent::pipeline_file;
-use crate::agent::privileges::RawSockets;
-use crate::app::format::table_options;
-use crate::app::instance_lock::Role;
-use crate::app::reload::{Part, Reader, Reloads};
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::systemd::Service;
-use crate::app::{
+use ha_agent::Agent;
+use ha_agent::pipeline_file;
+use ha_agent::privileges::RawSockets;
+use ha_app::format::table_options;
+use ha_app::instance_lock::Role;
+use ha_app::reload::{Part, Reader, Reloads};
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::systemd::Service;
+use ha_app::{
     ConfigArgs, DaemonError, check_config, defaults, http, output, process, secret, signals,
 };
-use crate::collector::Collector;
-use crate::config::{LibvirtSettings, Scope, Settings};
-use crate::failover::daemon::DeciderFiles;
-use crate::failover::daemon::{self, Decider};
-use crate::operator::cli::status;
-use crate::operator::dashboard::Dashboard;
-use crate::status::table::render_status;
-use crate::support::log::Chain;
+use ha_collector::Collector;
+use ha_config::{LibvirtSettings, Scope, Settings};
+use ha_decider::daemon::DeciderFiles;
+use ha_decider::daemon::{self, Decider};
+use ha_operator::cli::status;
+use ha_operator::dashboard::Dashboard;
+use ha_status::table::render_status;
+use ha_support::log::Chain;
 
 const LOG: &str = "standalone.log";
 const REFRESH: Duration = Duration::from_secs(1);
@@ -61,8 +61,8 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
     let configuration = reader.read()?;
     let settings = Arc::clone(&configuration.settings);
     if args.check_config {
-        crate::agent::plan::print_part(&settings, &configuration.pipeline)?;
-        crate::collector::plan::print_part(&settings.collector)?;
+        ha_agent::plan::print_part(&settings, &configuration.pipeline)?;
+        ha_collector::plan::print_part(&settings.collector)?;
         daemon::print_plan(&configuration)?;
         check_config::print_connection(&settings.database)?;
         return check_config::print_daemon(&settings, &configuration.options);

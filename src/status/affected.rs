@@ -2,6 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
+use ha_model::{Place, ReadingStatus, UtcTime, meters};
+use ha_support::text::printable;
 use serde::Serialize;
 
 use super::event::NAMED_MAX;
@@ -9,14 +12,10 @@ use super::i18n::{Language, tr};
 use super::instances::{is_shut_off, trouble_of};
 use super::rows::{HostRows, has_answered, is_valid, text_of, texts};
 use super::view::Trouble;
-use crate::model::storage_probe::{self, ANY_STORAGE, LOST_STORAGE, ProbeKind, UNKNOWN_DISK};
-use crate::model::{Place, ReadingStatus, UtcTime, meters};
-use crate::support::text::printable;
 
 /// An instance that depends on failed storage.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct DependentInstance {
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
+pub struct DependentInstance {
     /// Instance UUID.
     pub(crate) uuid: String,
     /// Instance name.
@@ -32,7 +31,7 @@ pub(crate) struct DependentInstance {
 
 /// An instance that is or was on a host.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Resident {
+pub struct Resident {
     pub(super) uuid: String,
     name: Option<String>,
     /// The instance's disks, or `None` if the agent does not report them.
@@ -90,17 +89,16 @@ impl Resident {
 }
 
 /// The current impact of a host's failed storage on its instances.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct Impact {
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash, Serialize, utoipa::ToSchema)]
+pub struct Impact {
     /// The storage that has failed, as patterns that match entries of `disks`. An entry that ends in `:` is a prefix,
     /// and `*` stands for all shared storage. A failed NFS server is listed even if the verdict is still `reachable`
     /// because other servers respond.
     pub(crate) lost_storage: Vec<String>,
     /// The instances that have a disk on the failed storage or were paused by I/O errors, sorted by name.
-    pub(crate) affected_instances: Vec<DependentInstance>,
+    pub affected_instances: Vec<DependentInstance>,
     /// The UUIDs of additional instances that may be affected, because their disks are unknown.
-    pub(crate) possibly_affected: Vec<String>,
+    pub possibly_affected: Vec<String>,
 }
 
 impl Impact {

@@ -5,9 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use ha_model::{Place, StateRow, UtcTime, meters};
+
 use super::instances::{reason_of, state_name};
 use super::rows::{HostRows, is_valid};
-use crate::model::{Place, StateRow, UtcTime, meters};
 
 /// An instance counts as a duplicate only if one host still reports it this many seconds after it started on another
 /// host. In a migration, the instance stops on the source at the moment that it resumes on the destination.

@@ -14,18 +14,16 @@ use super::problem::{Problem, ProblemKind};
 macro_rules! catalogue {
     ($(#[doc = $meaning:literal] $code:ident: $kind:ident $(, sentence $sentence:literal)? $(, remedy $remedy:literal)?;)+) => {
         /// The exact problem. Later releases may add codes; see docs/reference/codes.md.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-        #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, utoipa::ToSchema)]
         #[serde(rename_all = "snake_case")]
-        pub(crate) enum ProblemCode { $(#[doc = $meaning] $code,)+ }
+        pub enum ProblemCode { $(#[doc = $meaning] $code,)+ }
 
         impl ProblemCode {
             /// All codes with their meanings.
-            #[cfg(test)]
-            pub(crate) const ALL: &[(ProblemCode, &str)] = &[$((ProblemCode::$code, $meaning)),+];
+            pub const ALL: &[(ProblemCode, &str)] = &[$((ProblemCode::$code, $meaning)),+];
 
             /// Returns the released kind under which the problem is also reported.
-            pub(crate) fn kind(self) -> ProblemKind {
+            pub fn kind(self) -> ProblemKind {
                 match self { $(ProblemCode::$code => ProblemKind::$kind),+ }
             }
 
@@ -111,7 +109,7 @@ impl ProblemCode {
     }
 
     /// Returns what the operator should do.
-    pub(crate) fn remedy(self, language: Language) -> String {
+    pub fn remedy(self, language: Language) -> String {
         let kind = self.kind();
         match self.own_remedy() {
             Some(key) => language.text(key),
@@ -121,12 +119,11 @@ impl ProblemCode {
 }
 
 /// A current problem with its exact code.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct CodedProblem {
-    pub(crate) code: ProblemCode,
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
+pub struct CodedProblem {
+    pub code: ProblemCode,
     #[serde(flatten)]
-    pub(crate) problem: Problem,
+    pub problem: Problem,
 }
 
 impl Deref for CodedProblem {

@@ -1,8 +1,9 @@
 //! Tests that problems of one released kind keep their own codes and remedies.
 
+use ha_model::{Fleet, ReadingStatus, StateRow, UtcTime, Value, meters};
+
 use super::i18n::Language;
 use super::{FleetStatus, problem_groups_in};
-use crate::model::{Fleet, ReadingStatus, StateRow, UtcTime, Value, meters};
 
 fn row(meter: &str, part: &str, volume: f64, verdict: ReadingStatus) -> StateRow {
     let now = UtcTime::from_unix_micros(0);

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use super::view::{CollectorView, HostView};
-use crate::model::{
+use ha_model::{
     CollectorRow, Fleet, INTERVAL, ObserverRow, StateRow, UnknownReason, believed_for,
     declared_interval, is_same_host, may_be_host, meters,
 };
-use crate::support::text::printable;
+use ha_support::text::printable;
+
+use super::view::{CollectorView, HostView};
 
 /// Number of seconds for which a host's heartbeat may be overdue before its collector is reported as deaf (receiving
 /// nothing). A collector writes its own heartbeat every second. Until the next collector heartbeat, it is unclear
@@ -154,8 +155,9 @@ fn silence_reason(beat: Beat) -> Option<UnknownReason> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use ha_model::{Metadata, ReadingStatus, UtcTime};
+
     use super::*;
-    use crate::model::{Metadata, ReadingStatus, UtcTime};
 
     fn reading(observer: &str, age_seconds: f64, reason: Option<UnknownReason>) -> StateRow {
         let at = UtcTime::from_unix_micros(0);

@@ -3,17 +3,17 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_support::printer::TableOptions;
+
+pub use self::problem_groups as incidents;
 use super::codes::{CodedProblem, ProblemCode};
 use super::details::Details;
 use super::i18n::Language;
-use super::printer::TableOptions;
 use super::problem::{Problem, ProblemKind};
+pub use super::problem_groups::ProblemGroup as Incident;
 use super::problem_groups::{ProblemGroup, problem_groups_in};
 use super::table::{render_problems_with, render_with_details};
 use super::view::FleetView;
-
-pub use self::problem_groups as incidents;
-pub use super::problem_groups::ProblemGroup as Incident;
 pub use super::view::StorageState as Verdict;
 
 /// Groups the fleet's problems, the most urgent first and, within a kind, the newest first.
@@ -36,7 +36,8 @@ pub fn render_problems(view: &FleetView, options: &TableOptions) -> String {
 
 impl FleetView {
     /// Gives each problem the most exact code that its released fields allow.
-    pub(crate) fn coded_problems(&self) -> Vec<CodedProblem> {
+    #[doc(hidden)]
+    pub fn coded_problems(&self) -> Vec<CodedProblem> {
         let coded = |problem: &Problem| CodedProblem {
             code: code_of(problem),
             problem: problem.clone(),

@@ -7,6 +7,11 @@ use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ha_model::{
+    Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, StateRow, UtcTime,
+    meters,
+};
+use ha_support::text::printable;
 use serde::{Serialize, Serializer};
 
 use super::affected::{self, Impact, Resident};
@@ -15,26 +20,21 @@ use super::i18n::{Language, tr};
 use super::legacy_liveness::derived_liveness;
 use super::rows::{HostRows, is_valid, text_of, texts};
 use super::view::{CollectorView, FleetView, HostView, ObserverView, PlacedInstanceView};
-use crate::model::{
-    Liveness, LivenessRow, LivenessRows, Maintenance, ReadingStatus, Shutdown, StateRow, UtcTime,
-    meters,
-};
-use crate::support::text::printable;
 
 /// A snapshot of all monitored hosts.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct FleetStatus {
-    pub(crate) view: FleetView,
+pub struct FleetStatus {
+    pub view: FleetView,
     /// The problems of `view`, with their exact codes.
-    pub(crate) problems: Vec<CodedProblem>,
+    pub problems: Vec<CodedProblem>,
     /// Liveness, maintenance and identity of each host that runs an agent, by name.
-    pub(crate) host_details: BTreeMap<String, HostDetails>,
+    pub host_details: BTreeMap<String, HostDetails>,
 }
 
 /// A snapshot of all monitored hosts.
-#[derive(Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema), schema(as = FleetStatus))]
-pub(crate) struct FleetJson<'a> {
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = FleetStatus)]
+pub struct FleetJson<'a> {
     /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
     now: String,
     /// Current problems, most urgent first, then newest first.
@@ -54,7 +54,7 @@ pub(crate) struct FleetJson<'a> {
 
 impl FleetStatus {
     /// Returns the JSON form, in which the problems with codes replace those of the released view.
-    pub(crate) fn json(&self) -> FleetJson<'_> {
+    pub fn json(&self) -> FleetJson<'_> {
         let FleetView {
             now,
             problems: _,
@@ -87,14 +87,13 @@ impl Deref for FleetStatus {
 pub(crate) type Details = BTreeMap<String, HostDetails>;
 
 /// Liveness, maintenance and identity of a host that runs an agent.
-#[derive(Debug, Clone, Default, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct HostDetails {
+#[derive(Debug, Clone, Default, PartialEq, Serialize, utoipa::ToSchema)]
+pub struct HostDetails {
     /// The host's state in the SQL view `ha_host`.
-    pub(crate) liveness: Liveness,
+    pub liveness: Liveness,
     /// The time since which all conditions of `silent` or `dead` have held (ISO 8601, UTC, no zone suffix).
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = Option<String>)]
     pub(crate) since: Option<UtcTime>,
     /// Why the messages received from the host are not used: a rejection reason, or `delayed`.
     pub(crate) unusable: Option<String>,
@@ -104,15 +103,15 @@ pub(crate) struct HostDetails {
     /// The shutdown that the host's agent announced.
     pub(crate) announced: Option<Shutdown>,
     /// Whether maintenance or the announced shutdown explains the host's silence.
-    pub(crate) excused: bool,
+    pub excused: bool,
     /// The host's current maintenance period.
-    pub(crate) maintenance: Option<Maintenance>,
+    pub maintenance: Option<Maintenance>,
     /// The kernel's boot ID, which changes with each reboot.
-    pub(crate) boot_id: Option<String>,
+    pub boot_id: Option<String>,
     /// The SMBIOS system UUID, if the agent can read it.
-    pub(crate) system_uuid: Option<String>,
+    pub system_uuid: Option<String>,
     /// The host's IP addresses, as `ADDRESS/PREFIX`.
-    pub(crate) addresses: Vec<String>,
+    pub addresses: Vec<String>,
     /// Other spellings of the host's name that observers use to probe it.
     pub(crate) aliases: Vec<String>,
     /// Names that could refer to either this host or another host. They are not assigned to any host.
@@ -122,14 +121,14 @@ pub(crate) struct HostDetails {
     /// Gateways that answer small pings but not those of the full MTU.
     pub(crate) mtu_failures: Vec<MtuFailure>,
     /// The backing storage of each instance's writable disks, by instance UUID, as `KIND:SOURCE`.
-    pub(crate) disks: BTreeMap<String, Vec<String>>,
+    pub disks: BTreeMap<String, Vec<String>>,
     // The impact of failed storage. It is shared between snapshots, because in a mass outage it names every instance.
     #[serde(flatten, serialize_with = "serialize_shared")]
-    #[cfg_attr(feature = "decider", schema(value_type = Impact))]
-    pub(crate) impact: Arc<Impact>,
+    #[schema(value_type = Impact)]
+    pub impact: Arc<Impact>,
     /// The instances that are or were on the host. They are needed to describe past events.
     #[serde(skip)]
-    pub(crate) residents: Arc<[Resident]>,
+    pub residents: Arc<[Resident]>,
 }
 
 fn serialize_shared<S: Serializer>(impact: &Arc<Impact>, to: S) -> Result<S::Ok, S::Error> {
@@ -137,16 +136,15 @@ fn serialize_shared<S: Serializer>(impact: &Arc<Impact>, to: S) -> Result<S::Ok,
 }
 
 /// A gateway that full-size packets do not reach.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub(crate) struct MtuFailure {
     /// The gateway, as configured on the host.
     pub(crate) gateway: String,
     /// The probed packet size in bytes.
     pub(crate) mtu: Option<u64>,
     /// When the failure began (ISO 8601, UTC, no zone suffix).
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = String))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = String)]
     pub(crate) since: UtcTime,
 }
 
@@ -209,7 +207,7 @@ impl HostDetails {
     }
 
     /// Whether the instance with this UUID depends on storage that has failed.
-    pub(crate) fn is_affected(&self, uuid: &str) -> bool {
+    pub fn is_affected(&self, uuid: &str) -> bool {
         self.impact
             .affected_instances
             .iter()
@@ -222,7 +220,7 @@ impl HostDetails {
     }
 
     /// Returns notices on the host's maintenance, shutdown, rejected messages and aliases, one sentence each.
-    pub(crate) fn notices(&self, language: Language) -> Vec<String> {
+    pub fn notices(&self, language: Language) -> Vec<String> {
         let aliases = (!self.aliases.is_empty())
             .then(|| tr!(language, "host-aliases", names = self.aliases.join(", ")));
         let notices = [
@@ -235,7 +233,7 @@ impl HostDetails {
     }
 
     /// Describes the host's maintenance period, if it is in one.
-    pub(crate) fn maintenance_words(&self, language: Language) -> Option<String> {
+    pub fn maintenance_words(&self, language: Language) -> Option<String> {
         let Maintenance {
             until,
             reason,

@@ -2,9 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::UtcTime;
 use serde::Serialize;
-
-use crate::model::UtcTime;
 
 /// Events are merged only if their start times differ by at most this many seconds, and so do their end times.
 pub(super) const MERGE_WINDOW_SECONDS: f64 = 10.0;
@@ -13,8 +12,7 @@ pub(super) const MERGE_WINDOW_SECONDS: f64 = 10.0;
 pub(super) const NAMED_MAX: usize = 5;
 
 /// The kind of an event, most severe first. The JSON names are stable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum EventKind {
     /// No readings arrived from any host: the collector or its network was unavailable.
@@ -34,18 +32,17 @@ pub enum EventKind {
 }
 
 /// A past or ongoing event.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct Event {
     /// Start time by the database clock, or Nova's clock for a notification (ISO 8601, UTC, no zone suffix). An event
     /// that started over a week before the requested range is clipped to the start of the range.
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = String))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = String)]
     pub at: UtcTime,
     /// End time; null for ongoing and instantaneous events. Equal to `at` if the end is unknown because the host or
     /// gateway was removed.
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = Option<String>)]
     pub until: Option<UtcTime>,
     /// The kind of event.
     pub kind: EventKind,

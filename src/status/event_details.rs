@@ -8,26 +8,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+use ha_model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
+use ha_model::{ChangeRow, UtcTime, meters};
+use ha_support::text::printable;
 use serde::Serialize;
 
 use super::affected::{self, DependentInstance, Resident};
 use super::details::FleetStatus;
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
-use crate::model::storage_probe::{ANY_STORAGE, LOST_STORAGE, is_ping};
-use crate::model::{ChangeRow, UtcTime, meters};
-use crate::support::text::printable;
 
 /// A running instance counts as present during an event if it was last reported at most this many seconds before the
 /// event. The value equals two default polling intervals.
 const LAST_POLL_SECONDS: f64 = 60.0;
 
 /// A past or ongoing event, with the instances that it affected.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct DetailedEvent {
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
+pub struct DetailedEvent {
     #[serde(flatten)]
-    pub(crate) event: Event,
+    pub event: Event,
     /// For `storage_lost`, the instances that depended on the lost storage, sorted by host and name. Otherwise empty.
     pub(crate) affected_instances: Vec<DependentInstance>,
 }
@@ -41,7 +40,7 @@ impl Deref for DetailedEvent {
 }
 
 /// Adds details to events that were derived from `changes`, which cover the time up to `end`.
-pub(crate) fn with_details(
+pub fn with_details(
     language: Language,
     status: &FleetStatus,
     events: Vec<Event>,

@@ -7,20 +7,21 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
-use super::i18n::{Language, tr};
-use super::nova;
-use super::printer::{Printer, TableOptions};
-use super::problem::{Problem, ProblemKind};
-use super::rows::{code_of, tally};
-use super::view::FleetView;
-use crate::model::NovaChange;
-use crate::model::storage_probe::is_ping;
-use crate::model::{
+use ha_model::NovaChange;
+use ha_model::storage_probe::is_ping;
+use ha_model::{
     ChangeRow, Direction, GatewayStatus, HostNames, NovaNotification, Resolved, UtcTime,
     instance_state_name, meters, parse_time,
 };
-use crate::support::text::{age, printable};
+use ha_support::printer::{Printer, TableOptions};
+use ha_support::text::{age, printable};
+
+use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
+use super::i18n::{Language, tr};
+use super::nova;
+use super::problem::{Problem, ProblemKind};
+use super::rows::{code_of, tally};
+use super::view::FleetView;
 
 /// Minimum number of hosts that must stop reporting together for the gap to count as a collector outage.
 const HOSTS_MIN: usize = 3;
@@ -63,7 +64,7 @@ pub fn events(
 }
 
 /// Like [`events`], but in `language`. `problems` must be the fleet's problems in that language.
-pub(crate) fn events_in<'a>(
+pub fn events_in<'a>(
     language: Language,
     view: &FleetView,
     problems: impl IntoIterator<Item = &'a Problem>,
@@ -361,7 +362,7 @@ pub fn stretch(since: &str, until: &str, now: UtcTime) -> Result<(UtcTime, UtcTi
 }
 
 /// Like [`stretch`], with errors in `language`.
-pub(crate) fn time_range(
+pub fn time_range(
     language: Language,
     since: &str,
     until: &str,

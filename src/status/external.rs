@@ -9,13 +9,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{StateRow, meters};
+use ha_support::text::printable;
+
 use super::identity::conflict_view;
 use super::rows::{
     HostRows, gateway_status, has_answered, is_same_round, is_valid, order, text_of,
 };
 use super::view::{ObserverView, OutsideNetworkView, OutsideView};
-use crate::model::{StateRow, meters};
-use crate::support::text::printable;
 
 /// The prefix of the pollster names for one network, or for one host on one network.
 const NETWORK_POLLSTER: &str = "host_network/";

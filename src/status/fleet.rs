@@ -4,6 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
+use ha_support::text::printable;
+
 use super::agent::AgentStatus;
 use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
@@ -13,18 +16,16 @@ use super::identity::{ambiguous_words, match_names};
 use super::problems::problems;
 use super::rows::{HostRows, by_observer};
 use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
-use crate::model::{Fleet, HostNames, LivenessRows, Place, Resolved, UtcTime, meters};
-use crate::support::text::printable;
 
 impl FleetStatus {
     /// Builds the status from the current state. `liveness` holds the rows of the SQL view `ha_host`, if the database
     /// has that view.
-    pub(crate) fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
+    pub fn new(fleet: &Fleet, liveness: Option<LivenessRows>) -> Self {
         without_problems(fleet, &[]).with_problems(liveness)
     }
 
     /// Resolves a host name given by an operator. Hosts that have no agent and are only probed are also matched.
-    pub(crate) fn resolve(&self, name: &str) -> Resolved<'_> {
+    pub fn resolve(&self, name: &str) -> Resolved<'_> {
         let observers = self.observers.iter().filter(|it| !it.is_host);
         let hosts = self.hosts.iter().map(|it| it.host.as_str());
         HostNames::from_iter(hosts.chain(observers.map(|it| it.observer.as_str()))).resolve(name)
@@ -32,7 +33,7 @@ impl FleetStatus {
 
     /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
     /// error.
-    pub(crate) fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, String> {
+    pub fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, String> {
         match self.resolve(name) {
             Resolved::Host(host) => Ok(host),
             Resolved::Unknown => Ok(name),

@@ -7,6 +7,13 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ha_model::storage_probe::is_ping;
+use ha_model::{
+    FailReason, INTERVAL, Meter, ReadingStatus as RowVerdict, StateRow, UnknownReason,
+    declared_interval, meters,
+};
+use ha_support::text::{age, printable};
+
 use super::external::is_external_pollster;
 use super::i18n::{Language, tr};
 use super::identity::{conflict_view, conflict_words};
@@ -19,12 +26,6 @@ use super::view::{
     CodeView, FailureView, GatewayView, HeartbeatView, HostView, HypervisorView, OutsideView,
     PathView, StorageState, StorageView,
 };
-use crate::model::storage_probe::is_ping;
-use crate::model::{
-    FailReason, INTERVAL, Meter, ReadingStatus as RowVerdict, StateRow, UnknownReason,
-    declared_interval, meters,
-};
-use crate::support::text::{age, printable};
 
 /// The prefix of the pollster name for one gateway.
 pub(super) const GATEWAY_POLLSTER: &str = "storage_gateway/";
@@ -314,7 +315,8 @@ impl<'a> HostRows<'a> {
 
 impl HostView {
     /// Explains why the storage state is unknown, if it is.
-    pub(crate) fn why_unknown(&self, language: Language) -> Option<String> {
+    #[doc(hidden)]
+    pub fn why_unknown(&self, language: Language) -> Option<String> {
         let reading = self.storage.age_seconds;
         let heartbeat = self.heartbeat.as_ref().map(|beat| beat.age_seconds);
         let with_age = |key, seconds: Option<f64>| {

@@ -2,12 +2,13 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::storage_probe::is_ping;
+use ha_model::{FailReason, UnknownReason, closed_list, meters};
+
 use super::host::GATEWAY_POLLSTER;
 use super::i18n::{Language, tr};
 use super::probes;
 use super::view::{FailureView, GatewayView, HostView, HypervisorView, StorageState};
-use crate::model::storage_probe::is_ping;
-use crate::model::{FailReason, UnknownReason, closed_list, meters};
 
 closed_list! {
     /// A host's overall state. The names are used as metric labels.
@@ -100,7 +101,8 @@ impl GatewayView {
     }
 
     /// Describes the gateway's status.
-    pub(crate) fn status_words(&self, language: Language) -> String {
+    #[doc(hidden)]
+    pub fn status_words(&self, language: Language) -> String {
         match &self.status {
             // In English, use the agent's own error message for a failed service or path.
             Some(status) if language == Language::English => status.words.clone(),

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::view::CodeView;
 
 /// Formats a message with arguments: `tr!(language, "fleet-hosts", count = 3)`.
+#[macro_export]
 macro_rules! tr {
     ($language:expr, $key:expr $(, $name:ident = $value:expr)+ $(,)?) => {{
         let mut arguments = fluent_bundle::FluentArgs::new();
@@ -20,22 +21,22 @@ macro_rules! tr {
         $language.format($key, Some(&arguments))
     }};
 }
-pub(crate) use tr;
+pub use tr;
 
 type Bundle = FluentBundle<FluentResource>;
 
 /// A language that has a catalogue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Language {
+pub enum Language {
     English,
     Chinese,
 }
 
 impl Language {
-    pub(crate) const ALL: [Language; 2] = [Language::English, Language::Chinese];
+    pub const ALL: [Language; 2] = [Language::English, Language::Chinese];
 
     /// The BCP 47 language tag.
-    pub(crate) fn tag(self) -> &'static str {
+    pub fn tag(self) -> &'static str {
         match self {
             Language::English => "en",
             Language::Chinese => "zh",
@@ -43,31 +44,31 @@ impl Language {
     }
 
     /// Formats a message without arguments.
-    pub(crate) fn text(self, key: &str) -> String {
+    pub fn text(self, key: &str) -> String {
         self.format(key, None)
     }
 
     /// Formats a message as plain text. If the key or an argument is missing, a debug build panics and a release build
     /// shows the missing name.
-    pub(crate) fn format(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> String {
+    pub fn format(self, key: &str, arguments: Option<&FluentArgs<'_>>) -> String {
         let text = self.lookup(key, arguments);
         debug_assert!(text.is_some(), "no {self:?} message {key}");
         text.unwrap_or_else(|| key.to_owned())
     }
 
     /// Translates a code whose English text is defined in Rust. The key is `GROUP-NAME`.
-    pub(crate) fn code(self, group: &str, name: &str, english: &str) -> String {
+    pub fn code(self, group: &str, name: &str, english: &str) -> String {
         let text = self.lookup(&format!("{group}-{name}"), None);
         text.unwrap_or_else(|| english.to_owned())
     }
 
     /// Translates a reported code. An unknown code from a newer agent is shown by number.
-    pub(crate) fn reported(self, group: &str, code: &CodeView) -> String {
+    pub fn reported(self, group: &str, code: &CodeView) -> String {
         self.code(group, code.name.as_deref().unwrap_or_default(), &code.words)
     }
 
     /// Joins items with the language's list separator.
-    pub(crate) fn list(self, items: impl IntoIterator<Item = String>) -> String {
+    pub fn list(self, items: impl IntoIterator<Item = String>) -> String {
         Vec::from_iter(items).join(&self.text("list-separator"))
     }
 
@@ -98,7 +99,7 @@ impl Language {
         Some(text.into_owned())
     }
 
-    pub(crate) fn source(self) -> &'static str {
+    pub fn source(self) -> &'static str {
         match self {
             Language::English => concat!(
                 include_str!("locales/en.ftl"),
@@ -124,7 +125,7 @@ impl Language {
 }
 
 /// Returns the JSON name of an enum variant. Message keys use the same name.
-pub(crate) fn code_name(variant: impl Serialize) -> String {
+pub fn code_name(variant: impl Serialize) -> String {
     match serde_json::to_value(variant) {
         Ok(serde_json::Value::String(name)) => name,
         _ => String::new(),
@@ -132,7 +133,7 @@ pub(crate) fn code_name(variant: impl Serialize) -> String {
 }
 
 /// [`Language::some_of`] in English.
-pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
+pub fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize) -> String {
     Language::English.some_of(names, shown)
 }
 
@@ -140,9 +141,10 @@ pub(crate) fn some_of(names: impl Iterator<Item = (String, usize)>, shown: usize
 mod tests {
     use std::collections::{BTreeMap, BTreeSet};
 
+    use ha_model::{FailReason, GatewayStatus, instance_state_name};
+
     use super::*;
-    use crate::model::{FailReason, GatewayStatus, instance_state_name};
-    use crate::status::{ProblemKind, Trouble};
+    use crate::{ProblemKind, Trouble};
 
     /// Returns each message key with the arguments that the message prints. Plural selectors are ignored, because
     /// Chinese has no plural forms.

@@ -7,15 +7,16 @@
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
+use ha_model::{HostNames, ObserverRow, Resolved};
+use ha_support::text::{age, printable};
+
 use super::details::Details;
 use super::i18n::{Language, tr};
 use super::view::{ConflictView, OutsideView};
-use crate::model::{HostNames, ObserverRow, Resolved};
-use crate::support::text::{age, printable};
 
 /// Clock skew above this many seconds is reported. The measured skew includes the time taken to store a reading, but
 /// batching and a busy database add less than this threshold.
-pub(crate) const CLOCK_OFF_SECONDS: f64 = 1.0;
+pub const CLOCK_OFF_SECONDS: f64 = 1.0;
 
 /// Files external probe results under the host name that the probed host's agent reports. Also records aliases and
 /// ambiguous names.
@@ -55,7 +56,7 @@ pub(super) fn match_names<'a>(
 }
 
 /// Explains that a name matches several hosts.
-pub(crate) fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
+pub fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
     let (name, hosts) = (printable(name), printable(&hosts.join(", ")));
     format!("{name} fits several hosts: {hosts}")
 }

@@ -6,13 +6,14 @@ use std::collections::{BTreeSet, BinaryHeap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use ha_model::{Place, meters};
+use ha_support::text::printable;
+
 use super::rows::{HostRows, is_valid, text_of, texts};
-use crate::model::{Place, meters};
-use crate::support::text::printable;
 
 /// The instances of all agents.
 #[derive(Debug, Default)]
-pub(crate) struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
+pub struct InstanceIndex(pub(super) Vec<Arc<AgentIndex>>);
 
 /// The instances of one agent. Each list is a string with one line per instance. This is safe because sanitised strings
 /// contain no line breaks.
@@ -71,7 +72,7 @@ impl AgentIndex {
 
 impl InstanceIndex {
     /// The hosts that have an instance with this UUID, or with this lower-case text in its name.
-    pub(crate) fn search(&self, text: &str) -> BTreeSet<&str> {
+    pub fn search(&self, text: &str) -> BTreeSet<&str> {
         if text.is_empty() || text.contains('\n') {
             return BTreeSet::new();
         }
@@ -79,12 +80,12 @@ impl InstanceIndex {
     }
 
     /// The hosts that have or once had this instance.
-    pub(crate) fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
+    pub fn hosts_of(&self, uuid: &str) -> BTreeSet<&str> {
         self.hosts_where(|it| it.all_uuids().any(|known| known == uuid))
     }
 
     /// The hosts of the first `count` instances whose UUIDs sort after `after`.
-    pub(crate) fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
+    pub fn hosts_of_page(&self, after: &str, count: usize) -> BTreeSet<&str> {
         let is_later = |uuid: &&str| after.is_empty() || *uuid > after;
         let mut first = BinaryHeap::new();
         for uuid in self.0.iter().flat_map(|it| it.all_uuids()).filter(is_later) {
@@ -103,18 +104,18 @@ impl InstanceIndex {
     }
 
     /// Returns the database names of the agents on the selected hosts, sorted.
-    pub(crate) fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
+    pub fn agents(&self, is_chosen: impl Fn(&str) -> bool) -> Vec<String> {
         let chosen = self.0.iter().filter(|it| is_chosen(&it.host));
         chosen.map(|it| it.agent.clone()).collect()
     }
 
     /// Returns a hash of the disks of all instances.
-    pub(crate) fn disks_digest(&self) -> u64 {
+    pub fn disks_digest(&self) -> u64 {
         self.digest(|it| it.disks_digest)
     }
 
     /// Returns a hash of the state and placement of all instances.
-    pub(crate) fn states_digest(&self) -> u64 {
+    pub fn states_digest(&self) -> u64 {
         self.digest(|it| it.states_digest)
     }
 

@@ -2,13 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Place, StateRow, Value, instance_state_name, meters};
+use ha_support::text::printable;
+
 use super::rows::{HostRows, code_of, is_valid, order, tally, text_of};
 use super::view::{
     CodeView, CompleteRoundView, InstanceView, InstancesView, PlacedInstanceView, RoundView,
     Trouble,
 };
-use crate::model::{Place, StateRow, Value, instance_state_name, meters};
-use crate::support::text::printable;
 
 /// Lists every instance that a host has ever reported, with whether it is still on the host.
 pub(super) fn placed_instances(rows: &HostRows<'_>) -> Vec<PlacedInstanceView> {

@@ -2,8 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Liveness, LivenessRow, LivenessRows};
+
 use super::view::{FleetView, OutsideView};
-use crate::model::{Liveness, LivenessRow, LivenessRows};
 
 /// Approximates the SQL view `ha_host` where it is unavailable. That is the case in the public function
 /// [`view`](super::view()), which receives no `ha_host` rows, and in a database whose migration is pending. The

@@ -6,10 +6,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use ha_model::{NovaChange, NovaChangeKind as Kind};
+use ha_support::text::printable;
+
 use super::event::{Event, EventKind, MERGE_WINDOW_SECONDS, NAMED_MAX};
 use super::i18n::{Language, tr};
-use crate::model::{NovaChange, NovaChangeKind as Kind};
-use crate::support::text::printable;
 
 /// A rollback within this many seconds of an abort is part of the abort.
 const ABORT_SECONDS: f64 = 60.0;
@@ -213,8 +214,9 @@ fn with_words(first: &NovaChange, words: String) -> Event {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     #[test]
     fn simultaneous_operations_are_merged_and_names_sanitised() {

@@ -9,28 +9,28 @@ use super::codes::CodedProblem;
 use super::problem::{Problem, ProblemKind};
 
 /// An open incident.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
-pub(crate) struct OpenIncident {
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
+pub struct OpenIncident {
     /// The incident's ID.
-    pub(crate) id: u64,
-    pub(crate) host: String,
+    pub id: u64,
+    pub host: String,
     /// The incident's phase, or `needs_operator`.
-    pub(crate) state: &'static str,
+    pub state: &'static str,
     /// Whether instances may be down.
-    pub(crate) urgent: bool,
+    pub urgent: bool,
     /// Human-readable description. The wording may change.
-    pub(crate) words: String,
+    pub words: String,
     /// The host's problems that the incident explains. They are also in `problems`.
-    pub(crate) symptoms: Vec<CodedProblem>,
+    pub symptoms: Vec<CodedProblem>,
     /// Whether the host was powered off and has not returned. If so, the symptoms are merely effects of the power-off.
-    pub(crate) powered_off: bool,
+    pub powered_off: bool,
 }
 
 impl Problem {
     /// Returns the host whose failure or fence would explain this problem. Returns `None` for problems that risk disk
     /// corruption, because they are always reported separately.
-    pub(crate) fn symptom_of(&self) -> Option<&str> {
+    #[doc(hidden)]
+    pub fn symptom_of(&self) -> Option<&str> {
         let stands_alone = [ProblemKind::InstanceTwice, ProblemKind::IdentityConflict];
         self.host
             .as_deref()
@@ -39,7 +39,7 @@ impl Problem {
 }
 
 /// Returns the problems that are not symptoms of an incident. `hosts` are the hosts that have an incident.
-pub(crate) fn unexplained<'a>(
+pub fn unexplained<'a>(
     problems: &[CodedProblem],
     hosts: impl Iterator<Item = &'a str>,
 ) -> Vec<CodedProblem> {

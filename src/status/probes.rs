@@ -3,16 +3,17 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::GatewayStatus;
+use ha_model::storage_probe::{self, ProbeKind};
+
 use super::codes::ProblemCode;
 use super::event::NAMED_MAX;
 use super::i18n::{Language, tr};
 use super::view::{CodeView, GatewayView, HostView, StorageState};
-use crate::model::GatewayStatus;
-use crate::model::storage_probe::{self, ProbeKind};
 
 /// Describes the status of the probe with this name. Services and paths share the status codes of pings, but have their
 /// own texts.
-pub(crate) fn status_words(language: Language, name: &str, status: &CodeView) -> String {
+pub fn status_words(language: Language, name: &str, status: &CodeView) -> String {
     use GatewayStatus::{Answered, Silent, Unreachable};
     let key = match (
         ProbeKind::of(name),

@@ -2,16 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::UtcTime;
 use serde::Serialize;
-
-use crate::model::UtcTime;
 
 /// Generates the `ProblemKind` enum from a list of variants and their advice.
 macro_rules! kinds {
     ($($(#[$doc:meta])* $variant:ident => $advice:literal,)+) => {
         /// The kind of a problem, most urgent first. The JSON names are stable.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
-        #[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, utoipa::ToSchema)]
         #[serde(rename_all = "snake_case")]
         pub enum ProblemKind { $($(#[$doc])* $variant,)+ }
 
@@ -95,8 +93,7 @@ impl ProblemKind {
 }
 
 /// A current problem with a host or a shared component.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct Problem {
     /// The kind of problem.
     pub kind: ProblemKind,
@@ -109,8 +106,8 @@ pub struct Problem {
     /// The affected collector, gateway, network, pollster or publisher.
     pub subject: Option<String>,
     /// Start time by the database clock (ISO 8601, UTC, no zone suffix); null if unknown.
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = Option<String>))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = Option<String>)]
     pub since: Option<UtcTime>,
     /// Human-readable description. The wording may change.
     pub words: String,

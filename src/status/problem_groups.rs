@@ -8,15 +8,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+use ha_model::UtcTime;
+use ha_support::text::age;
+
 use super::codes::{CodedProblem, ProblemCode};
 use super::details::{Details, append_affected};
 use super::i18n::{Language, tr};
 use super::problem::ProblemKind;
 use super::rows::tally;
 use super::view::FleetView;
-use crate::model::UtcTime;
-
-use crate::support::text::age;
 
 /// Maximum time, in seconds, between the starts of consecutive problems in one group. The window is this wide because
 /// hosts that poll every 30 s detect the same loss at different times.
@@ -45,10 +45,10 @@ pub struct ProblemGroup {
 
 /// Problems with one code that began together.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct CodedGroup {
-    pub(crate) code: ProblemCode,
+pub struct CodedGroup {
+    pub code: ProblemCode,
     /// Whether any of the problems is urgent.
-    pub(crate) is_urgent: bool,
+    pub is_urgent: bool,
     pub(crate) group: ProblemGroup,
 }
 
@@ -62,7 +62,7 @@ impl Deref for CodedGroup {
 
 /// Groups the problems, the most urgent first and, within a kind, the newest first. `problems` must be the fleet's
 /// problems in `language`. `details` supplies the affected instances.
-pub(crate) fn problem_groups_in(
+pub fn problem_groups_in(
     language: Language,
     fleet: &FleetView,
     problems: &[CodedProblem],

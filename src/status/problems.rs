@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{Liveness, UnknownReason, UtcTime, meters};
+
 use super::codes::{CodedProblem, ProblemCode};
 use super::collectors::is_long_overdue;
 use super::details::{FleetStatus, HostDetails, append_affected};
@@ -17,7 +19,6 @@ use super::view::{
     CollectorView, FailureView, GatewayView, HostView, ObserverView, OutsideView, PathView,
     StorageState, Trouble,
 };
-use crate::model::{Liveness, UnknownReason, UtcTime, meters};
 
 /// A collector is reported as gone once its last heartbeat is older than this many seconds. A normal restart is faster
 /// than that.
@@ -42,7 +43,7 @@ struct Problems<'a> {
 }
 
 /// Returns all current problems, the most urgent first and, within a kind, the newest first.
-pub(crate) fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
+pub fn problems(language: Language, fleet: &FleetStatus) -> Vec<CodedProblem> {
     let none = HostDetails::default();
     let mut problems = Problems {
         language,
@@ -523,8 +524,9 @@ fn unknown_evidence(language: Language, host: &HostView, reason: UnknownReason) 
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{CollectorRow, Fleet};
+
     use super::*;
-    use crate::model::{CollectorRow, Fleet};
 
     /// Returns the problems of a fleet without hosts, given each collector's heartbeat age and number of rejected
     /// messages.

@@ -2,9 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::printer::{Printer, TableOptions};
-use crate::model::{Quarantined, QuarantinedMessage};
-use crate::support::text::{age, json, printable, sanitize};
+use ha_model::{Quarantined, QuarantinedMessage};
+use ha_support::printer::{Printer, TableOptions};
+use ha_support::text::{age, json, printable, sanitize};
 
 /// Renders one line per message: ID, age, reason, sender, meter and resource.
 pub fn list_table(rows: &[Quarantined], options: &TableOptions) -> String {
@@ -51,8 +51,9 @@ pub fn message_text(message: &QuarantinedMessage) -> String {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     fn options(width: usize) -> TableOptions {
         TableOptions {

@@ -4,12 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::view::CodeView;
-use crate::model::{
+use ha_model::{
     Fleet, GatewayStatus, Meter, ObserverRow, PathRow, RoundRow, StateRow, UtcTime, Value,
     may_be_host,
 };
-use crate::support::text::printable;
+use ha_support::text::printable;
+
+use super::view::CodeView;
 
 /// Maximum difference, in seconds, between the timestamps of two readings of one poll. A poll waits at least 0.2 s for
 /// replies, so separate polls are never this close.
@@ -119,7 +120,7 @@ pub(super) fn has_answered(status: &StateRow) -> bool {
     code_of(status.volume) == Some(GatewayStatus::Answered.code())
 }
 
-pub(crate) fn gateway_status(volume: f64) -> CodeView {
+pub fn gateway_status(volume: f64) -> CodeView {
     let known = |code| GatewayStatus::from_code(code).map(|one| (one.as_str(), one.words()));
     CodeView::new(volume, known, None)
 }

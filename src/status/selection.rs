@@ -4,18 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{CollectorRow, Fleet, LivenessRows, UtcTime};
+
 use super::agent::AgentStatus;
 use super::collectors::{Contact, collector_views};
 use super::details::{FleetStatus, set_liveness};
 use super::fleet::assemble;
 use super::rows::by_observer;
 use super::summary::Contested;
-use crate::model::{CollectorRow, Fleet, LivenessRows, UtcTime};
 
 /// Accumulates the agents read so far. Each is stored with the time at which it was read, because its ages are relative
 /// to that time.
 #[derive(Debug)]
-pub(crate) struct Selection {
+pub struct Selection {
     now: UtcTime,
     agents: BTreeMap<String, (UtcTime, AgentStatus)>,
     contacts: Vec<(UtcTime, Contact)>,
@@ -23,7 +24,7 @@ pub(crate) struct Selection {
 }
 
 impl Selection {
-    pub(crate) fn new(now: UtcTime) -> Self {
+    pub fn new(now: UtcTime) -> Self {
         Selection {
             now,
             agents: BTreeMap::new(),
@@ -33,7 +34,7 @@ impl Selection {
     }
 
     /// Adds the agents in a chunk. The chunk must hold all rows of those agents.
-    pub(crate) fn add(&mut self, chunk: &Fleet, contested: &Contested) {
+    pub fn add(&mut self, chunk: &Fleet, contested: &Contested) {
         for (name, mut rows) in by_observer(chunk) {
             rows.mark_contested(&contested.0);
             let agent = AgentStatus::with_instances(&rows);
@@ -46,14 +47,14 @@ impl Selection {
     }
 
     /// Returns the fleet's status. All agents must have been added.
-    pub(crate) fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
+    pub fn into_fleet(self, liveness: Option<LivenessRows>) -> FleetStatus {
         self.assembled().with_problems(liveness)
     }
 
     /// Returns the views, details and instances of the named hosts. The agents of these hosts must already have been
     /// added. External probes, aliases and collectors depend on other agents, so they are copied from `fleet`. The
     /// result has no problems or observers.
-    pub(crate) fn into_hosts(
+    pub fn into_hosts(
         mut self,
         names: &BTreeSet<&str>,
         fleet: &FleetStatus,

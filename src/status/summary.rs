@@ -5,6 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ha_model::{CollectorRow, Fleet, LivenessRows, ObserverRow, UtcTime};
+
 use super::agent::AgentStatus;
 use super::claims::{Claim, Duplicates, InstanceKeys};
 use super::collectors::{Contact, collector_views};
@@ -12,11 +14,10 @@ use super::details::FleetStatus;
 use super::fleet::assemble;
 use super::instance_index::{AgentIndex, InstanceIndex};
 use super::rows::by_observer;
-use crate::model::{CollectorRow, Fleet, LivenessRows, ObserverRow, UtcTime};
 
 /// The latest summary of every agent, by its name in the database.
 #[derive(Debug, Default)]
-pub(crate) struct FleetSummary {
+pub struct FleetSummary {
     agents: BTreeMap<String, Box<Summary>>,
     duplicates: Duplicates,
 }
@@ -34,7 +35,7 @@ struct Summary {
 impl FleetSummary {
     /// Replaces the summaries of the named agents. `fleet` must hold all their rows. An agent that has no rows is
     /// removed.
-    pub(crate) fn update(&mut self, names: &[String], fleet: &Fleet) {
+    pub fn update(&mut self, names: &[String], fleet: &Fleet) {
         for name in names {
             self.agents.remove(name);
         }
@@ -58,7 +59,7 @@ impl FleetSummary {
 
     /// Updates the time at which an agent was last seen. Returns true if the agent's rows must be read again because it
     /// has restarted or resumed reporting.
-    pub(crate) fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
+    pub fn update_contact(&mut self, now: UtcTime, agent: ObserverRow) -> bool {
         let Some(summary) = self.agents.get_mut(&agent.observer) else {
             return false;
         };
@@ -84,7 +85,7 @@ impl FleetSummary {
 
     /// Compares the instances of all agents to find duplicates. Returns the agents that must be read again because one
     /// of their instances has become a duplicate or is no longer one.
-    pub(crate) fn compare_instances(&mut self) -> Vec<String> {
+    pub fn compare_instances(&mut self) -> Vec<String> {
         let found = Duplicates::among(self.agents.values().flat_map(|it| &it.claims));
         let changed = &found.contested ^ &self.duplicates.contested;
         self.duplicates = found;
@@ -93,26 +94,26 @@ impl FleetSummary {
     }
 
     /// The instances that are active on two hosts.
-    pub(crate) fn contested(&self) -> Contested {
+    pub fn contested(&self) -> Contested {
         Contested(self.duplicates.contested.clone())
     }
 
     /// The agents whose status is likely to change without a row in `ha_change`.
-    pub(crate) fn unsettled(&self) -> impl Iterator<Item = &str> {
+    pub fn unsettled(&self) -> impl Iterator<Item = &str> {
         let agents = self.agents.iter();
         let agents = agents
             .filter(|(_, it)| it.status.is_unsettled() || it.claims_any(&self.duplicates.all));
         agents.map(|(name, _)| name.as_str())
     }
 
-    pub(crate) fn index(&self) -> InstanceIndex {
+    pub fn index(&self) -> InstanceIndex {
         InstanceIndex(Vec::from_iter(
             self.agents.values().map(|it| Arc::clone(&it.index)),
         ))
     }
 
     /// The fleet status at `now`, without `instances` and the hosts' `disks` and `residents`.
-    pub(crate) fn status(
+    pub fn status(
         &mut self,
         now: UtcTime,
         collectors: &[CollectorRow],
@@ -128,7 +129,7 @@ impl FleetSummary {
 
 /// The instances that are active on two hosts. Detecting them needs the rows of all hosts.
 #[derive(Debug, Default)]
-pub(crate) struct Contested(pub(super) InstanceKeys);
+pub struct Contested(pub(super) InstanceKeys);
 
 impl Summary {
     fn advance_to(&mut self, now: UtcTime) {

@@ -5,20 +5,21 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::UnknownReason;
+use ha_support::printer::{Printer, TableOptions, Tone, unbreakable};
+use ha_support::text::{age, columns, counted, pad_right, wrap};
+
 use super::affected::{DependentInstance, Impact};
 use super::codes::CodedProblem;
 use super::details::{Details, FleetStatus};
 use super::i18n::Language::English;
 use super::identity::{clock_words, conflict_words};
 use super::open_incidents::{OpenIncident, unexplained};
-use super::printer::{Printer, TableOptions, Tone, unbreakable};
 use super::problem_groups::problem_groups_in;
 use super::view::{
     FailureView, FleetView, GatewayView, HostView, InstanceView, InstancesView, ObserverView,
     OutsideNetworkView, OutsideView, PathView, StorageState, Trouble,
 };
-use crate::model::UnknownReason;
-use crate::support::text::{age, columns, counted, pad_right, wrap};
 
 /// Width of the columns from STORAGE up to CLUSTER, including the two-space gaps. Their widest values are `reachable`,
 /// `119 min` and `119 min ago`.
@@ -48,7 +49,7 @@ const OPEN_INCIDENTS_MAX: usize = 5;
 
 /// Renders the open incidents and the problems, followed by the host table. Every line ends in a newline and is at most
 /// `options.width` columns wide.
-pub(crate) fn render_status(
+pub fn render_status(
     status: &FleetStatus,
     open: &[OpenIncident],
     options: &TableOptions,
@@ -79,7 +80,7 @@ pub(super) fn render_with_details(
 }
 
 /// Renders only the open incidents and the problems, without the host table.
-pub(crate) fn render_problems_with(
+pub fn render_problems_with(
     view: &FleetView,
     problems: &[CodedProblem],
     details: &Details,

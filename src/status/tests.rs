@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
+use ha_model::{Fleet, PathRow, ReadingStatus as RowVerdict, StateRow, UtcTime, Value, meters};
+use ha_support::text::columns;
 use proptest::prelude::*;
 
 use super::*;
-use crate::model::{Fleet, PathRow, ReadingStatus as RowVerdict, StateRow, UtcTime, Value, meters};
-use crate::support::text::columns;
 
 fn any_volume() -> impl Strategy<Value = f64> {
     prop_oneof![Just(0.0), Just(1.0), Just(2.0), Just(3.0), any::<f64>()]

@@ -1,24 +1,23 @@
 //! Defines the JSON schema of `compute-ha status` and the API. Field names and units are a stable interface.
 //!
-//! Strings from the network are truncated and sanitised by [`printable`](crate::support::text::printable). Ages are in seconds,
+//! Strings from the network are truncated and sanitised by [`ha_support::text::printable`]. Ages are in seconds,
 //! as computed by the SQL view `ha_present`; a negative age means that the database clock moved backwards.
 //!
 //! Pure: no I/O and no clock.
 
 use std::collections::BTreeMap;
 
+use ha_model::{Place, UnknownReason, UtcTime};
 use serde::Serialize;
 
 use super::problem::Problem;
-use crate::model::{Place, UnknownReason, UtcTime};
 
 /// A snapshot of all monitored hosts.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct FleetView {
     /// Snapshot time by the database clock (ISO 8601, UTC, no zone suffix).
-    #[serde(serialize_with = "crate::model::as_text")]
-    #[cfg_attr(feature = "decider", schema(value_type = String))]
+    #[serde(serialize_with = "ha_model::as_text")]
+    #[schema(value_type = String)]
     pub now: UtcTime,
     /// Current problems, most urgent first, then newest first.
     pub problems: Vec<Problem>,
@@ -34,8 +33,7 @@ pub struct FleetView {
 }
 
 /// A collector.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct CollectorView {
     /// The collector's host name and listening port.
     pub collector: String,
@@ -57,8 +55,7 @@ pub struct CollectorView {
 }
 
 /// A host's own readings and the results of external probes.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct HostView {
     /// The host's name.
     pub host: String,
@@ -93,8 +90,8 @@ pub struct HostView {
 }
 
 /// A host's storage connectivity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema), schema(as = Verdict))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, utoipa::ToSchema)]
+#[schema(as = Verdict)]
 #[serde(rename_all = "lowercase")]
 pub enum StorageState {
     /// Storage is unreachable.
@@ -106,8 +103,7 @@ pub enum StorageState {
 }
 
 /// Whether a host reaches its storage.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct StorageView {
     /// The verdict.
     pub verdict: StorageState,
@@ -128,8 +124,7 @@ pub struct StorageView {
 }
 
 /// A host name conflict: two agent runs (epochs) report at the same time.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct ConflictView {
     /// The newest epoch.
     pub epoch: u64,
@@ -140,8 +135,7 @@ pub struct ConflictView {
 }
 
 /// An agent's heartbeat.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct HeartbeatView {
     /// Identifies the agent run; increases on each restart.
     pub epoch: u64,
@@ -162,8 +156,7 @@ pub struct HeartbeatView {
 }
 
 /// A status or reason code. A newer agent may send codes unknown to this version.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct CodeView {
     /// The numeric code; null if the value was not an integer.
     pub code: Option<i64>,
@@ -174,8 +167,7 @@ pub struct CodeView {
 }
 
 /// One storage gateway, service or path, as a host sees it.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct GatewayView {
     /// The pinged address or name as configured on the host, `SCHEME://HOST:PORT` for a service, or `path:PATH`.
     pub address: String,
@@ -200,8 +192,7 @@ pub struct GatewayView {
 }
 
 /// A pollster that produced no reading because of a local error.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct FailureView {
     /// The pollster, such as `storage_connectivity`, or `storage_gateway/10.0.0.1` for one gateway.
     pub pollster: String,
@@ -216,8 +207,7 @@ pub struct FailureView {
 }
 
 /// A publisher that delivers a host's readings.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct PathView {
     /// The publisher, as the agent names it.
     pub path: String,
@@ -228,8 +218,7 @@ pub struct PathView {
 }
 
 /// libvirt connectivity on a host.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct HypervisorView {
     /// The latest value: 1 responding, 0 not responding.
     pub value: Option<f64>,
@@ -244,8 +233,7 @@ pub struct HypervisorView {
 }
 
 /// The instances of one host. During a migration, both hosts list the migrating instance.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct InstancesView {
     /// Number of instances on the host: those found by the last complete poll, plus any reported since.
     pub there: usize,
@@ -268,8 +256,7 @@ pub struct InstancesView {
 }
 
 /// One poll of all instances on a host.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct RoundView {
     /// Number of instances found.
     pub instances: u64,
@@ -279,8 +266,7 @@ pub struct RoundView {
 }
 
 /// The latest instance poll that was received in full.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct CompleteRoundView {
     /// Number of instances found.
     pub instances: u64,
@@ -289,8 +275,7 @@ pub struct CompleteRoundView {
 }
 
 /// One instance on one host.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct PlacedInstanceView {
     /// Instance UUID.
     pub uuid: String,
@@ -313,8 +298,7 @@ pub struct PlacedInstanceView {
 }
 
 /// One instance, as a host last saw it.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct InstanceView {
     /// Instance UUID.
     pub uuid: String,
@@ -337,8 +321,7 @@ pub struct InstanceView {
 }
 
 /// An instance fault, derived from libvirt's state and reason.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Trouble {
     /// The instance is also active on another host and is not migrating.
@@ -367,8 +350,7 @@ impl Trouble {
 }
 
 /// The result of one observer's external probes of a host.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct OutsideView {
     /// The node that sends the probes.
     pub observer: String,
@@ -383,8 +365,7 @@ pub struct OutsideView {
 }
 
 /// The result of external probes of a host on one network.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct OutsideNetworkView {
     /// The network, as the observer names it.
     pub network: String,
@@ -403,8 +384,7 @@ pub struct OutsideNetworkView {
 }
 
 /// A node that runs external probes (pings) against other hosts.
-#[derive(Debug, Clone, PartialEq, Serialize)]
-#[cfg_attr(feature = "decider", derive(utoipa::ToSchema))]
+#[derive(Debug, Clone, PartialEq, Serialize, utoipa::ToSchema)]
 pub struct ObserverView {
     /// The observer's host name.
     pub observer: String,

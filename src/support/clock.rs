@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// Reads the monotonic clock, which measures intervals, timeouts and lateness.
 #[allow(clippy::disallowed_methods)] // This is the only permitted call to `Instant::now`.
@@ -21,8 +21,6 @@ pub fn monotonic() -> Duration {
 /// Returns the time since boot. Unlike the monotonic clock, this includes time spent suspended, so a lease that expired
 /// during a suspend does not look valid. If the clock cannot be read, returns `Duration::MAX`, which makes every
 /// deadline count as passed.
-#[cfg(feature = "decider")]
-#[doc(hidden)]
 pub fn uptime() -> Duration {
     use nix::time::{ClockId, clock_gettime};
     clock_gettime(ClockId::CLOCK_BOOTTIME).map_or(Duration::MAX, Duration::from)

@@ -3,7 +3,7 @@
 use std::io::{self, Read};
 
 /// Reads a whole file. A file of more than `bytes_max` bytes, a whole number of MiB, is an error and is never cut short.
-pub(crate) fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
+pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut limited = file.take(bytes_max + 1);
     limited.read_to_end(&mut bytes)?;

@@ -1,7 +1,11 @@
-//! Small utilities that every other module may use.
+//! Provides the clock, metrics, log throttling, bounded file reads and terminal text.
+//!
+//! It may not know the configuration, a transport or the database. No other crate may read a clock.
+#![forbid(unsafe_code)]
 
 pub mod clock;
-pub(crate) mod files;
+pub mod files;
 pub mod log;
 pub mod metrics;
-pub(crate) mod text;
+pub mod printer;
+pub mod text;

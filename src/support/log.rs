@@ -58,7 +58,7 @@ impl std::fmt::Display for Chain<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::support::clock;
+    use crate::clock;
 
     #[derive(Debug, thiserror::Error)]
     #[error("{text}")]

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use prometheus::core::{Collector, MetricVec, MetricVecBuilder};
 use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts, Registry, TextEncoder};
 
-use crate::support::clock;
+use crate::clock;
 
 /// A counter. Each series is initialised to 0 as soon as its labels are known.
 pub type Counter = Family<CounterVec>;
@@ -29,17 +29,19 @@ pub struct Age(Gauge);
 pub type Metrics = &'static [&'static dyn Metric];
 
 /// Declares a static for each metric, and a static list of all of them.
+#[macro_export]
 macro_rules! metrics {
     (
         $(#[$about:meta])* $list:ident:
         $($own:vis $name:ident = $kind:ident::new($($argument:expr),+ $(,)?) $(.$more:ident($value:expr))*;)+
     ) => {
-        $($own static $name: $crate::support::metrics::$kind =
-            $crate::support::metrics::$kind::new($($argument),+)$(.$more($value))*;)+
-        $(#[$about])* pub(crate) static $list: $crate::support::metrics::Metrics = &[$(&$name),+];
+        $($own static $name: $crate::metrics::$kind =
+            $crate::metrics::$kind::new($($argument),+)$(.$more($value))*;)+
+        $(#[$about])* #[allow(unreachable_pub)] // Only some lists are used by another crate.
+        pub static $list: $crate::metrics::Metrics = &[$(&$name),+];
     };
 }
-pub(crate) use metrics;
+pub use metrics;
 
 /// One metric with all its series.
 pub struct Family<V> {

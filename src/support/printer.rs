@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::support::text::{columns, wrap};
+use crate::text::{columns, wrap};
 
 /// Options for terminal output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -21,14 +21,14 @@ const NO_BREAK_SPACE: &str = "\u{a0}";
 
 /// The severity that a colour indicates. The values are ANSI colour codes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Tone {
+pub enum Tone {
     Good = 32,
     Doubtful = 33,
     Bad = 31,
 }
 
 /// Makes each span in backticks unbreakable, so that a command stays on one line and can be copied.
-pub(crate) fn tie_code(text: &str) -> String {
+pub fn tie_code(text: &str) -> String {
     let mut parts = Vec::from_iter(text.split('`').map(str::to_owned));
     for span in parts
         .iter_mut()
@@ -43,16 +43,16 @@ pub(crate) fn tie_code(text: &str) -> String {
 
 /// A builder for wrapped, coloured terminal output.
 #[derive(Debug)]
-pub(crate) struct Printer {
-    pub(crate) width: usize,
+pub struct Printer {
+    pub width: usize,
     colour: bool,
     /// The output so far, as newline-terminated lines.
-    pub(crate) text: String,
+    pub text: String,
 }
 
 impl Printer {
     /// Creates an empty printer.
-    pub(crate) fn new(options: &TableOptions) -> Self {
+    pub fn new(options: &TableOptions) -> Self {
         Printer {
             width: options.width.max(WIDTH_MIN),
             colour: options.colour,
@@ -61,19 +61,19 @@ impl Printer {
     }
 
     /// Adds a line without wrapping it.
-    pub(crate) fn line(&mut self, line: &str) {
+    pub fn line(&mut self, line: &str) {
         let line = line.trim_end().replace(NO_BREAK_SPACE, " ");
         self.text.push_str(&line);
         self.text.push('\n');
     }
 
     /// Adds wrapped text after a prefix. Continuation lines are aligned with the start of the text.
-    pub(crate) fn paragraph(&mut self, prefix: &str, words: &str, tone: Option<Tone>) {
+    pub fn paragraph(&mut self, prefix: &str, words: &str, tone: Option<Tone>) {
         self.hanging(prefix, columns(prefix), words, tone);
     }
 
     /// Like [`Self::paragraph`], with continuation lines indented by `indent` columns.
-    pub(crate) fn hanging(&mut self, prefix: &str, indent: usize, words: &str, tone: Option<Tone>) {
+    pub fn hanging(&mut self, prefix: &str, indent: usize, words: &str, tone: Option<Tone>) {
         let mut margin = prefix.to_owned();
         let available = self.width.saturating_sub(indent.max(columns(prefix)));
         for line in wrap(words, available) {
@@ -83,7 +83,7 @@ impl Printer {
     }
 
     /// Colours the text, if colours are enabled.
-    pub(crate) fn paint(&self, text: &str, tone: Option<Tone>) -> String {
+    pub fn paint(&self, text: &str, tone: Option<Tone>) -> String {
         match tone.filter(|_| self.colour) {
             Some(tone) => format!("\x1b[{}m{text}\x1b[0m", tone as u8),
             None => text.to_owned(),
@@ -92,6 +92,6 @@ impl Printer {
 }
 
 /// Replaces spaces with no-break spaces, so that the text is not wrapped.
-pub(crate) fn unbreakable(words: &str) -> String {
+pub fn unbreakable(words: &str) -> String {
     words.replace(' ', NO_BREAK_SPACE)
 }

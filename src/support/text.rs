@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::fmt;
 
 /// Returns the display width of a text in terminal columns. Colour escape sequences have no width.
-pub(crate) use textwrap::core::display_width as columns;
+pub use textwrap::core::display_width as columns;
 use textwrap::{WordSeparator, WordSplitter};
 
 /// Maximum displayed length of a text from the network, in characters. A host name has at most 253. Longer texts are
@@ -15,7 +15,7 @@ pub(super) const TEXT_CHARS_MAX: usize = 256;
 
 /// Sanitises untrusted text for display and truncates it to `TEXT_CHARS_MAX`. Control characters, bidirectional
 /// controls and invisible characters each become U+FFFD, so that a tampered name is recognizable.
-pub(crate) fn printable(text: &str) -> String {
+pub fn printable(text: &str) -> String {
     if text.chars().nth(TEXT_CHARS_MAX).is_none() {
         return sanitize(text);
     }
@@ -24,7 +24,7 @@ pub(crate) fn printable(text: &str) -> String {
 }
 
 /// Like [`printable`], without truncation.
-pub(crate) fn sanitize(text: &str) -> String {
+pub fn sanitize(text: &str) -> String {
     text.replace(is_unprintable, "\u{fffd}")
 }
 
@@ -32,13 +32,13 @@ pub(crate) fn sanitize(text: &str) -> String {
 const AGE_DAYS_MAX: f64 = 9999.0;
 
 /// Pads the text with spaces to `width` columns.
-pub(crate) fn pad_right(text: &str, width: usize) -> String {
+pub fn pad_right(text: &str, width: usize) -> String {
     format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
 }
 
 /// Wraps text into lines of at most `width` columns. Breaks at spaces, and inside a word only if the word alone is too
 /// long. Returns at least one line.
-pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
+pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let options = textwrap::Options::new(width)
         .word_separator(WordSeparator::AsciiSpace)
         .word_splitter(WordSplitter::NoHyphenation);
@@ -47,13 +47,13 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Serializes a value as pretty-printed JSON, with unprintable characters escaped.
-pub(crate) fn json(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
+pub fn json(value: &impl serde::Serialize) -> Result<String, serde_json::Error> {
     Ok(escaped(&serde_json::to_string_pretty(value)?) + "\n")
 }
 
 /// Escapes the unprintable characters in JSON text. Newlines are kept, because they are the only unprintable characters
 /// that occur outside JSON strings.
-pub(crate) fn escaped(json: &str) -> String {
+pub fn escaped(json: &str) -> String {
     let mut text = String::with_capacity(json.len());
     for character in json.chars() {
         if character == '\n' || !is_unprintable(character) {
@@ -68,16 +68,13 @@ pub(crate) fn escaped(json: &str) -> String {
 }
 
 /// Formats a count with its noun: `1 host`, `2 hosts`.
-pub(crate) fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(
-    count: N,
-    noun: &str,
-) -> String {
+pub fn counted<N: Copy + fmt::Display + PartialEq + From<u8>>(count: N, noun: &str) -> String {
     let plural = if count == N::from(1) { "" } else { "s" };
     format!("{count} {noun}{plural}")
 }
 
 /// Formats an age compactly: `0.4 s`, `12 s`, `3 min`, `2 h`, `5 d`.
-pub(crate) fn age(seconds: f64) -> String {
+pub fn age(seconds: f64) -> String {
     let sign = if seconds <= -0.05 { "-" } else { "" };
     let seconds = seconds.abs();
     let (minutes, hours, days) = (seconds / 60.0, seconds / 3600.0, seconds / 86_400.0);
@@ -97,7 +94,7 @@ pub(crate) fn age(seconds: f64) -> String {
 }
 
 /// Whether a character is a control character or is invisible on a terminal.
-pub(crate) fn is_unprintable(character: char) -> bool {
+pub fn is_unprintable(character: char) -> bool {
     character.is_control()
         || matches!(u32::from(character),
             0x00AD                  // soft hyphen
@@ -116,7 +113,7 @@ pub(crate) fn is_unprintable(character: char) -> bool {
 
 /// Returns a hint to append to a parse error if the file contains artefacts of copying from a web page. Otherwise
 /// returns an empty string.
-pub(crate) fn paste_hint(file: &str) -> String {
+pub fn paste_hint(file: &str) -> String {
     let fence = find_line(file, "```", |line| line.starts_with("```"));
     let space = find_line(file, "\u{a0}", |_| true);
     let found = [
@@ -131,7 +128,7 @@ pub(crate) fn paste_hint(file: &str) -> String {
 
 /// The number of the first line that contains `part` and meets the condition. Most files lack `part`, and are then not
 /// split into lines, which is slow for millions of them.
-pub(crate) fn find_line(file: &str, part: &str, condition: impl Fn(&str) -> bool) -> Option<usize> {
+pub fn find_line(file: &str, part: &str, condition: impl Fn(&str) -> bool) -> Option<usize> {
     let mut lines = file.contains(part).then(|| file.lines())?;
     let index = lines.position(|line| line.contains(part) && condition(line))?;
     Some(index + 1)

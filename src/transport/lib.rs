@@ -1,16 +1,12 @@
-//! Carries readings from agents to collectors, over UDP and RabbitMQ.
+//! Sends readings over UDP and RabbitMQ, and provides the RabbitMQ client.
+//!
+//! It may not block a pollster or use the database. The receiving side is `ha_collector::receiver`.
 //!
 //! | module | job |
 //! |---|---|
-//! | `wire` | message encoding and authentication |
 //! | `broker` | RabbitMQ connections and declarations |
 //! | `publisher` | the sending side: queues, UDP, RabbitMQ and the disk spool |
-//! | `receiver` | the receiving side: verification, load shedding and the writer's queue |
+#![forbid(unsafe_code)]
 
-#[cfg(feature = "broker")]
 pub mod broker;
-#[cfg(feature = "publisher")]
 pub mod publisher;
-#[cfg(feature = "collector")]
-pub mod receiver;
-pub mod wire;

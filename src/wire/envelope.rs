@@ -4,11 +4,11 @@
 
 use std::borrow::Cow;
 
+use ha_model::{UtcTime, Value, uuid};
 use serde::{Serialize, Serializer};
 
 use super::msgpack::Message as Decoded;
 use super::{Refusal, json};
-use crate::model::{UtcTime, Value, uuid};
 
 /// Maximum size of an AMQP body. One poll of an agent yields a few hundred messages of 0.7 kB each, and Ceilometer's
 /// poll of a whole region yields a few thousand. A larger body is rejected entirely.

@@ -6,12 +6,12 @@
 
 use std::borrow::Cow;
 
+use ha_model::Value;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::Refusal;
 use super::msgpack::{self, DEPTH_MAX, ENTRIES_MAX, Message};
-use crate::model::Value;
 
 /// Maximum nesting depth of a whole body, which allows for the deepest message plus the enclosing notification. A
 /// deeper body is rejected entirely, before any message is read.

@@ -12,12 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 
+use ha_model::{Secret, is_host_name};
 use hkdf::Hkdf;
 use hmac::KeyInit;
 use sha2::Sha256;
 
 use super::signature::{HmacSha256, from_hex};
-use crate::model::{Secret, is_host_name};
 
 /// The key number of keys derived from the fleet's shared secret.
 pub(super) const SHARED: u32 = 0;

@@ -8,20 +8,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ha_model::Value;
 use hmac::Mac;
 use parking_lot::RwLock;
 
 use super::signature::HmacSha256;
-use crate::model::Value;
 
 /// The hosts in a database migrated from release 0.1 that have not authenticated yet. Clones share the set.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
+pub struct LegacyHosts(Arc<RwLock<Option<BTreeSet<String>>>>);
 
 impl LegacyHosts {
     /// Loads the hosts listed in the database. Later calls can only remove hosts from the set. The database lags behind
     /// the verifier, so it may still list a host that has just authenticated.
-    pub(crate) fn load(&self, hosts: &[String]) {
+    pub fn load(&self, hosts: &[String]) {
         let mut current = self.0.write();
         let is_left = |host: &&String| current.as_ref().is_none_or(|set| set.contains(*host));
         *current = Some(hosts.iter().filter(is_left).cloned().collect());

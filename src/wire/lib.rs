@@ -1,5 +1,7 @@
 //! Encodes, signs, decodes and verifies metering messages.
 //!
+//! It may not open a socket or know the configuration.
+//!
 //! To send, [`encode`] signs a reading and [`pack`] fills datagrams; `frames` does both in the
 //! compact format. To receive, [`receive`] parses a
 //! datagram and [`receive_body`] a RabbitMQ message ([`envelope`]); [`nova`] parses Nova's notifications.
@@ -8,6 +10,7 @@
 //! message's origin. [`msgpack`] and [`pytext`] are the underlying encodings.
 //!
 //! Pure: no I/O and no clock.
+#![forbid(unsafe_code)]
 
 pub mod envelope;
 mod frame;
@@ -24,19 +27,16 @@ mod refusal;
 pub mod signature;
 mod verifier;
 
-pub use self::frame::frames;
-#[cfg(feature = "decider")]
-pub(crate) use self::frame::with_measurements;
-pub(crate) use self::frame::{Frame, Measurement, RepeatedFrame, is_frame};
-pub(crate) use self::legacy::LegacyHosts;
-pub use self::origin::Via;
-pub use self::verifier::{KeyOwners, Verifier, VerifierRules};
+use ha_model::Value;
 pub use message::{
     Datagram, Message, Signing, VERSION, accept, encode, pack, receive, receive_body, signed,
 };
 pub use refusal::Refusal;
 
-use crate::model::Value;
+pub use self::frame::{Frame, Measurement, RepeatedFrame, frames, is_frame, with_measurements};
+pub use self::legacy::LegacyHosts;
+pub use self::origin::Via;
+pub use self::verifier::{KeyOwners, Verifier, VerifierRules};
 
 /// Returns the value of a message's entry, if present.
 pub fn entry<'m, K: AsRef<str>>(message: &'m [(K, Value)], name: &str) -> Option<&'m Value> {

@@ -5,15 +5,15 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
+use ha_model::{
+    Evidence, Identity, Meter, Reading, Received, ReceivedMeter, Sample, Secret, UtcTime, Value,
+    Volume, as_count, is_host_name,
+};
 use rmp::encode::ByteBuf;
 
 use super::keys::HostKey;
 use super::pytext::{self, Dialect};
 use super::{Frame, Refusal, Verifier, Via, entry, envelope, is_frame, msgpack, proof, signature};
-use crate::model::{
-    Evidence, Identity, Meter, Reading, Received, ReceivedMeter, Sample, Secret, UtcTime, Value,
-    Volume, as_count, is_host_name,
-};
 
 /// The format version sent as `ha_v`. A message with a higher version is still decoded, using the known fields, so that
 /// an older collector does not see a newer agent as silent.

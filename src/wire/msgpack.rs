@@ -8,12 +8,12 @@
 
 use std::borrow::Cow;
 
+use ha_model::Value;
 use rmp::encode::{self, ByteBuf};
 use rmp::{Marker, decode};
 
 use super::Refusal;
 use super::pytext::{self, Dialect};
-use crate::model::Value;
 
 /// Maximum datagram size, given by UDP's 16-bit length field. Longer input cannot have come over UDP and is rejected
 /// entirely.
@@ -340,8 +340,9 @@ pub(super) fn has_duplicate_keys<K: Ord>(entries: &[(K, Value)]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// Decodes a datagram into messages with owned keys.
     fn owned(datagram: &[u8]) -> Vec<Result<Value, Refusal>> {

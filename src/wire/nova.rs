@@ -4,8 +4,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
+
 use super::{Refusal, entry, envelope, json};
-use crate::model::{NovaChange, NovaChangeKind as Kind, NovaNotification, UtcTime, Value};
 
 /// Maximum number of characters kept of a string. This is the width of the database column, and Nova's strings never
 /// exceed it.
@@ -105,7 +106,7 @@ mod tests {
 
     /// Notifications recorded from Nova 34 on RabbitMQ while an instance moved across three hosts. Contexts, request
     /// specifications and tracebacks are removed.
-    const RECORDED: &str = include_str!("../../../tests/fixtures/nova-notifications.jsonl");
+    const RECORDED: &str = include_str!("../../tests/fixtures/nova-notifications.jsonl");
 
     #[test]
     fn recorded_notifications_yield_instance_and_service_events() {

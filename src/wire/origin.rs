@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use ha_model::{Received, Value};
+
 use super::entry;
-use crate::model::{Received, Value};
 
 /// Meters whose resource must be the sending host: `HOST` or `HOST/…`.
 const OWN_METERS: [&str; 8] = [
@@ -101,8 +102,9 @@ fn names_address(path: &str, local: SocketAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Evidence, ReceivedMeter};
+
     use super::*;
-    use crate::model::{Evidence, ReceivedMeter};
 
     fn received(meter: &str, resource_id: &str, metadata: &[(&str, &str)]) -> Received {
         let metadata = metadata.iter();

@@ -6,6 +6,7 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::Value;
 use hmac::Mac;
 use rmp::encode::{self, ByteBuf};
 
@@ -13,7 +14,6 @@ use super::keys::{HostKey, SHARED, read_number};
 use super::signature::HmacSha256;
 use super::signature::{self, from_hex};
 use super::{legacy, msgpack};
-use crate::model::Value;
 
 /// The name of the message entry that holds the MAC.
 pub const KEY: &str = "ha_proof";

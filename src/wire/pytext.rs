@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use crate::model::{Value, as_count};
+use ha_model::{Value, as_count};
 
 /// The Python version whose formatting is reproduced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -193,8 +193,9 @@ fn write(out: &mut String, text: fmt::Arguments<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn text_of(value: &Value, dialect: Dialect) -> String {
         let mut out = String::new();
@@ -210,7 +211,7 @@ mod tests {
 
     #[test]
     fn floats_format_as_recorded_from_python_2() {
-        let cases = golden(include_str!("../../../tests/fixtures/float-text-old.jsonl"));
+        let cases = golden(include_str!("../../tests/fixtures/float-text-old.jsonl"));
         assert_eq!(cases.len(), 684);
         for case in cases {
             let bits = u64::from_str_radix(case["bits"].as_str().unwrap(), 16).unwrap();
@@ -225,7 +226,7 @@ mod tests {
 
     #[test]
     fn strings_in_lists_format_as_recorded_from_python_2() {
-        let cases = golden(include_str!("../../../tests/fixtures/list-text-old.jsonl"));
+        let cases = golden(include_str!("../../tests/fixtures/list-text-old.jsonl"));
         assert_eq!(cases.len(), 200);
         for case in cases {
             let list = Value::List(vec![Value::from(case["value"].as_str().unwrap())]);

@@ -8,12 +8,12 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Secret, Value};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
 use super::pytext::{self, Dialect};
 use super::{Refusal, entry};
-use crate::model::{Secret, Value};
 
 /// The algorithm of all signatures and MACs.
 pub(super) type HmacSha256 = Hmac<Sha256>;
@@ -149,7 +149,7 @@ pub(super) fn from_hex(text: &str) -> Option<[u8; 32]> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::transport::wire::msgpack;
+    use crate::msgpack;
 
     /// Extracts a string field from a fixture line without parsing the whole line, because some lines contain Python's
     /// NaN and Infinity, which are not valid JSON.
@@ -161,7 +161,7 @@ mod tests {
 
     #[test]
     fn signed_text_and_signature_match_recorded_messages() {
-        let lines: Vec<&str> = include_str!("../../../tests/fixtures/udp.jsonl")
+        let lines: Vec<&str> = include_str!("../../tests/fixtures/udp.jsonl")
             .lines()
             .collect();
         assert_eq!(lines.len(), 57);

@@ -6,6 +6,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_model::Authentication;
+use ha_model::{Proof, Received, Secret, Standing, UtcTime, Value};
 use parking_lot::{Mutex, RwLock};
 
 use super::keys::{self, HostKey, KeyRing};
@@ -13,8 +15,6 @@ use super::legacy::LegacyHosts;
 use super::origin::{self, Via};
 use super::proof::{self, Claimed};
 use super::{Refusal, entry, signature};
-use crate::model::Authentication;
-use crate::model::{Proof, Received, Secret, Standing, UtcTime, Value};
 
 /// Maximum number of cached host keys, at about 500 bytes each. A key is cached only after a MAC has been verified with
 /// it, so a sender without valid keys cannot fill the cache. A full cache is cleared, which costs one key derivation
@@ -83,7 +83,8 @@ impl Verifier {
 
     /// Sets which hosts may run an agent of release 0.1. `Some(true)` allows all hosts, `Some(false)` allows none, and
     /// `None` allows those in `hosts`.
-    pub(crate) fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
+    #[doc(hidden)]
+    pub fn accepting_legacy(self, accept: Option<bool>, hosts: &LegacyHosts) -> Self {
         Verifier {
             accept_legacy: accept,
             legacy_hosts: hosts.clone(),
@@ -92,7 +93,8 @@ impl Verifier {
     }
 
     /// Also accepts signatures and derived MACs of a second secret.
-    pub(crate) fn with_secondary(self, secret: Option<Secret>, on_use: OnUse) -> Self {
+    #[doc(hidden)]
+    pub fn with_secondary(self, secret: Option<Secret>, on_use: OnUse) -> Self {
         Verifier {
             secondary: secret.map(|secret| (SharedSecret::new(secret), on_use)),
             ..self
@@ -241,7 +243,8 @@ impl Verifier {
     }
 
     /// Checks that a decoded message arrived on its declared path and that its sender is authorised to report it.
-    pub(crate) fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
+    #[doc(hidden)]
+    pub fn check_origin(&self, received: &Received, via: Via<'_>) -> Result<(), Refusal> {
         let Some(identity) = &received.identity else {
             return Ok(());
         };
@@ -263,7 +266,8 @@ impl Verifier {
     }
 
     /// Whether [`Verifier::judge`] would classify a reading with this epoch and timestamp as live.
-    pub(crate) fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
+    #[doc(hidden)]
+    pub fn is_live(&self, epoch: u64, at: UtcTime, now: UtcTime) -> bool {
         self.policy.clock_tolerance.is_none_or(|tolerance| {
             !is_ahead(epoch, now, tolerance) && standing(at, now, tolerance) == Standing::Live
         })
@@ -417,7 +421,7 @@ mod tests {
         let observer = Value::from(host);
         let proof = key.map_or(String::new(), |key| {
             let mac = HostKey::new(host, 1, key).mac();
-            let mac = crate::transport::wire::legacy::digest(vec![("ha_observer", &observer)], mac);
+            let mac = crate::legacy::digest(vec![("ha_observer", &observer)], mac);
             let sum = hmac::Mac::finalize(mac).into_bytes();
             format!("1:{}", base16ct::lower::encode_string(&sum))
         });

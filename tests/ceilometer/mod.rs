@@ -4,7 +4,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use ceilometer_ha::model::Secret;
+use ha_model::Secret;
 
 /// The secret that the script signs and verifies with.
 pub(crate) fn secret() -> Secret {

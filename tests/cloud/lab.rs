@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 use std::{fs, thread};
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 

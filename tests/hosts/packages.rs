@@ -4,10 +4,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::support::host::built;
-use crate::support::run;
 use serde_json::Value;
 use tempfile::TempDir;
+
+use crate::support::host::built;
+use crate::support::run;
 
 const PROGRAMS: [&str; 3] = [
     "ceilometer-polling-ha",
@@ -111,22 +112,6 @@ fn programs_link_only_system_libraries_except_that_the_agent_links_libvirt() {
             _ => &[],
         };
         assert_eq!(others.copied().collect::<Vec<_>>(), expected, "{program}");
-    }
-}
-
-/// All programs come from one build, so only the linker keeps this code out.
-#[test]
-fn agent_links_no_database_code() {
-    let [agent, collector] = [PROGRAMS[0], PROGRAMS[1]].map(|program| {
-        let unstripped = built("target/package/release").join(program);
-        run(Command::new("nm").arg("--demangle").arg(unstripped))
-    });
-    for part in ["sqlx", "sqlite3_", "ceilometer_ha::db::"] {
-        assert!(collector.contains(part), "no symbol names {part}");
-        // Identical destructors are merged, and keep the name of any one of their types.
-        let symbols = agent.lines().filter(|it| !it.contains("drop_in_place<"));
-        let linked = Vec::from_iter(symbols.filter(|it| it.contains(part)));
-        assert_eq!(linked, [""; 0]);
     }
 }
 

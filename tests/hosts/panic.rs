@@ -4,8 +4,8 @@ use std::io::{self, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::thread;
 
-use ceilometer_ha::failover::core::{BmcLog, CrashKind, LogEntry};
-use ceilometer_ha::failover::fence::{DevicesFile, Fencer};
+use ha_decider_core::{BmcLog, CrashKind, LogEntry};
+use ha_fence::{DevicesFile, Fencer};
 
 use crate::support::fence_devices::{Protocol, SimulatedBmc, write_devices_file};
 use crate::support::machine::{Machine, STORAGE};

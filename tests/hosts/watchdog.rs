@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
+use ha_support::clock;
+
 use crate::support::machine::{MANAGEMENT, Machine, STORAGE, WATCHDOG_SECONDS};
-use ceilometer_ha::support::clock;
 
 const RESET_AFTER: u64 = 10;
 /// The delay from the loss of connectivity to the reset, as the agent announces it.

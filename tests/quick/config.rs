@@ -6,16 +6,16 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ceilometer_ha::agent::pollsters::known_meters;
-use ceilometer_ha::config::lookup;
-use ceilometer_ha::config::options::OPTIONS;
-use ceilometer_ha::config::pipeline::{self, Against, Pipeline};
-use ceilometer_ha::config::spec::{Form, OptionSpec};
-use ceilometer_ha::config::{
+use ha_agent::pollsters::known_meters;
+use ha_config::lookup;
+use ha_config::options::OPTIONS;
+use ha_config::pipeline::{self, Against, Pipeline};
+use ha_config::spec::{Form, OptionSpec};
+use ha_config::{
     ConfigText, Connection, Loaded, Namespace, PluginFormat, Problem, Problems, Purpose, Quorum,
     Settings, Severity, load,
 };
-use ceilometer_ha::model::Secret;
+use ha_model::Secret;
 
 fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
@@ -905,8 +905,9 @@ fn options_with_secret_like_names_are_marked_secret() {
 }
 
 mod any_text {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn a_line() -> impl Strategy<Value = String> {
         let name = prop::sample::select(OPTIONS).prop_map(|spec| spec.name);

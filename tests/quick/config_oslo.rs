@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ceilometer_ha::config::lookup;
-use ceilometer_ha::config::options::OPTIONS;
-use ceilometer_ha::config::spec::{Form, OptionSpec};
-use ceilometer_ha::config::{ConfigText, Loaded, Problems, Purpose, foreign, load};
+use ha_config::lookup;
+use ha_config::options::OPTIONS;
+use ha_config::spec::{Form, OptionSpec};
+use ha_config::{ConfigText, Loaded, Problems, Purpose, foreign, load};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;

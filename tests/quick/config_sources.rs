@@ -6,11 +6,11 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ceilometer_ha::config::{
+use ha_config::{
     ConfigText, Draft, Inputs, Loaded, Origin, Problems, Purpose, SECRET_BYTES_MAX, SecretText,
     load,
 };
-use ceilometer_ha::model::Secret;
+use ha_model::Secret;
 
 const FILE: &str = "/etc/ha/ha.conf";
 const SECRET: &str = "hunter2hunter2hunter2";

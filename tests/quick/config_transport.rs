@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::config::{BrokerSettings, ConfigText, Loaded, Problems, Purpose, load};
+use ha_config::{BrokerSettings, ConfigText, Loaded, Problems, Purpose, load};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;

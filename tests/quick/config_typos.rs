@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ceilometer_ha::config::lookup;
-use ceilometer_ha::config::options::OPTIONS;
-use ceilometer_ha::config::{ConfigText, Problem, Purpose, foreign, load};
+use ha_config::lookup;
+use ha_config::options::OPTIONS;
+use ha_config::{ConfigText, Problem, Purpose, foreign, load};
 
 const FILE: &str = "/etc/ha/ha.conf";
 

@@ -4,7 +4,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use ceilometer_ha::config::{ConfigText, Connection, Loaded, Problems, Purpose, load};
+use ha_config::{ConfigText, Connection, Loaded, Problems, Purpose, load};
 
 const AGENT: &str = env!("CARGO_BIN_EXE_ceilometer-polling-ha");
 const OPERATOR: &str = env!("CARGO_BIN_EXE_compute-ha");

@@ -2,20 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ceilometer_ha::failover::core::coverage::Protection::{
-    NeedsApproval, Protected, Unprotected, Unverified,
-};
-use ceilometer_ha::failover::core::coverage::{
+use ha_decider_core::coverage::Protection::{NeedsApproval, Protected, Unprotected, Unverified};
+use ha_decider_core::coverage::{
     Cloud, Coverage, Finding, HostRow, Input, Protection, Reason, Resources, Workload, assess,
     outcomes, samples,
 };
-use ceilometer_ha::failover::core::{
+use ha_decider_core::{
     Access, Decider, DeviceProblem, Devices, Excuse, Facts, Group, Guest, GuestDevices, GuestState,
     Heartbeat, Host, HostRecord, Hosting, Lease, MarkSource, Migration, Mode, PastFence, Policy,
     Preflight, Probe, ProbeResult, Right, Server, Service, State, Storage, StorageLevel, Stored,
     Verification,
 };
-use ceilometer_ha::model::UtcTime;
+use ha_model::UtcTime;
 use serde_json::json;
 
 const HOSTS: [&str; 4] = ["a", "b", "c", "d"];
@@ -260,7 +258,7 @@ impl Site {
     }
 
     fn probe_storage(&mut self, names: &[&str]) {
-        let probe = |name: &&str| ceilometer_ha::failover::core::Gateway {
+        let probe = |name: &&str| ha_decider_core::Gateway {
             address: (*name).to_owned(),
             ..Default::default()
         };

@@ -1,19 +1,16 @@
-//! Checks the project rules that the compiler cannot: import order and cycles, purity, where `unsafe` is allowed, and
+//! Checks the project rules that the compiler cannot: forbidden dependencies, purity, where `unsafe` is allowed, and
 //! that the tests named for each invariant exist.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// The top-level modules that belong to one daemon. They never import each other.
-const DAEMONS: [&str; 3] = ["agent", "collector", "failover"];
 
 /// The line of a module header that declares the module pure.
 const PURE_MARKER: &str = "\n//! Pure: no I/O and no clock.";
 
 /// The crate whose files are all pure, with or without the marker.
-const PURE_MODULE: &str = "decider-core";
+const PURE_CRATE: &str = "src/decider-core";
 
 /// Identifiers that a pure file must not use. Socket types are listed individually, because `std::net` also contains
 /// the address types, which are allowed.
@@ -78,102 +75,6 @@ fn code_of(path: &Path) -> String {
     without_tests(&fs::read_to_string(path).unwrap())
 }
 
-/// The source files with their paths below `src`, except files that hold only tests.
-fn modules() -> Vec<(Vec<String>, PathBuf)> {
-    let src = root().join("src");
-    let module = |file: PathBuf| {
-        let name = file.strip_prefix(&src).unwrap().to_str().unwrap();
-        let name = name
-            .trim_end_matches(".rs")
-            .trim_end_matches("/mod")
-            .trim_end_matches("/lib");
-        let is_test = name.ends_with("tests")
-            || name.contains("safety_checks")
-            || name.starts_with("decider-sim");
-        let is_module = name != "lib" && !name.starts_with("bin/") && !is_test;
-        let path = name.split('/').map(str::to_owned).collect();
-        is_module.then_some((path, file))
-    };
-    let files = files_below(&src, "rs").into_iter();
-    files.filter_map(module).collect()
-}
-
-/// Returns the paths in a module's code that start with `crate` or `super`. The paths are made absolute, and `use`
-/// groups are expanded.
-fn imports(module: &[String], code: &str) -> Vec<Vec<String>> {
-    let starts = code
-        .match_indices("crate::")
-        .chain(code.match_indices("super::"));
-    // The files of a crate below `src` have that crate's folder as their root.
-    let is_in_crate = root()
-        .join("src")
-        .join(&module[0])
-        .join("Cargo.toml")
-        .exists();
-    let mut paths = Vec::new();
-    for (start, _) in starts.filter(|(start, _)| !code[..*start].ends_with("::")) {
-        let (mut path, mut groups, mut name) = (module.to_vec(), Vec::new(), String::new());
-        let mut previous = ' ';
-        for letter in code[start..].chars().chain([';']) {
-            if letter.is_alphanumeric() || letter == '_' {
-                name.push(letter);
-                previous = letter;
-                continue;
-            }
-            match std::mem::take(&mut name).as_str() {
-                "crate" => path.truncate(usize::from(is_in_crate)),
-                "super" => drop(path.pop()),
-                "" | "self" => {}
-                name => path.push(name.to_owned()),
-            }
-            match (letter, groups.last()) {
-                (':', _) | (' ' | '\n', Some(_)) => {}
-                ('{', _) if previous == ':' => groups.push(path.len()),
-                (',' | '}', Some(&length)) => {
-                    paths.push(path.clone());
-                    path.truncate(length);
-                    groups.truncate(groups.len() - usize::from(letter == '}'));
-                }
-                _ => break,
-            }
-            previous = letter;
-        }
-        paths.push(path);
-    }
-    paths
-}
-
-/// Maps each module to the sibling modules that it or its submodules import. Each sibling is paired with a file that
-/// contains the import.
-fn sibling_imports() -> BTreeMap<String, BTreeMap<String, PathBuf>> {
-    let modules = modules();
-    let known = BTreeSet::from_iter(modules.iter().map(|(module, _)| module.join("::")));
-    let mut graph: BTreeMap<String, BTreeMap<String, PathBuf>> = BTreeMap::new();
-    for (module, file) in &modules {
-        for path in imports(module, &code_of(file)) {
-            let Some(depth) = module.iter().zip(&path).position(|(a, b)| a != b) else {
-                continue;
-            };
-            let (from, to) = (module[..=depth].join("::"), path[..=depth].join("::"));
-            // At the top level, a name that is not a known module is a re-export from `compat`, so it counts too.
-            if depth == 0 || known.contains(&to) {
-                graph.entry(from).or_default().insert(to, file.clone());
-            }
-        }
-    }
-    graph
-}
-
-/// The top-level modules, in the order of `lib.rs`.
-fn top_level_modules() -> Vec<String> {
-    let lib = code_of(&root().join("src/lib.rs"));
-    let declared = lib.lines().filter_map(|line| {
-        let name = line.trim_start_matches("pub ").strip_prefix("mod ")?;
-        Some(name.strip_suffix(';')?.to_owned())
-    });
-    declared.collect()
-}
-
 #[test]
 fn code_after_a_test_item_is_still_checked() {
     let text =
@@ -182,79 +83,16 @@ fn code_after_a_test_item_is_still_checked() {
 }
 
 #[test]
-fn imports_are_found_in_groups_and_expressions() {
-    let module = ["a", "b"].map(str::to_owned);
-    let code = "use super::{c::{D, E}, f};\nlet x = crate::g::H { i };\nsuper::super::j::k()";
-    let found = BTreeSet::from_iter(imports(&module, code).iter().map(|path| path.join("::")));
-    for path in ["a::c::D", "a::c::E", "a::f", "g::H", "j::k"] {
-        assert!(found.contains(path), "{path} is not in {found:?}");
-    }
-}
-
-#[test]
-fn module_table_in_architecture_md_matches_the_source_tree() {
-    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
-    let rows = text.lines().filter_map(|line| line.strip_prefix("| `"));
-    let mut mapped = Vec::new();
-    for (module, description) in rows.map(|row| row.split_once('`').unwrap()) {
-        mapped.push(module);
-        for part in description.split('`').skip(1).step_by(2) {
-            let path = root().join("src").join(module).join(part);
-            let exists = path.is_dir() || path.with_extension("rs").exists();
-            assert!(exists, "{module} has no submodule {part}");
-        }
-    }
-    assert_eq!(mapped, top_level_modules());
-}
-
-#[test]
-fn top_level_modules_import_only_modules_declared_before_them() {
-    let (order, graph) = (top_level_modules(), sibling_imports());
-    assert!(
-        graph["standalone"].contains_key("agent"),
-        "no imports found"
-    );
-    for (position, module) in order.iter().enumerate() {
-        for (other, file) in graph.get(module).into_iter().flatten() {
-            let are_daemons = [module, other]
-                .iter()
-                .all(|it| DAEMONS.contains(&it.as_str()));
-            let is_allowed = order[..position].contains(other) && !are_daemons;
-            assert!(is_allowed, "{} imports {other}", file.display());
-        }
-    }
-}
-
-#[test]
-fn sibling_modules_have_no_import_cycle() {
-    let mut graph = sibling_imports();
-    // Repeatedly remove modules that cannot be part of a cycle: those that import no remaining module, and those that
-    // no remaining module imports.
-    loop {
-        let remaining = BTreeSet::from_iter(graph.keys().cloned());
-        let imported = BTreeSet::from_iter(graph.values().flat_map(|it| it.keys().cloned()));
-        graph.retain(|module, imports| {
-            imports.retain(|other, _| remaining.contains(other));
-            imported.contains(module) && !imports.is_empty()
-        });
-        if graph.len() == remaining.len() {
-            break;
-        }
-    }
-    assert!(graph.is_empty(), "import cycles: {graph:#?}");
-}
-
-#[test]
 fn files_marked_pure_use_no_io_or_clock() {
     let mut pure = 0;
-    for (module, file) in modules() {
+    for file in files_below(&root().join("src"), "rs") {
         let text = fs::read_to_string(&file).unwrap();
         assert!(
             !text.contains("//! Pure."),
             "{}: the purity marker is {PURE_MARKER:?}",
             file.display()
         );
-        if !text.contains(PURE_MARKER) && !module.join("::").starts_with(PURE_MODULE) {
+        if !text.contains(PURE_MARKER) && !file.starts_with(root().join(PURE_CRATE)) {
             continue;
         }
         pure += 1;
@@ -285,7 +123,10 @@ fn unsafe_code_is_confined_to_the_listed_files() {
             .iter()
             .any(|place| file.starts_with(root().join(place)));
         assert!(
-            is_allowed || !code_of(&file).contains("unsafe"),
+            is_allowed
+                || !code_of(&file)
+                    .replace("forbid(unsafe_code)", "")
+                    .contains("unsafe"),
             "{} has unsafe code",
             file.display()
         );
@@ -318,27 +159,61 @@ fn every_invariant_names_existing_tests() {
     }
 }
 
-#[test]
-fn the_deciders_core_depends_on_no_runtime_database_or_http_crate() {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["tree", "--offline", "--edges", "normal", "--prefix", "none"]);
-    let output = cargo
-        .args(["--package", "ceilometer-ha-decider-core"])
-        .current_dir(root())
+/// The direct and indirect dependencies of one of our crates, with ours named by their folders.
+fn dependencies(folder: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--offline", "--edges", "normal", "--prefix", "none"])
+        .current_dir(root().join("src").join(folder))
         .output()
         .unwrap();
+    assert!(output.status.success(), "{output:?}");
     let tree = String::from_utf8_lossy(&output.stdout);
-    let crates = BTreeSet::from_iter(tree.lines().filter_map(|line| line.split(' ').next()));
-    assert!(crates.contains("ceilometer-ha-model"), "{output:?}");
-    for name in [
-        "tokio",
-        "futures-core",
-        "mio",
-        "sqlx",
-        "http",
-        "hyper",
-        "reqwest",
+    let names = tree.lines().filter_map(|line| line.split(' ').next());
+    names
+        .map(|name| name.replace("ceilometer-ha-", ""))
+        .collect()
+}
+
+#[test]
+fn no_crate_has_a_forbidden_dependency() {
+    for (folder, forbidden) in [
+        (
+            "decider-core",
+            "tokio futures-core mio sqlx http hyper reqwest",
+        ),
+        (
+            "agent",
+            "db sqlx sqlx-core libsqlite3-sys openstack collector decider",
+        ),
+        ("collector", "agent decider virt-sys"),
+        ("decider", "agent collector"),
+        // Only the agent's packages declare the licence of libvirt's bindings.
+        ("operator", "virt-sys"),
     ] {
-        assert!(!crates.contains(name), "the core depends on {name}");
+        let used = dependencies(folder);
+        assert!(used.contains("model"), "{folder}: {used:?}");
+        for name in forbidden.split(' ') {
+            assert!(!used.contains(name), "{folder} depends on {name}");
+        }
+    }
+}
+
+/// `make test` would skip the unit tests of a crate that is not a default member.
+#[test]
+fn every_crate_is_a_default_member_and_in_architecture_md() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let architecture = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let manifests = files_below(&root().join("src"), "toml");
+    assert!(!manifests.is_empty());
+    for path in manifests {
+        let folder = path.parent().unwrap().file_name().unwrap().display();
+        assert!(
+            manifest.contains(&format!("\n    \"src/{folder}\",")),
+            "{folder} is not a default member"
+        );
+        assert!(
+            architecture.contains(&format!("\n| `{folder}` |")),
+            "ARCHITECTURE.md lacks {folder}"
+        );
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
-use ceilometer_ha::config::{ConfigText, Loaded, Purpose, load};
+use ha_config::{ConfigText, Loaded, Purpose, load};
 
 /// A secret that is not on the list of published ones.
 const SECRET: &str = "b6f2a87f5e9c41d6ac0b3d27";

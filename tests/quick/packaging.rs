@@ -1,10 +1,10 @@
 //! Checks the packaging files without building packages. The tests in tests/hosts install the real ones.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ceilometer_ha::config::options::OPTIONS;
+use ha_config::options::OPTIONS;
 use roxmltree::{Document, ParsingOptions};
 
 /// The stanzas that Upstart's init(5) documents for system jobs.
@@ -207,39 +207,67 @@ fn the_rpm_spec_has_the_version_of_the_debian_packages() {
     );
 }
 
-#[test]
-fn the_crate_contains_every_file_that_the_build_embeds() {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+/// Returns the files that `cargo package` takes from a crate's folder.
+fn packaged_files(folder: &Path) -> Vec<PathBuf> {
+    let manifest = fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+    let name = manifest
+        .lines()
+        .find_map(|line| line.strip_prefix("name = "));
     let output = Command::new(env!("CARGO"))
-        .args([
-            "package",
-            "--package",
-            "ceilometer-ha",
-            "--list",
-            "--allow-dirty",
-            "--offline",
-        ])
-        .current_dir(root)
+        .args(["package", "--list", "--allow-dirty", "--offline"])
+        .args(["--package", name.unwrap().trim_matches('"')])
+        .current_dir(folder)
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
     let list = String::from_utf8(output.stdout).unwrap();
-    let packaged: Vec<_> = list
-        .lines()
-        .filter_map(|file| root.join(file).canonicalize().ok())
-        .collect();
-    let mut embedded = vec![root.join("Cargo.lock")];
-    for source in list
-        .lines()
-        .filter(|file| file.starts_with("src/") && file.ends_with(".rs"))
+    list.lines().map(|file| folder.join(file)).collect()
+}
+
+/// Returns the files that a source file embeds outside its tests. A symbolic link keeps its own path.
+fn embedded_files(source: &Path) -> Vec<PathBuf> {
+    let text = fs::read_to_string(source).unwrap();
+    let code = text.split("\nmod tests {").next().unwrap();
+    ["include_str!(", "include_bytes!("]
+        .into_iter()
+        .flat_map(|call| code.split(call).skip(1))
+        .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next())
+        .map(|path| {
+            let path = source.with_file_name(path);
+            let folder = path.parent().unwrap().canonicalize().unwrap();
+            folder.join(path.file_name().unwrap())
+        })
+        .collect()
+}
+
+#[test]
+fn each_crate_contains_every_file_that_its_build_embeds() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .canonicalize()
+        .unwrap();
+    let src = root.join("src");
+    let folders = fs::read_dir(&src)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
+    let mut embedded = Vec::new();
+    for folder in folders
+        .chain([root])
+        .filter(|folder| folder.join("Cargo.toml").exists())
     {
-        let text = read(source);
-        for call in ["include_str!(", "include_bytes!("] {
-            let paths = text
-                .split(call)
-                .skip(1)
-                .filter_map(|rest| rest.trim_start().strip_prefix('"')?.split('"').next());
-            embedded.extend(paths.map(|path| root.join(source).with_file_name(path)));
+        let packaged = packaged_files(&folder);
+        assert!(packaged.contains(&folder.join("Cargo.lock")));
+        let sources = packaged.iter().filter(|file| {
+            file.starts_with(&src)
+                && !file.starts_with(folder.join("tests"))
+                && file.extension() == Some("rs".as_ref())
+        });
+        for file in sources.flat_map(|source| embedded_files(source)) {
+            assert!(
+                packaged.contains(&file),
+                "{} is not packaged",
+                file.display()
+            );
+            embedded.push(file);
         }
     }
     assert!(
@@ -247,13 +275,6 @@ fn the_crate_contains_every_file_that_the_build_embeds() {
             .iter()
             .any(|file| file.ends_with("pipeline_ha.yaml"))
     );
-    for file in embedded {
-        assert!(
-            packaged.contains(&file.canonicalize().unwrap()),
-            "{} is not packaged",
-            file.display()
-        );
-    }
 }
 
 #[test]

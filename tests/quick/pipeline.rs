@@ -6,9 +6,9 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use ceilometer_ha::agent::pollsters::{TABLE, known_meters};
-use ceilometer_ha::config::pipeline::{self, Against};
-use ceilometer_ha::config::{Problem, Severity};
+use ha_agent::pollsters::{TABLE, known_meters};
+use ha_config::pipeline::{self, Against};
+use ha_config::{Problem, Severity};
 
 /// A pipeline that uses every key, with each key, meter, sink and publisher on a line of its own.
 const FULL_PIPELINE: &str = "\

@@ -11,21 +11,19 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ceilometer_ha::model::{
+use ha_model::{
     Identity, Metadata, Meter, MeterType, Reading, Sample, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::publisher::amqp::backlog::{Backlog, Undelivered};
-use ceilometer_ha::transport::publisher::queue::Batch;
-use ceilometer_ha::transport::publisher::spool::disk::{DiskFolder, folder_of};
-use ceilometer_ha::transport::publisher::spool::events::{SpoolEvent, SpoolLoss};
-use ceilometer_ha::transport::publisher::spool::record::{
+use ha_support::clock;
+use ha_transport::publisher::amqp::backlog::{Backlog, Undelivered};
+use ha_transport::publisher::queue::Batch;
+use ha_transport::publisher::spool::disk::{DiskFolder, folder_of};
+use ha_transport::publisher::spool::events::{SpoolEvent, SpoolLoss};
+use ha_transport::publisher::spool::record::{
     Position, READINGS_BYTES_MAX, READINGS_MAX, Record, lines, read_line,
 };
-use ceilometer_ha::transport::publisher::spool::store::{
-    AGE_MAX, Folder, Losses, SEGMENTS_MAX, Store, Stored,
-};
-use ceilometer_ha::transport::publisher::spool::{HANG_LIMIT, READY_MAX, Spool, worker};
+use ha_transport::publisher::spool::store::{AGE_MAX, Folder, Losses, SEGMENTS_MAX, Store, Stored};
+use ha_transport::publisher::spool::{HANG_LIMIT, READY_MAX, Spool, worker};
 use proptest::prelude::*;
 
 /// The spool's capacity: about 12 to 24 of the batches generated below.

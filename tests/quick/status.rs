@@ -2,12 +2,12 @@
 
 use std::sync::{LazyLock, Mutex, PoisonError};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{
+use ha_db::Database;
+use ha_model::{
     Fleet, Metadata, Meter, Place, Secret, UnknownReason, Value, believed_for, declared_interval,
     meters,
 };
-use ceilometer_ha::status::{
+use ha_status::{
     FleetView, HostView, StorageState, TableOptions, Trouble, render_problems, render_table,
 };
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteSynchronous};
@@ -309,7 +309,7 @@ fn path(host: &str, path: &str, age_seconds: f64) -> PathRow {
 
 fn shown(rows: &Rows) -> FleetView {
     let mut database = DATABASE.lock().unwrap_or_else(PoisonError::into_inner);
-    ceilometer_ha::status::view(&database.fleet(rows))
+    ha_status::view(&database.fleet(rows))
 }
 
 fn view(states: &[StateRow], paths: &[PathRow]) -> FleetView {

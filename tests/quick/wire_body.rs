@@ -1,12 +1,10 @@
 //! Tests decoding of AMQP bodies: recorded from real senders, produced by the agent, and corrupted.
 
-use ceilometer_ha::model::{
+use ha_model::{
     Identity, Metadata, Reading, Received, Sample, Secret, UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::transport::wire::envelope::{
-    self, BODY_BYTES_MAX, BODY_MESSAGES_MAX, Notification,
-};
-use ceilometer_ha::transport::wire::{self, Refusal, Signing, Verifier, Via, msgpack};
+use ha_wire::envelope::{self, BODY_BYTES_MAX, BODY_MESSAGES_MAX, Notification};
+use ha_wire::{Refusal, Signing, Verifier, Via, msgpack};
 use proptest::prelude::*;
 use serde_json::Value as Json;
 
@@ -36,7 +34,7 @@ fn goldens() -> Vec<Golden> {
 
 fn receive(body: &[u8], secret: &str) -> (Vec<Received>, Vec<Refusal>) {
     let verifier = Verifier::new(Secret::new(secret));
-    wire::receive_body(body, &verifier, Via::Topic("metering"))
+    ha_wire::receive_body(body, &verifier, Via::Topic("metering"))
 }
 
 /// Builds an enveloped body with the given payload text.
@@ -60,9 +58,9 @@ fn reading(seq: u64, metadata: Metadata) -> Reading {
 
 fn body_of(readings: &[Reading]) -> Vec<u8> {
     let signing = Signing::new("openstack", Secret::new(SECRET));
-    let messages: Vec<wire::Message> = readings
+    let messages: Vec<ha_wire::Message> = readings
         .iter()
-        .map(|reading| wire::signed(reading, "notifier://?topic=metering", &signing))
+        .map(|reading| ha_wire::signed(reading, "notifier://?topic=metering", &signing))
         .collect();
     let notification = Notification {
         host: "node-1",

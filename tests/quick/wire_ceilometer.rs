@@ -1,7 +1,6 @@
 //! Tests signature compatibility with current Ceilometer's own code, in both directions.
 
-use ceilometer_ha::model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
-use ceilometer_ha::transport::wire;
+use ha_model::{Identity, Metadata, Reading, Sample, UtcTime, Value, Volume, meters};
 use serde_json::Value as Json;
 
 const PATH: &str = "udp://192.0.2.6:4953";
@@ -100,14 +99,14 @@ fn ceilometer_verifies_messages_signed_by_the_agent() {
     let messages: Vec<Vec<u8>> = readings
         .iter()
         .map(|reading| {
-            wire::encode(
+            ha_wire::encode(
                 reading,
                 PATH,
-                &wire::Signing::new("openstack", crate::ceilometer::secret()),
+                &ha_wire::Signing::new("openstack", crate::ceilometer::secret()),
             )
         })
         .collect();
-    let list = wire::pack(messages.clone(), 65_507);
+    let list = ha_wire::pack(messages.clone(), 65_507);
     assert_eq!(list.len(), 1);
     let datagrams = messages
         .iter()
@@ -143,20 +142,20 @@ fn collector_verifies_messages_signed_by_ceilometer() {
     assert!(datagrams.len() > 50);
     for datagram in datagrams {
         let bytes = unhex(datagram.as_str().unwrap());
-        let (received, refusals) = wire::receive(
+        let (received, refusals) = ha_wire::receive(
             &bytes,
-            &wire::Verifier::new(crate::ceilometer::secret()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(crate::ceilometer::secret()),
+            ha_wire::Via::Anywhere,
         );
         assert_eq!((received.len(), refusals), (1, vec![]), "{datagram}");
         assert_eq!(received[0].identity, None);
         assert_eq!(received[0].project_id.as_deref(), Some("проект"));
-        let forged = wire::receive(
+        let forged = ha_wire::receive(
             &bytes,
-            &wire::Verifier::new(ceilometer_ha::model::Secret::new("another")),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(ha_model::Secret::new("another")),
+            ha_wire::Via::Anywhere,
         );
-        assert_eq!(forged.1, [wire::Refusal::BadSignature]);
+        assert_eq!(forged.1, [ha_wire::Refusal::BadSignature]);
     }
 }
 

@@ -4,9 +4,9 @@
 use std::fs;
 use std::path::PathBuf;
 
-use ceilometer_ha::model::{Secret, UtcTime, Value};
-use ceilometer_ha::transport::wire::envelope::{self, Notification};
-use ceilometer_ha::transport::wire::{self, Verifier, Via, msgpack, signature};
+use ha_model::{Secret, UtcTime, Value};
+use ha_wire::envelope::{self, Notification};
+use ha_wire::{Verifier, Via, msgpack, signature};
 use hmac::{Hmac, KeyInit, Mac};
 use serde_json::Value as Json;
 use sha2::Sha256;
@@ -212,7 +212,7 @@ fn documented_example_is_accepted_over_udp_and_amqp() {
     let page = page();
     let verifier = Verifier::new(Secret::new(unwrapped(&page, "secret")));
     let datagram = unhex(&unwrapped(&page, "datagram"));
-    let (mut received, refusals) = wire::receive(&datagram, &verifier, Via::Anywhere);
+    let (mut received, refusals) = ha_wire::receive(&datagram, &verifier, Via::Anywhere);
     assert_eq!((received.len(), refusals), (1, vec![]));
     let by_udp = received.remove(0);
     let identity = by_udp.identity.as_ref().unwrap();
@@ -224,6 +224,6 @@ fn documented_example_is_accepted_over_udp_and_amqp() {
     let [Ok(message)] = <[_; 1]>::try_from(messages).unwrap() else {
         panic!("no message");
     };
-    let by_broker = wire::accept(message, &verifier, Via::Anywhere).unwrap();
+    let by_broker = ha_wire::accept(message, &verifier, Via::Anywhere).unwrap();
     assert_eq!(by_broker, by_udp);
 }

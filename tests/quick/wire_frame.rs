@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::config::pipeline::Emitter;
-use ceilometer_ha::model::{
+use ha_config::pipeline::Emitter;
+use ha_model::{
     Identity, Meter, MeterType, Proof, Reading, Received, Sample, Secret, UtcTime, Value, Volume,
     metadata, meters,
 };
-use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::transport::wire::{
-    self, KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via,
-};
+use ha_wire::keys::{HostKey, KeyRing};
+use ha_wire::{KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 
@@ -27,7 +25,7 @@ fn verifier() -> Verifier {
 }
 
 fn one_frame(readings: &[Reading], signing: &Signing) -> Vec<u8> {
-    let mut frames = wire::frames(readings, PATH, signing, usize::MAX);
+    let mut frames = ha_wire::frames(readings, PATH, signing, usize::MAX);
     assert_eq!(frames.len(), 1);
     frames.remove(0).bytes
 }
@@ -123,7 +121,7 @@ fn reading() -> impl Strategy<Value = Reading> {
 fn received<'d>(datagrams: impl Iterator<Item = &'d Vec<u8>>) -> Vec<Received> {
     let verifier = verifier();
     let all = datagrams.flat_map(|datagram| {
-        let (readings, refusals) = wire::receive(datagram, &verifier, Via::Anywhere);
+        let (readings, refusals) = ha_wire::receive(datagram, &verifier, Via::Anywhere);
         assert_eq!(refusals, []);
         readings
     });
@@ -142,11 +140,15 @@ fn both_formats_deliver_the_same_readings() {
         // derives.
         readings.extend_from_within(..);
         readings.extend(poll());
-        let frames = wire::frames(&readings, PATH, &signing(), limit);
+        let frames = ha_wire::frames(&readings, PATH, &signing(), limit);
         for frame in &frames {
             prop_assert!(frame.bytes.len() <= limit || frame.messages == 1);
         }
-        let messages = Vec::from_iter(readings.iter().map(|it| wire::encode(it, PATH, &signing())));
+        let messages = Vec::from_iter(
+            readings
+                .iter()
+                .map(|it| ha_wire::encode(it, PATH, &signing())),
+        );
         let compact = received(frames.iter().map(|frame| &frame.bytes));
         prop_assert_eq!(compact, received(messages.iter()));
         Ok(())
@@ -157,7 +159,7 @@ fn both_formats_deliver_the_same_readings() {
 #[test]
 fn modified_or_truncated_frames_are_rejected() {
     let (frame, verifier) = (one_frame(&poll(), &signing()), verifier());
-    let accepted = |datagram: &[u8]| wire::receive(datagram, &verifier, Via::Anywhere).0.len();
+    let accepted = |datagram: &[u8]| ha_wire::receive(datagram, &verifier, Via::Anywhere).0.len();
     assert_eq!(accepted(&frame), 2);
     for at in 0..frame.len() {
         assert_eq!(accepted(&frame[..at]), 0, "cut at {at}");
@@ -181,7 +183,7 @@ fn frames_with_a_wrong_key_host_or_path_are_rejected() {
     let strict = Verifier::with(Secret::new(SECRET), policy, &KeyOwners::default());
     let here = Via::Udp("192.0.2.6:4953".parse().unwrap());
     let outcome = |readings: &[Reading], signing: Signing, via| {
-        let (accepted, refusals) = wire::receive(&one_frame(readings, &signing), &strict, via);
+        let (accepted, refusals) = ha_wire::receive(&one_frame(readings, &signing), &strict, via);
         let proofs = Vec::from_iter(accepted.iter().map(|it| it.evidence.proof));
         (proofs, refusals)
     };
@@ -215,7 +217,7 @@ fn a_frame_that_expands_beyond_the_limit_is_refused() {
     let sample = Sample::new(meters::INSTANCE, Volume::Int(1), "vm", at, large);
     let refusals = |count| {
         let frame = one_frame(&emitted(vec![sample.clone(); count]), &signing());
-        wire::receive(&frame, &verifier(), Via::Anywhere).1
+        ha_wire::receive(&frame, &verifier(), Via::Anywhere).1
     };
     assert_eq!(refusals(100), []);
     assert_eq!(refusals(200), [Refusal::TooLarge]);

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use ceilometer_ha::model::{
+use ha_model::{
     Identity, Meter, MeterType, Reading, Received, Sample, Secret, UtcTime, Value, Volume,
 };
-use ceilometer_ha::transport::wire::pytext::{self, Dialect};
-use ceilometer_ha::transport::wire::{self, Refusal, msgpack, signature};
+use ha_wire::pytext::{self, Dialect};
+use ha_wire::{Refusal, msgpack, signature};
 use proptest::prelude::*;
 use serde_json::Value as Json;
 
@@ -154,10 +154,10 @@ fn decoded_fields_match_rows_stored_by_the_original_collector() {
             continue;
         };
         let case = by_name(name);
-        let (received, refusals) = wire::receive(
+        let (received, refusals) = ha_wire::receive(
             &case.datagram,
-            &wire::Verifier::new(case.secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(case.secret.clone()),
+            ha_wire::Via::Anywhere,
         );
         assert_eq!((received.len(), refusals), (1, vec![]), "{name}");
         let got = &received[0];
@@ -192,10 +192,10 @@ fn decoded_fields_match_rows_stored_by_the_original_collector() {
 fn unusual_volumes_and_timestamps_are_decoded_or_rejected() {
     let outcome = |name: &str| {
         let case = by_name(name);
-        let (mut received, mut refusals) = wire::receive(
+        let (mut received, mut refusals) = ha_wire::receive(
             &case.datagram,
-            &wire::Verifier::new(case.secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(case.secret.clone()),
+            ha_wire::Via::Anywhere,
         );
         received.pop().ok_or_else(|| refusals.remove(0))
     };
@@ -216,7 +216,7 @@ fn unusual_volumes_and_timestamps_are_decoded_or_rejected() {
 /// Signs and encodes arbitrary entries, as a nonconforming sender could.
 fn signed(mut message: Vec<(&'static str, Value)>, secret: &Secret) -> Vec<u8> {
     message.retain(|(_, value)| *value != Value::from("absent"));
-    wire::Signing::new("openstack", secret.clone()).sign(&mut message);
+    ha_wire::Signing::new("openstack", secret.clone()).sign(&mut message);
     let mut out = rmp::encode::ByteBuf::new();
     msgpack::write_map(&mut out, &message);
     out.into_vec()
@@ -304,10 +304,10 @@ fn identity_fields_must_be_all_valid_or_all_absent() {
         (vec![("ha_v", "1".into())], Err(Refusal::UnsupportedVersion)),
     ];
     for (changes, expected) in cases {
-        let (received, refusals) = wire::receive(
+        let (received, refusals) = ha_wire::receive(
             &altered(&changes, &secret),
-            &wire::Verifier::new(secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(secret.clone()),
+            ha_wire::Via::Anywhere,
         );
         let identity = received.into_iter().next().map(|message| message.identity);
         assert_eq!(identity.ok_or_else(|| refusals[0]), expected, "{changes:?}");
@@ -348,7 +348,7 @@ fn reading_forged_through_a_vm_name_is_rejected() {
         ),
         ("message_id", "1".into()),
     ];
-    wire::Signing::new("openstack", secret.clone()).sign(&mut vm);
+    ha_wire::Signing::new("openstack", secret.clone()).sign(&mut vm);
     let signature = &vm.last().unwrap().1;
     let around = "ounter_nameinstancecounter_typegaugecounter_unitinstancecounter_volume1message_id1\
                   project_idpresource_idrresource_metadata:display_name";
@@ -376,8 +376,8 @@ fn reading_forged_through_a_vm_name_is_rejected() {
             Ok(()),
             "the signature is valid"
         );
-        let verifier = wire::Verifier::new(secret.clone());
-        wire::accept(message, &verifier, wire::Via::Anywhere)
+        let verifier = ha_wire::Verifier::new(secret.clone());
+        ha_wire::accept(message, &verifier, ha_wire::Via::Anywhere)
     };
     let forged = reading(&[
         ("ha_epoch", Value::Int(7)),
@@ -410,8 +410,8 @@ fn reading_with_moved_field_boundaries_is_rejected_despite_a_valid_signature() {
             Ok(()),
             "the signature is valid"
         );
-        let verifier = wire::Verifier::new(secret.clone());
-        wire::accept(message, &verifier, wire::Via::Anywhere)
+        let verifier = ha_wire::Verifier::new(secret.clone());
+        ha_wire::accept(message, &verifier, ha_wire::Via::Anywhere)
     };
     accept(&message).unwrap();
     let text = |message: &BTreeMap<String, Value>, key| message[key].as_str().unwrap().to_owned();
@@ -454,10 +454,10 @@ fn standard_fields_are_required_and_type_checked() {
     for key in keys {
         let refusal_of = |value: Value| {
             let datagram = altered(&[(key, value)], &secret);
-            wire::receive(
+            ha_wire::receive(
                 &datagram,
-                &wire::Verifier::new(secret.clone()),
-                wire::Via::Anywhere,
+                &ha_wire::Verifier::new(secret.clone()),
+                ha_wire::Via::Anywhere,
             )
             .1
             .pop()
@@ -472,10 +472,10 @@ fn standard_fields_are_required_and_type_checked() {
         assert_eq!(of_null.is_some(), needs_a_value.contains(&key), "{key}");
     }
     let bad_path = altered(&[("ha_path", Value::Int(1))], &secret);
-    let refusals = wire::receive(
+    let refusals = ha_wire::receive(
         &bad_path,
-        &wire::Verifier::new(secret.clone()),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(secret.clone()),
+        ha_wire::Via::Anywhere,
     )
     .1;
     assert_eq!(refusals, [Refusal::BadField("ha_path")]);
@@ -484,18 +484,18 @@ fn standard_fields_are_required_and_type_checked() {
 #[test]
 fn signature_is_verified_before_fields_are_parsed() {
     let unsigned = altered(&[("timestamp", "yesterday".into())], &Secret::new(""));
-    let refusals = wire::receive(
+    let refusals = ha_wire::receive(
         &unsigned,
-        &wire::Verifier::new(Secret::new("s")),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(Secret::new("s")),
+        ha_wire::Via::Anywhere,
     )
     .1;
     assert_eq!(refusals, [Refusal::NoSignature]);
     let by_another = altered(&[("timestamp", "yesterday".into())], &Secret::new("other"));
-    let refusals = wire::receive(
+    let refusals = ha_wire::receive(
         &by_another,
-        &wire::Verifier::new(Secret::new("s")),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(Secret::new("s")),
+        ha_wire::Via::Anywhere,
     )
     .1;
     assert_eq!(refusals, [Refusal::BadSignature]);
@@ -507,10 +507,10 @@ fn valid_messages_are_accepted_alongside_invalid_ones() {
     let good = altered(&[], &secret);
     let forged = altered(&[], &Secret::new("other"));
     let datagram = [b"\x94\x05".as_slice(), &good, &forged, &good].concat();
-    let (received, refusals) = wire::receive(
+    let (received, refusals) = ha_wire::receive(
         &datagram,
-        &wire::Verifier::new(secret.clone()),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(secret.clone()),
+        ha_wire::Via::Anywhere,
     );
     assert_eq!(received.len(), 2);
     assert_eq!(refusals, [Refusal::NotAMap, Refusal::BadSignature]);
@@ -556,7 +556,7 @@ fn with_identity(case: &Golden) -> Vec<u8> {
         message.retain(|(known, _)| known != key);
         message.push((key.to_owned(), value));
     }
-    wire::Signing::new("openstack", case.secret.clone()).sign(&mut message);
+    ha_wire::Signing::new("openstack", case.secret.clone()).sign(&mut message);
     let mut out = rmp::encode::ByteBuf::new();
     msgpack::write_map(&mut out, &message);
     out.into_vec()
@@ -595,11 +595,11 @@ fn write_signed(text: &mut String, above: &str, entries: &[(String, Value)]) {
 fn signature_without_mac_does_not_protect_entry_boundaries() {
     let case = by_name("md_nested");
     let changed = (0..case.datagram.len()).flat_map(|at| (1..=u8::MAX).map(move |mask| (at, mask)));
-    let verifier = wire::Verifier::new(case.secret.clone());
+    let verifier = ha_wire::Verifier::new(case.secret.clone());
     let passes = changed.filter(|(at, mask)| {
         let mut damaged = case.datagram.clone();
         damaged[*at] ^= mask;
-        let (accepted, _) = wire::receive(&damaged, &verifier, wire::Via::Anywhere);
+        let (accepted, _) = ha_wire::receive(&damaged, &verifier, ha_wire::Via::Anywhere);
         !accepted.is_empty() && decoded(&damaged) != decoded(&case.datagram)
     });
     assert!(passes.count() > 0);
@@ -616,10 +616,10 @@ fn old_signature_covers_only_twelve_digits_of_a_float() {
     let accepted = |byte: usize| {
         let mut damaged = case.datagram.clone();
         damaged[at + byte] ^= 1;
-        wire::receive(
+        ha_wire::receive(
             &damaged,
-            &wire::Verifier::new(case.secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(case.secret.clone()),
+            ha_wire::Via::Anywhere,
         )
         .0
         .len()
@@ -635,7 +635,7 @@ proptest! {
     fn corrupted_signature_never_verifies(case in any_golden(), digit in 0usize..64, mask in 1u8..) {
         let mut damaged = case.datagram.clone();
         damaged[signature_at(case) + digit] ^= mask;
-        prop_assert_eq!(wire::receive(&damaged, &wire::Verifier::new(case.secret.clone()), wire::Via::Anywhere).0, vec![]);
+        prop_assert_eq!(ha_wire::receive(&damaged, &ha_wire::Verifier::new(case.secret.clone()), ha_wire::Via::Anywhere).0, vec![]);
     }
 
     /// For any agent reading, the MAC covers both the values and the boundaries between them.
@@ -649,8 +649,8 @@ proptest! {
         let mut damaged = good.clone();
         damaged[at.index(good.len())] ^= mask;
         let receive = |datagram: &[u8]| {
-            let verifier = wire::Verifier::new(case.secret.clone());
-            wire::receive(datagram, &verifier, wire::Via::Anywhere).0
+            let verifier = ha_wire::Verifier::new(case.secret.clone());
+            ha_wire::receive(datagram, &verifier, ha_wire::Via::Anywhere).0
         };
         let (sent, accepted) = (receive(&good), receive(&damaged));
         prop_assert_eq!(sent.len(), 1);
@@ -669,7 +669,7 @@ proptest! {
     ) {
         let mut damaged = case.datagram.clone();
         damaged[at.index(case.datagram.len())] ^= mask;
-        let verified = wire::receive(&damaged, &wire::Verifier::new(case.secret.clone()), wire::Via::Anywhere).0;
+        let verified = ha_wire::receive(&damaged, &ha_wire::Verifier::new(case.secret.clone()), ha_wire::Via::Anywhere).0;
         prop_assert!(verified.is_empty() || signed_texts(&damaged) == signed_texts(&case.datagram));
     }
 
@@ -686,13 +686,13 @@ proptest! {
         }
         damaged.truncate(cut.index(damaged.len()));
         damaged.extend(tail);
-        let (received, refusals) = wire::receive(&damaged, &wire::Verifier::new(case.secret.clone()), wire::Via::Anywhere);
+        let (received, refusals) = ha_wire::receive(&damaged, &ha_wire::Verifier::new(case.secret.clone()), ha_wire::Via::Anywhere);
         prop_assert!(!refusals.is_empty() || !received.is_empty() || damaged == [0x90]);
     }
 
     #[test]
     fn random_bytes_are_rejected_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..600)) {
-        prop_assert_eq!(wire::receive(&bytes, &wire::Verifier::new(Secret::new("s")), wire::Via::Anywhere).0, vec![]);
+        prop_assert_eq!(ha_wire::receive(&bytes, &ha_wire::Verifier::new(Secret::new("s")), ha_wire::Via::Anywhere).0, vec![]);
     }
 }
 
@@ -700,10 +700,10 @@ proptest! {
 fn truncated_golden_datagrams_are_rejected() {
     for case in GOLDENS.iter() {
         for length in 0..case.datagram.len() {
-            let (received, refusals) = wire::receive(
+            let (received, refusals) = ha_wire::receive(
                 &case.datagram[..length],
-                &wire::Verifier::new(case.secret.clone()),
-                wire::Via::Anywhere,
+                &ha_wire::Verifier::new(case.secret.clone()),
+                ha_wire::Via::Anywhere,
             );
             let outcome = (received.len(), refusals);
             assert_eq!(
@@ -864,15 +864,15 @@ proptest! {
     fn readings_round_trip_through_a_datagram(reading in any_reading()) {
         let secret = Secret::new("s");
         let path = "udp://192.0.2.6:4953";
-        let datagram = wire::encode(&reading, path, &wire::Signing::new("openstack", secret.clone()));
-        let (received, refusals) = wire::receive(&datagram, &wire::Verifier::new(secret.clone()), wire::Via::Anywhere);
+        let datagram = ha_wire::encode(&reading, path, &ha_wire::Signing::new("openstack", secret.clone()));
+        let (received, refusals) = ha_wire::receive(&datagram, &ha_wire::Verifier::new(secret.clone()), ha_wire::Via::Anywhere);
         prop_assert_eq!((received.len(), refusals), (1, vec![]));
         check_content(reading, path, &received[0]);
     }
 
     #[test]
     fn encoded_values_format_identically_in_python_2_and_3(reading in any_reading()) {
-        let datagram = wire::encode(&reading, "p", &wire::Signing::new("openstack", Secret::new("s")));
+        let datagram = ha_wire::encode(&reading, "p", &ha_wire::Signing::new("openstack", Secret::new("s")));
         let message = decoded(&datagram).remove(0).unwrap();
         let message = message.as_map().unwrap();
         let (old, current) = (texts(message, Dialect::Old), texts(message, Dialect::Current));
@@ -887,7 +887,7 @@ proptest! {
         let maps: Vec<_> = sizes.into_iter().map(small_message).collect();
         let expected: Vec<_> = maps.iter().flat_map(|map| decoded(map)).collect();
         let mut unpacked = Vec::new();
-        for datagram in wire::pack(maps, limit) {
+        for datagram in ha_wire::pack(maps, limit) {
             let messages = decoded(&datagram.bytes);
             prop_assert!(datagram.bytes.len() <= limit || messages.len() == 1);
             prop_assert_eq!(datagram.messages, messages.len());
@@ -908,22 +908,22 @@ fn small_message(size: usize) -> Vec<u8> {
 #[test]
 fn packing_fills_datagrams_and_sends_oversized_messages_alone() {
     let one = small_message(10);
-    let three = wire::pack(vec![one.clone(); 3], 1 + 2 * one.len());
+    let three = ha_wire::pack(vec![one.clone(); 3], 1 + 2 * one.len());
     assert_eq!(three.len(), 2);
     assert_eq!(
         three[1].bytes, one,
         "a single message is not wrapped in a list"
     );
     let large = small_message(100);
-    let lone = wire::pack(vec![one.clone(), large.clone(), one.clone()], 50);
+    let lone = ha_wire::pack(vec![one.clone(), large.clone(), one.clone()], 50);
     let lone: Vec<Vec<u8>> = lone.into_iter().map(|datagram| datagram.bytes).collect();
     assert_eq!(lone, [one.clone(), large, one]);
 }
 
 #[test]
 fn empty_message_list_yields_no_messages_and_no_errors() {
-    let verifier = wire::Verifier::new(Secret::new("s"));
+    let verifier = ha_wire::Verifier::new(Secret::new("s"));
     let (messages, refusals) =
-        wire::receive(&msgpack::list_head(0), &verifier, wire::Via::Anywhere);
+        ha_wire::receive(&msgpack::list_head(0), &verifier, ha_wire::Via::Anywhere);
     assert_eq!((messages.len(), refusals.len()), (0, 0));
 }

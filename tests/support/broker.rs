@@ -1,8 +1,8 @@
 //! An AMQP client for tests: publishes like an agent, and inspects queues.
 
-use ceilometer_ha::model::{Reading, Secret, UtcTime};
-use ceilometer_ha::transport::wire::envelope::{self, Notification};
-use ceilometer_ha::transport::wire::{self, Signing};
+use ha_model::{Reading, Secret, UtcTime};
+use ha_wire::Signing;
+use ha_wire::envelope::{self, Notification};
 use lapin::options::{
     BasicGetOptions, BasicPublishOptions, ConfirmSelectOptions, ExchangeDeclareOptions,
     QueueBindOptions, QueueDeclareOptions,
@@ -155,8 +155,8 @@ pub fn body(readings: &[Reading]) -> Vec<u8> {
 pub fn body_with(readings: &[Reading], secret: &str) -> Vec<u8> {
     let signing = Signing::new("openstack", Secret::new(secret));
     let path = format!("notifier://?topic={TOPIC}");
-    let sign = |reading| wire::signed(reading, &path, &signing);
-    let messages: Vec<wire::Message> = readings.iter().map(sign).collect();
+    let sign = |reading| ha_wire::signed(reading, &path, &signing);
+    let messages: Vec<ha_wire::Message> = readings.iter().map(sign).collect();
     let notification = Notification {
         host: "test",
         event_type: TOPIC,

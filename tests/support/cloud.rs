@@ -11,8 +11,8 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use ceilometer_ha::model::UtcTime;
-use ceilometer_ha::support::clock;
+use ha_model::UtcTime;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
 use tempfile::TempDir;

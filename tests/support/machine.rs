@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 

@@ -42,7 +42,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::Value;
 
 /// The default timeout for waits. It is far longer than any expected wait, so it expires only if the condition never

@@ -6,7 +6,7 @@ use std::os::unix::fs::chown;
 use std::path::PathBuf;
 use std::process::Command;
 
-use ceilometer_ha::model::FailReason;
+use ha_model::FailReason;
 
 use super::process::Process;
 use super::site::{Daemon, HOST, SECRET, Site};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 

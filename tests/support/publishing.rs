@@ -6,15 +6,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use ceilometer_ha::app::{ConfigArgs, load_settings};
-use ceilometer_ha::config::pipeline::{DeliveryPolicy, NotifierTarget};
-use ceilometer_ha::config::{BrokerSettings, Purpose};
-use ceilometer_ha::model::{Secret, Shared};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::publisher::amqp::delivery::{Delivery, Undeliverable};
-use ceilometer_ha::transport::publisher::amqp::{self, NotifierPublisher};
-use ceilometer_ha::transport::publisher::queue::Queue;
-use ceilometer_ha::transport::wire::Signing;
+use ha_app::{ConfigArgs, load_settings};
+use ha_config::pipeline::{DeliveryPolicy, NotifierTarget};
+use ha_config::{BrokerSettings, Purpose};
+use ha_model::{Secret, Shared};
+use ha_support::clock;
+use ha_transport::publisher::amqp::delivery::{Delivery, Undeliverable};
+use ha_transport::publisher::amqp::{self, NotifierPublisher};
+use ha_transport::publisher::queue::Queue;
+use ha_wire::Signing;
 
 use super::site::{HOST, SECRET, reading};
 use super::wait_until;

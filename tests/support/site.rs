@@ -11,9 +11,8 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 use std::str::FromStr;
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use ceilometer_ha::model::{Identity, Reading, Sample, Secret, Value, Volume, meters};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::wire;
+use ha_model::{Identity, Reading, Sample, Secret, Value, Volume, meters};
+use ha_support::clock;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -275,7 +274,7 @@ impl Site {
 
     /// Returns the collector's count of rejected UDP messages.
     pub fn refused_messages(&self) -> u64 {
-        let refusals = wire::Refusal::ALL.into_iter();
+        let refusals = ha_wire::Refusal::ALL.into_iter();
         refusals
             .map(|refusal| self.messages(refusal.as_str()))
             .sum()
@@ -466,10 +465,10 @@ pub fn signed(reading: &Reading) -> Vec<u8> {
 
 /// Encodes a reading for `path`, signed with `secret`.
 pub fn signed_with(reading: &Reading, path: &str, secret: &str) -> Vec<u8> {
-    wire::encode(
+    ha_wire::encode(
         reading,
         path,
-        &wire::Signing::new("openstack", Secret::new(secret)),
+        &ha_wire::Signing::new("openstack", Secret::new(secret)),
     )
 }
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{
+use ha_db::Database;
+use ha_model::{
     Fleet, Identity, PathRow, Received, ReceivedMeter, Secret, StateRow, UtcTime, Value,
 };
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
@@ -322,7 +322,7 @@ pub fn reading_of(observer: &str, epoch: u64, seq: u64) -> Received {
             seq,
         }),
         path: Some("storage".to_owned()),
-        evidence: ceilometer_ha::model::Evidence::default(),
+        evidence: ha_model::Evidence::default(),
         arrived_at: None,
         message_id: format!("{observer}-{epoch}-{seq}"),
         signature: "5".repeat(64),

@@ -5,12 +5,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ceilometer_ha::agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
-use ceilometer_ha::agent::pollsters::known_meters;
-use ceilometer_ha::config::pipeline::{self, Against, Pipeline};
-use ceilometer_ha::config::{self, ConfigText, Problem, Problems, Purpose, Severity};
-use ceilometer_ha::failover::fence::{DevicesFile, Import};
-use ceilometer_ha::failover::nova::Nova;
+use ha_agent::pollsters::hosts::list::{ADDRESSES_MAX, HostAddress, List};
+use ha_agent::pollsters::known_meters;
+use ha_config::pipeline::{self, Against, Pipeline};
+use ha_config::{ConfigText, Problem, Problems, Purpose, Severity};
+use ha_decider::nova::Nova;
+use ha_fence::{DevicesFile, Import};
 
 /// A secret value that must not appear in any error message.
 const SECRET: &str = "hunter2hunter2hunter2";
@@ -45,7 +45,7 @@ pub(super) fn ini(bytes: &[u8]) {
     .into();
     // If the input itself contains the secret, messages may quote it.
     let input_has_secret = text.contains("hunter");
-    let load = |strict| config::load(Purpose::Agent, &files, &environment, "node-1", strict);
+    let load = |strict| ha_config::load(Purpose::Agent, &files, &environment, "node-1", strict);
     let (strict, lax) = (load(true), load(false));
     assert!(
         strict.is_err() || lax.is_ok(),

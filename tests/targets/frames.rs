@@ -1,9 +1,9 @@
 //! Fuzz target for compact frames. Input without a valid MAC is rejected before it is decoded, so the target also tests
 //! the input with a valid MAC appended.
 
-use ceilometer_ha::model::{Secret, is_host_name};
-use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::transport::wire::{self, KeyOwners, Verifier, VerifierRules, Via};
+use ha_model::{Secret, is_host_name};
+use ha_wire::keys::{HostKey, KeyRing};
+use ha_wire::{KeyOwners, Verifier, VerifierRules, Via};
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
@@ -21,7 +21,7 @@ pub(super) fn frame(bytes: &[u8]) {
         ..VerifierRules::default()
     };
     let verifier = Verifier::with(Secret::new("a secret"), policy, &KeyOwners::default());
-    let receive = |datagram: &[u8]| wire::receive(datagram, &verifier, Via::Anywhere);
+    let receive = |datagram: &[u8]| ha_wire::receive(datagram, &verifier, Via::Anywhere);
 
     let (forged, refusals) = receive(&[&HEADER[..2], bytes].concat());
     assert_eq!((forged.len(), refusals.len()), (0, 1));

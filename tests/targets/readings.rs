@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::agent::pollsters::libvirt::domain::{self, Domain};
-use ceilometer_ha::config::pipeline::Emitter;
-use ceilometer_ha::model::{
+use ha_agent::pollsters::libvirt::domain::{self, Domain};
+use ha_config::pipeline::Emitter;
+use ha_model::{
     Identity, Metadata, Reading, Received, Sample, Secret, UtcTime, Value, Volume, is_host_name,
     metadata, meters,
 };
-use ceilometer_ha::transport::wire::pytext::{self, Dialect};
-use ceilometer_ha::transport::wire::{self, Refusal, envelope, msgpack, signature};
+use ha_wire::pytext::{self, Dialect};
+use ha_wire::{Refusal, envelope, msgpack, signature};
 
 const SECRET: &str = "a shared secret";
 /// The maximum UDP payload over IPv4.
@@ -25,18 +25,18 @@ pub(super) fn datagram(bytes: &[u8]) {
     let secret = Secret::new(SECRET);
     let messages = msgpack::messages(bytes);
     assert!(messages.len() <= msgpack::MESSAGES_MAX + 1);
-    let (received, refusals) = wire::receive(
+    let (received, refusals) = ha_wire::receive(
         bytes,
-        &wire::Verifier::new(secret.clone()),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(secret.clone()),
+        ha_wire::Via::Anywhere,
     );
     // A compact frame counts as one invalid msgpack message here. The `frame` target covers authentic frames.
     assert_eq!(received.len() + refusals.len(), messages.len());
     received.iter().for_each(check_received);
-    let (forged, _) = wire::receive(
+    let (forged, _) = ha_wire::receive(
         bytes,
-        &wire::Verifier::new(Secret::new("another secret")),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(Secret::new("another secret")),
+        ha_wire::Via::Anywhere,
     );
     assert!(forged.is_empty() || received.is_empty());
 
@@ -52,11 +52,11 @@ pub(super) fn datagram(bytes: &[u8]) {
 /// Fuzzes the AMQP receive path. As for datagrams, each decoded message is also signed and received again, both alone
 /// and in a newly encoded body.
 pub(super) fn amqp_body(bytes: &[u8]) {
-    let verifier = wire::Verifier::new(Secret::new(SECRET));
-    let via = wire::Via::Topic("metering_ha");
-    let (received, refusals) = wire::receive_body(bytes, &verifier, via);
+    let verifier = ha_wire::Verifier::new(Secret::new(SECRET));
+    let via = ha_wire::Via::Topic("metering_ha");
+    let (received, refusals) = ha_wire::receive_body(bytes, &verifier, via);
     received.iter().for_each(check_received);
-    let _ = wire::nova::read(bytes);
+    let _ = ha_wire::nova::read(bytes);
     let body = match envelope::open(bytes) {
         Ok(body) => body,
         Err(refusal) => {
@@ -101,10 +101,10 @@ fn check_body(messages: &[Entries]) {
 /// that an authenticated sender could send.
 fn completed(message: Entries) -> Entries {
     let sample = sample(Metadata::new());
-    let encoded = wire::encode(
+    let encoded = ha_wire::encode(
         &reading(sample),
         "udp://h:1",
-        &wire::Signing::new("openstack", Secret::new("x")),
+        &ha_wire::Signing::new("openstack", Secret::new("x")),
     );
     let mut complete = own(msgpack::messages(&encoded).remove(0).unwrap());
     for (key, value) in message {
@@ -118,15 +118,15 @@ fn sign(mut message: Entries) -> Entries {
     // Remove any existing signature entry, because no real sender signs a message that already has one. If that entry
     // held a map, the map would be included in the signed text and then overwritten by the signature.
     message.retain(|(key, _)| key != signature::KEY);
-    wire::Signing::new("openstack", Secret::new(SECRET)).sign(&mut message);
+    ha_wire::Signing::new("openstack", Secret::new(SECRET)).sign(&mut message);
     message
 }
 
 /// Receives a signed message. Whatever its fields contain, its signature and MAC must verify, unless the message was
 /// too large to sign. Changing one digit of the signature must make verification fail.
 fn accept(signed: &Entries) -> Option<Received> {
-    let verifier = wire::Verifier::new(Secret::new(SECRET));
-    let accept = |message| wire::accept(message, &verifier, wire::Via::Anywhere);
+    let verifier = ha_wire::Verifier::new(Secret::new(SECRET));
+    let accept = |message| ha_wire::accept(message, &verifier, ha_wire::Via::Anywhere);
     let outcome = accept(signed.clone());
     let mut forged = signed.clone();
     let mut entries = forged.iter_mut();
@@ -177,13 +177,13 @@ fn check_transport(signed: &[Entries], accepted: &[Received]) {
     }
     let mut arrived = Vec::new();
     let mut count = 0;
-    for datagram in wire::pack(encoded, LIMIT) {
+    for datagram in ha_wire::pack(encoded, LIMIT) {
         count += datagram.messages;
         arrived.extend(
-            wire::receive(
+            ha_wire::receive(
                 &datagram.bytes,
-                &wire::Verifier::new(Secret::new(SECRET)),
-                wire::Via::Anywhere,
+                &ha_wire::Verifier::new(Secret::new(SECRET)),
+                ha_wire::Via::Anywhere,
             )
             .0,
         );
@@ -231,15 +231,15 @@ fn check_texts(message: &Entries) {
 
 fn check_as_metadata(message: Entries) {
     let sent = reading(sample(message.into_iter().collect()));
-    let encoded = wire::encode(
+    let encoded = ha_wire::encode(
         &sent,
         "udp://h:1",
-        &wire::Signing::new("openstack", Secret::new(SECRET)),
+        &ha_wire::Signing::new("openstack", Secret::new(SECRET)),
     );
-    let (mut received, refusals) = wire::receive(
+    let (mut received, refusals) = ha_wire::receive(
         &encoded,
-        &wire::Verifier::new(Secret::new(SECRET)),
-        wire::Via::Anywhere,
+        &ha_wire::Verifier::new(Secret::new(SECRET)),
+        ha_wire::Via::Anywhere,
     );
     let Some(received) = received.pop() else {
         let too_much = [
@@ -348,16 +348,16 @@ fn check_sent(domain: &Domain, about_instance: Metadata) {
     let emitter = Emitter::new("node-1", 7, metadata([("cluster", "blue".into())]));
     emitter.emit(Duration::from_secs(30), vec![sample], |readings| {
         for reading in readings {
-            let encoded = wire::encode(
+            let encoded = ha_wire::encode(
                 &reading,
                 "udp://h:1",
-                &wire::Signing::new("openstack", Secret::new(SECRET)),
+                &ha_wire::Signing::new("openstack", Secret::new(SECRET)),
             );
             assert!(encoded.len() <= PAYLOAD_MAX, "{} bytes", encoded.len());
-            let (received, refusals) = wire::receive(
+            let (received, refusals) = ha_wire::receive(
                 &encoded,
-                &wire::Verifier::new(Secret::new(SECRET)),
-                wire::Via::Anywhere,
+                &ha_wire::Verifier::new(Secret::new(SECRET)),
+                ha_wire::Via::Anywhere,
             );
             assert_eq!(received.len(), 1, "{refusals:?}");
         }

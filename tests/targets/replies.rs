@@ -2,10 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use ceilometer_ha::agent::pollsters::ping::icmp::{self, Family, SocketKind};
-use ceilometer_ha::agent::pollsters::ping::netlink;
-use ceilometer_ha::failover::core::{BmcLog, LogEntry};
-use ceilometer_ha::failover::fence::CephClient;
+use ha_agent::pollsters::ping::icmp::{self, Family, SocketKind};
+use ha_agent::pollsters::ping::netlink;
+use ha_decider_core::{BmcLog, LogEntry};
+use ha_fence::CephClient;
 
 const COOKIE: [u8; icmp::COOKIE_LEN] = [0xc0; icmp::COOKIE_LEN];
 const IDENT: u16 = 0x1234;

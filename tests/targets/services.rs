@@ -1,6 +1,6 @@
 //! Fuzz target for the replies of storage services to probes.
 
-use ceilometer_ha::agent::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
+use ha_agent::pollsters::storage::protocol::{Protocol, REPLY_BYTES_MAX, Reply};
 
 const TOKEN: u32 = 0x0102_0304;
 

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use ceilometer_ha::model::{Reading, UtcTime};
-use ceilometer_ha::transport::publisher::spool::record::{
+use ha_model::{Reading, UtcTime};
+use ha_transport::publisher::spool::record::{
     Position, READINGS_BYTES_MAX, Record, lines, read_line, read_progress,
 };
-use ceilometer_ha::transport::publisher::spool::store::{Folder, SEGMENT_BYTES_MAX, Store};
+use ha_transport::publisher::spool::store::{Folder, SEGMENT_BYTES_MAX, Store};
 
 const BEGIN: Position = Position {
     segment: 1,

@@ -5,19 +5,19 @@ use std::fs;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
+use ha_doctor::runner::Findings;
+use ha_doctor::{Check, Code, Diagnosis, ready};
+use ha_model::FailReason;
 use nix::sys::socket::{getsockopt, setsockopt, sockopt};
 
 use super::Node;
 use super::user::{AgentUser, NET_ADMIN, NET_RAW};
-use crate::agent::pollsters::hosts;
-use crate::agent::pollsters::hosts::list::HostAddress;
-use crate::agent::pollsters::ping::icmp::{Family, SocketKind};
-use crate::agent::pollsters::ping::socket::RECEIVE_BUFFER;
-use crate::agent::pollsters::storage::VERDICT;
-use crate::agent::self_fencing;
-use crate::model::FailReason;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Check, Code, Diagnosis, ready};
+use crate::pollsters::hosts;
+use crate::pollsters::hosts::list::HostAddress;
+use crate::pollsters::ping::icmp::{Family, SocketKind};
+use crate::pollsters::ping::socket::RECEIVE_BUFFER;
+use crate::pollsters::storage::VERDICT;
+use crate::self_fencing;
 
 /// Number of receive buffer bytes that the kernel accounts for one small packet.
 const REPLY_BYTES: usize = 768;

@@ -7,13 +7,14 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
+use ha_config::pipeline::Publisher;
+use ha_doctor::Code;
+use ha_doctor::ntp::check_ntp;
+use ha_doctor::runner::{Findings, resolve};
+use ha_doctor::skew::offset;
+
 use super::Node;
-use crate::agent::pollsters::ping::remote_clock;
-use crate::config::pipeline::Publisher;
-use crate::operator::doctor::Code;
-use crate::operator::doctor::ntp::check_ntp;
-use crate::operator::doctor::runner::{Findings, resolve};
-use crate::operator::doctor::skew::offset;
+use crate::pollsters::ping::remote_clock;
 
 /// Timeout for an ICMP timestamp reply from a collector's host.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);

@@ -2,18 +2,18 @@
 
 use std::net::IpAddr;
 
+use ha_config::Quorum;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_model::{FailReason, GatewayStatus};
+
 use super::{Node, pings, probes};
-use crate::agent;
-use crate::agent::pollsters::ping::path::{LocalPath, PathState};
-use crate::agent::pollsters::ping::routes::interface_name;
-use crate::agent::pollsters::storage::judge::GatewayVerdict;
-use crate::agent::pollsters::storage::probes::verdict::{Storage, combine};
-use crate::agent::pollsters::storage::{self, StoragePollster, VERDICT};
-use crate::agent::pollsters::storage_memory::Compared;
-use crate::config::Quorum;
-use crate::model::{FailReason, GatewayStatus};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
+use crate::pollsters::ping::path::{LocalPath, PathState};
+use crate::pollsters::ping::routes::interface_name;
+use crate::pollsters::storage::judge::GatewayVerdict;
+use crate::pollsters::storage::probes::verdict::{Storage, combine};
+use crate::pollsters::storage::{self, StoragePollster, VERDICT};
+use crate::pollsters::storage_memory::Compared;
 
 /// Maximum number of poll attempts. A poll is repeated if this process's timers fired too late to give a reliable
 /// verdict. That can happen on a busy machine, where an agent would just poll again a second later.
@@ -24,7 +24,7 @@ pub(super) fn check(node: &Node, findings: &Findings) {
     let Some(source) = node.source_of(&[VERDICT]) else {
         return;
     };
-    let context = agent::context(&node.configuration, source, &node.memory, &node.stop);
+    let context = crate::context(&node.configuration, source, &node.memory, &node.stop);
     let mut pollster = StoragePollster::new(&context).thorough();
     let late = Err(FailReason::TimersLate);
     let mut rounds = (0..ROUNDS_MAX).map(|_| pollster.round());

@@ -2,16 +2,16 @@
 //!
 //! The check also inspects the instances' disks to find shared storage that has no probe.
 
-use super::{Node, probes, suggestions};
-use crate::agent::pollsters::libvirt::access::AccessProblem;
-use crate::agent::pollsters::libvirt::link::LibvirtLink;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_support::text::counted;
 
-use crate::agent::pollsters::libvirt::sys::LibvirtConnection;
-use crate::agent::pollsters::libvirt::{POLLSTERS, disks};
-use crate::agent::pollsters::storage::VERDICT;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::support::text::counted;
+use super::{Node, probes, suggestions};
+use crate::pollsters::libvirt::access::AccessProblem;
+use crate::pollsters::libvirt::link::LibvirtLink;
+use crate::pollsters::libvirt::sys::LibvirtConnection;
+use crate::pollsters::libvirt::{POLLSTERS, disks};
+use crate::pollsters::storage::VERDICT;
 
 /// Runs the check.
 pub(super) fn check(node: &Node, findings: &Findings) {

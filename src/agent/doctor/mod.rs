@@ -4,7 +4,6 @@
 
 mod agent;
 mod clock;
-mod codes;
 mod gateways;
 mod libvirt;
 mod mtu;
@@ -20,16 +19,16 @@ mod user;
 
 use std::sync::Arc;
 
+use ha_app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
+use ha_config::Settings;
+use ha_config::pipeline::{Publisher, Source};
+use ha_doctor::runner::{Group, examine};
+use ha_doctor::{Check, Code, Diagnosis, Subject, report};
 use tokio::runtime::Handle;
 
 use self::user::AgentUser;
-use super::runner::{Group, examine};
-use super::{Check, Code, Diagnosis, Subject, report};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::agent::{discovery, once, plan, wanted};
-use crate::app::{ConfigArgs, Configuration, DaemonError, Format, Stop, signals};
-use crate::config::Settings;
-use crate::config::pipeline::{Publisher, Source};
+use crate::pollsters::storage_memory::SharedMemory;
+use crate::{discovery, once, plan, wanted};
 
 /// The groups of checks, which run in parallel.
 const GROUPS: &[Group<Node>] = &[
@@ -59,16 +58,16 @@ struct Node {
 
 /// Runs all node checks and prints the report.
 pub fn run(args: &ConfigArgs, format: Format) -> Result<(), DaemonError> {
-    let loaded = crate::agent::reader(args).read()?;
+    let loaded = crate::reader(args).read()?;
     let search = discovery::Discovery::default().search(&loaded);
     let configuration = discovery::with_services(&loaded, &search.services);
     let settings = configuration.settings.clone();
     if args.check_config {
         return plan::print(&settings, &configuration.pipeline, &configuration.options);
     }
-    let started = crate::support::clock::now();
+    let started = ha_support::clock::now();
     let runtime = signals::runtime()?;
-    let memory = crate::agent::state::peek(&settings.state_path);
+    let memory = crate::state::peek(&settings.state_path);
     once::resolve(&settings, &memory);
     let node = Node {
         user: AgentUser::find(&settings),

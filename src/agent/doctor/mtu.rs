@@ -5,15 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ha_config::pipeline::Publisher;
+use ha_doctor::runner::{Findings, resolve};
+use ha_doctor::{Code, Diagnosis};
+
 use super::publishers::path_to;
 use super::{Node, gateways, pings};
-use crate::agent::pollsters::ping::mtu::{AT_ONCE, PACKET_BYTES_MAX, answers};
-use crate::agent::pollsters::ping::path::LocalPath;
-use crate::agent::pollsters::ping::round::ProbeTarget;
-use crate::agent::pollsters::ping::routes::{LOOPBACK, interface_name};
-use crate::config::pipeline::Publisher;
-use crate::operator::doctor::runner::{Findings, resolve};
-use crate::operator::doctor::{Code, Diagnosis};
+use crate::pollsters::ping::mtu::{AT_ONCE, PACKET_BYTES_MAX, answers};
+use crate::pollsters::ping::path::LocalPath;
+use crate::pollsters::ping::round::ProbeTarget;
+use crate::pollsters::ping::routes::{LOOPBACK, interface_name};
 
 /// Packet sizes to try if the full MTU does not get through: common MTUs, with and without tunnel overhead.
 const COMMON_MTUS: [u32; 8] = [9000, 8950, 4000, 1500, 1450, 1400, 1280, 576];

@@ -3,9 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+
 use super::Node;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
 
 pub(super) fn check(_: &Node, findings: &Findings) {
     findings.extend(examine(Path::new("/sys")));
@@ -46,8 +47,9 @@ fn examine(sys: &Path) -> Option<Diagnosis> {
 
 #[cfg(test)]
 mod tests {
+    use ha_doctor::CheckResult;
+
     use super::*;
-    use crate::operator::doctor::CheckResult;
 
     #[test]
     fn enabled_panic_event_passes_without_promising_that_the_bmc_logs_it() {

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use crate::agent::pollsters::ping::prober::{self, ProbeResults};
-use crate::agent::pollsters::ping::round::{Plan, ProbeTally, ProbeTarget};
-use crate::model::FailReason;
+use ha_model::FailReason;
+
+use crate::pollsters::ping::prober::{self, ProbeResults};
+use crate::pollsters::ping::round::{Plan, ProbeTally, ProbeTarget};
 
 /// Sends up to five pings, so that a host with 50% loss is rarely mistaken for an unreachable host. Probing ends at the
 /// first reply, which is usually immediate.

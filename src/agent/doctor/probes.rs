@@ -1,13 +1,14 @@
 //! Checks each storage service and path, using the agent's own probes.
 
+use ha_doctor::{Code, Diagnosis};
+use ha_model::storage_probe::ProbeKind;
+use ha_model::{FailReason, GatewayStatus};
+
 use super::Node;
-use crate::agent::pollsters::Context;
-use crate::agent::pollsters::storage::io_probe::{self, ReadResult};
-use crate::agent::pollsters::storage::probes::Probes;
-use crate::agent::pollsters::storage::probes::verdict::ProbeReport;
-use crate::model::storage_probe::ProbeKind;
-use crate::model::{FailReason, GatewayStatus};
-use crate::operator::doctor::{Code, Diagnosis};
+use crate::pollsters::Context;
+use crate::pollsters::storage::io_probe::{self, ReadResult};
+use crate::pollsters::storage::probes::Probes;
+use crate::pollsters::storage::probes::verdict::ProbeReport;
 
 /// Runs every probe once, as the agent's user if possible: root can read files that the agent cannot.
 pub(super) fn run(node: &Node, context: &Context) -> Vec<ProbeReport> {

@@ -7,19 +7,20 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ha_config::pipeline::{NotifierTarget, Publisher, UdpTarget};
+use ha_doctor::runner::{Findings, resolve};
+use ha_doctor::{Code, Diagnosis, broker};
+use ha_model::FailReason;
+use ha_support::clock;
+use ha_transport::broker::Link as BrokerLink;
+use ha_transport::publisher::udp::connected;
+use ha_wire::msgpack;
+
 use super::routes::{PublisherRoute, check_redundancy};
 use super::{Node, gateways, pings};
-use crate::agent::pollsters::ping::path::LocalPath;
-use crate::agent::pollsters::ping::round::ProbeTarget;
-use crate::agent::pollsters::ping::routes::{Routes, interface_name};
-use crate::config::pipeline::{NotifierTarget, Publisher, UdpTarget};
-use crate::model::FailReason;
-use crate::operator::doctor::runner::{Findings, resolve};
-use crate::operator::doctor::{Code, Diagnosis, broker};
-use crate::support::clock;
-use crate::transport::broker::Link as BrokerLink;
-use crate::transport::publisher::udp::connected;
-use crate::transport::wire::msgpack;
+use crate::pollsters::ping::path::LocalPath;
+use crate::pollsters::ping::round::ProbeTarget;
+use crate::pollsters::ping::routes::{Routes, interface_name};
 
 /// How long to wait for an ICMP error if the destination does not answer pings. The kernel sends three neighbour
 /// requests, one second apart.

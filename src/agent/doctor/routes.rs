@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::operator::doctor::{Code, Diagnosis, some_of};
+use ha_doctor::{Code, Diagnosis, some_of};
 
 /// The loopback interface, whose traffic never leaves this machine.
 const LOOPBACK: &str = "lo";
@@ -91,8 +91,9 @@ fn shared_device<'c>(
 
 #[cfg(test)]
 mod tests {
+    use ha_doctor::CheckResult;
+
     use super::*;
-    use crate::operator::doctor::CheckResult;
 
     fn set(names: &[&str]) -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()

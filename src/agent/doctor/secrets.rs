@@ -3,13 +3,14 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
+use ha_config::pipeline::Publisher;
+use ha_doctor::runner::{Findings, resolve};
+use ha_doctor::{Check, Code, Diagnosis, secrets};
+
 use super::Node;
 use super::publishers::path_to;
 use super::user::READ;
-use crate::agent::pollsters::ping::routes::LOOPBACK;
-use crate::config::pipeline::Publisher;
-use crate::operator::doctor::runner::{Findings, resolve};
-use crate::operator::doctor::{Check, Code, Diagnosis, secrets};
+use crate::pollsters::ping::routes::LOOPBACK;
 
 /// Runs the secret and host key checks.
 pub(super) fn check(node: &Node, findings: &Findings) {

@@ -5,17 +5,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_app::workers::within;
+use ha_config::pipeline::{DeliveryPolicy, Publisher};
+use ha_doctor::runner::Findings;
+use ha_doctor::{Check, Code, Diagnosis};
+use ha_transport::publisher::spool::disk::{Used, folder_of, used};
 use nix::sys::statvfs::{FsFlags, Statvfs, statvfs};
 
 use super::Node;
 use super::user::{AgentUser, MAKE_FILES, READ};
-use crate::agent::pollsters::mounts::Mount;
-use crate::agent::state;
-use crate::app::workers::within;
-use crate::config::pipeline::{DeliveryPolicy, Publisher};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Check, Code, Diagnosis};
-use crate::transport::publisher::spool::disk::{Used, folder_of, used};
+use crate::pollsters::mounts::Mount;
+use crate::state;
 
 /// Timeout for the file system operations of one check.
 const DISK_TIMEOUT: Duration = Duration::from_secs(4);

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
-use crate::operator::doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Diagnosis};
+use ha_model::storage_probe::{ProbeKind, UNKNOWN_DISK, address, server};
 
 /// Placeholders for disks whose backing storage could not be identified. No probe can be suggested for them.
 const UNTRACED: [&str; 3] = ["unknown:file", "unknown:block", "unknown:truncated"];

@@ -8,12 +8,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use ha_app::instance_lock::{self, Role};
+use ha_app::process;
+use ha_app::workers::within;
+use ha_config::Settings;
 use nix::unistd::{Uid, User};
-
-use crate::app::instance_lock::{self, Role};
-use crate::app::process;
-use crate::app::workers::within;
-use crate::config::Settings;
 
 /// Timeout for reading the lock file and the user database.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,11 +5,12 @@
 
 use std::time::Instant;
 
+use ha_config::Namespace;
+use ha_model::{Metadata, Sample, metadata, meters};
+use ha_support::clock;
+
 use super::host_info::identity;
 use super::{Context, Pollster};
-use crate::config::Namespace;
-use crate::model::{Metadata, Sample, metadata, meters};
-use crate::support::clock;
 
 /// The pollster's name.
 pub(crate) const NAME: &str = "heartbeat";

@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 
-use crate::config::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
-use crate::config::{AllSettings, Namespace, PluginSpec, Settings};
-use crate::model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
+use ha_config::pipeline::{KnownMeters, MeterFilter, Pipeline, Source};
+use ha_config::{AllSettings, Namespace, PluginSpec, Settings};
+use ha_model::{FailReason, Meter, Sample, UtcTime, Volume, metadata, meters};
 
 /// The inputs for building a pollster.
 #[derive(Clone)]
@@ -348,8 +348,9 @@ pub(crate) fn active<'a>(
 
 #[cfg(test)]
 mod tests {
+    use ha_config::TAKEN_NAMES;
+
     use super::*;
-    use crate::config::TAKEN_NAMES;
 
     #[test]
     fn no_plug_in_can_have_the_name_of_a_built_in_meter_or_pollster() {

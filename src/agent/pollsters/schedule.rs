@@ -55,9 +55,10 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::support::clock;
+    use ha_support::clock;
     use proptest::prelude::*;
+
+    use super::*;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ha_config::ComputeSettings;
+use ha_model::storage_probe::LOCAL_DISK;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::super::pollsters::ping::path::{Directness, Route, SourceNetwork};
-use crate::config::ComputeSettings;
-use crate::model::storage_probe::LOCAL_DISK;
 
 /// Maximum number of addresses that are stored and probed per name. The lowest addresses are kept, and the rest are
 /// ignored. A gateway typically has one IPv4 and one IPv6 address, or a few more.
@@ -255,9 +255,10 @@ impl SharedMemory {
 
 #[cfg(test)]
 mod tests {
+    use Directness::{DefaultRoute, Neighbour, OwnRoute};
+
     use super::super::storage::tests::settings;
     use super::*;
-    use Directness::{DefaultRoute, Neighbour, OwnRoute};
 
     fn ip(text: &str) -> IpAddr {
         text.parse().unwrap()

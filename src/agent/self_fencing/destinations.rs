@@ -4,16 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::{Duration, Instant};
 
+use ha_config::Settings;
+use ha_config::pipeline::{Pipeline, Publisher};
+use ha_support::clock;
+
 use super::judge::Observation;
 use super::reachability::{self, HostReach, PingEvidence};
-use crate::agent::pollsters::ping::attempt::{Attempt, probe};
-use crate::agent::pollsters::ping::path::LocalPath;
-use crate::agent::pollsters::ping::prober;
-use crate::agent::pollsters::ping::round::Plan;
-use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes};
-use crate::config::Settings;
-use crate::config::pipeline::{Pipeline, Publisher};
-use crate::support::clock;
+use crate::pollsters::ping::attempt::{Attempt, probe};
+use crate::pollsters::ping::path::LocalPath;
+use crate::pollsters::ping::prober;
+use crate::pollsters::ping::round::Plan;
+use crate::pollsters::ping::routes::{LOOPBACK, Routes};
 
 /// Ping schedule. One reply out of three shows that a host is reachable.
 const PLAN: Plan = Plan {

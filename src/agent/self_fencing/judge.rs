@@ -157,10 +157,11 @@ fn lost_since(loss: Option<Loss>, now: Instant) -> Option<Instant> {
 
 #[cfg(test)]
 mod tests {
+    use ha_support::clock;
+    use proptest::prelude::*;
+
     use super::Observation::{Lost, Reachable, Unknown};
     use super::*;
-    use crate::support::clock;
-    use proptest::prelude::*;
 
     const RESET_AFTER: Duration = Duration::from_secs(10);
     /// Validity period of both storage and publisher probe results.

@@ -18,6 +18,15 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use ha_app::DaemonError;
+use ha_app::stop::Woken;
+use ha_app::workers::Workers;
+use ha_config::pipeline::Pipeline;
+use ha_config::{SelfFencingSettings, Settings, effective_timeout};
+use ha_model::{Sample, Shared, Volume, meters};
+use ha_support::clock;
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
 use parking_lot::Mutex;
 
 use self::destinations::{ReportDestination, ReportHosts, destinations};
@@ -25,18 +34,9 @@ use self::judge::{Judge, Observation, Step};
 use self::reachability::HostReach;
 use super::Common;
 use super::health::AgentHealth;
-use crate::agent::pollsters::PollsterEntry;
-use crate::agent::pollsters::pollsters_of;
-use crate::agent::pollsters::storage::VERDICT;
-use crate::app::DaemonError;
-use crate::app::stop::Woken;
-use crate::app::workers::Workers;
-use crate::config::pipeline::Pipeline;
-use crate::config::{SelfFencingSettings, Settings, effective_timeout};
-use crate::model::{Sample, Shared, Volume, meters};
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
+use crate::pollsters::PollsterEntry;
+use crate::pollsters::pollsters_of;
+use crate::pollsters::storage::VERDICT;
 
 /// Interval between destination probes while storage is reachable: enough to track which hosts answer.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);

@@ -7,8 +7,8 @@
 //! down, or if the next hop does not answer ARP or NDP.
 
 use super::judge::Observation;
-use crate::agent::pollsters::ping::path::PathState;
-use crate::agent::pollsters::ping::round::ProbeTally;
+use crate::pollsters::ping::path::PathState;
+use crate::pollsters::ping::round::ProbeTally;
 
 /// Reachability of a destination host or a whole publisher. `None` stands for the local host, which does not count
 /// because it fails together with the agent.
@@ -63,9 +63,10 @@ pub(super) fn any_of(reaches: &[HostReach]) -> HostReach {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::FailReason;
+
     use super::Observation::{Lost, Reachable, Unknown};
     use super::*;
-    use crate::model::FailReason;
 
     /// A host that answered before but ignores three pings, and whose next hop is also silent.
     const SILENT: PingEvidence = PingEvidence {

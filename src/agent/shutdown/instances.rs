@@ -4,15 +4,15 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Sample, Volume, meters};
+use ha_model::{Sample, Volume, meters};
 
 /// The IDs of the running instances. `None` until a poll completes, and after a poll fails.
 #[derive(Debug, Default)]
-pub(in crate::agent) struct RunningInstances(Option<BTreeSet<String>>);
+pub(crate) struct RunningInstances(Option<BTreeSet<String>>);
 
 impl RunningInstances {
     /// Applies the samples of one poll or of a batch of events.
-    pub(in crate::agent) fn update(&mut self, samples: &[Sample]) {
+    pub(crate) fn update(&mut self, samples: &[Sample]) {
         let mut states: Vec<&Sample> = Vec::new();
         for sample in samples {
             if sample.meter == meters::INSTANCE_STATE {
@@ -48,8 +48,9 @@ impl RunningInstances {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     #[test]
     fn running_instance_count_is_updated_by_polls_events_and_failures() {

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
+use ha_model::{Sample, meters};
+use ha_support::clock;
+use ha_transport::publisher::queue::Batch;
+
 pub(super) use self::instances::RunningInstances;
 use super::Common;
 use super::publishers::PublisherHandle;
-use crate::model::{Sample, meters};
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
 
 /// Maximum time that the announcement waits for systemd and for polls in progress. Samples from polls that finish later
 /// are discarded.

@@ -7,9 +7,10 @@ use std::path::Path;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
-use crate::agent::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder};
-use crate::config::CommandLine;
-use crate::support::clock;
+use ha_config::CommandLine;
+use ha_support::clock;
+
+use crate::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder};
 
 /// Why the agent stops. The discriminant is the volume of `compute.shutdown`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 
-use crate::app::defaults;
+use crate::defaults;
 
 /// The file that is read when `--config-file` is not given.
 pub(crate) const SYSTEM_CONFIG: &str = "/etc/ceilometer/ceilometer_ha.conf";

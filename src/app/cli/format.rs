@@ -2,12 +2,12 @@
 
 use std::io::{self, IsTerminal};
 
+use ha_support::printer::TableOptions;
+use ha_support::text::json;
 use serde::Serialize;
 
 use super::output;
-use crate::app::DaemonError;
-use crate::status::TableOptions;
-use crate::support::text::json;
+use crate::DaemonError;
 
 /// The table width, in columns, if the terminal's width is unknown.
 const WIDTH_DEFAULT: usize = 100;
@@ -22,7 +22,7 @@ pub enum Format {
 }
 
 /// Prints a command's result to stdout in the chosen format.
-pub(crate) fn print_result(
+pub fn print_result(
     format: Format,
     value: &impl Serialize,
     table: impl FnOnce(&TableOptions) -> String,
@@ -31,7 +31,7 @@ pub(crate) fn print_result(
 }
 
 /// Renders a value as human-readable JSON, or as a table sized for stdout.
-pub(crate) fn text(
+pub fn text(
     format: Format,
     value: &impl Serialize,
     table: impl FnOnce(&TableOptions) -> String,
@@ -43,7 +43,7 @@ pub(crate) fn text(
 }
 
 /// Returns the width and colour setting for tables on stdout.
-pub(crate) fn table_options() -> TableOptions {
+pub fn table_options() -> TableOptions {
     TableOptions {
         width: width(),
         colour: io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none(),

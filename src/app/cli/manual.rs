@@ -7,12 +7,11 @@ use std::path::Path;
 use clap::{Command, Parser};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use ha_config::options::OPTIONS;
+use ha_config::spec::OptionSpec;
 use roff::{Roff, bold, roman};
 
 use super::output;
-
-use crate::config::options::OPTIONS;
-use crate::config::spec::OptionSpec;
 
 /// A hidden flag for packagers. It writes the manual pages and completions to the directory given after it, and exits.
 const GENERATE: &str = "--generate";

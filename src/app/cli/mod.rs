@@ -1,8 +1,7 @@
 //! Command-line support: shared arguments, manual pages, output, and publishing from one-shot commands.
 
 pub(crate) mod args;
-pub(crate) mod format;
+pub mod format;
 pub(crate) mod manual;
-pub(crate) mod output;
-#[cfg(feature = "publisher")]
-pub(crate) mod sender;
+pub mod output;
+pub mod sender;

@@ -5,8 +5,8 @@ use std::io::{self, IsTerminal, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::app::DaemonError;
-use crate::app::workers::within;
+use crate::DaemonError;
+use crate::workers::within;
 
 /// Timeout for a write to stderr, unless stderr is a terminal. After one timeout, all further writes are skipped.
 const STDERR_LIMIT: Duration = Duration::from_secs(1);
@@ -15,7 +15,7 @@ const STDERR_LIMIT: Duration = Duration::from_secs(1);
 static IS_STALLED: AtomicBool = AtomicBool::new(false);
 
 /// Writes text to stdout.
-pub(crate) fn write(text: &str) -> Result<(), DaemonError> {
+pub fn write(text: &str) -> Result<(), DaemonError> {
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Err(DaemonError::Unread),
@@ -24,16 +24,17 @@ pub(crate) fn write(text: &str) -> Result<(), DaemonError> {
 }
 
 /// Writes a line to stdout. Unlike `println!`, it does not panic on a closed pipe.
+#[macro_export]
 macro_rules! print_line {
     ($($text:tt)+) => {
-        $crate::app::output::write(&(format!($($text)+) + "\n"))
+        $crate::output::write(&(format!($($text)+) + "\n"))
     };
 }
-pub(crate) use print_line;
+pub use print_line;
 
 /// Shows a progress line on stderr if that is a terminal. Each call replaces the previous line, and an empty text
 /// clears it.
-pub(crate) fn progress(text: &str) {
+pub fn progress(text: &str) {
     if io::stderr().is_terminal() {
         // Ignore errors: progress is irrelevant once the terminal is closed.
         let _ = write!(io::stderr(), "\r\x1b[K{text}");
@@ -42,7 +43,7 @@ pub(crate) fn progress(text: &str) {
 
 /// Writes a line to stderr. Errors are ignored because there is nowhere to report them, and the write has a timeout so
 /// that a stalled reader cannot stop monitoring.
-pub(crate) fn print_to_stderr(text: fmt::Arguments<'_>) {
+pub fn print_to_stderr(text: fmt::Arguments<'_>) {
     let line = format!("{text}\n");
     if io::stderr().is_terminal() {
         let _ = io::stderr().write_all(line.as_bytes());

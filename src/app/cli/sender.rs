@@ -4,19 +4,19 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::Settings;
+use ha_config::pipeline::Publisher;
+use ha_model::Shared;
+use ha_support::clock;
+use ha_transport::publisher::amqp::delivery::Delivery;
+use ha_transport::publisher::amqp::{self, NotifierPublisher};
+use ha_transport::publisher::queue::{Batch, Queue};
+use ha_transport::publisher::udp::{Outcome, UdpPublisher};
+use ha_wire::{Datagram, Signing};
 use parking_lot::Mutex;
 
-use crate::app::workers::Workers;
-use crate::app::{DaemonError, Stop, files};
-use crate::config::Settings;
-use crate::config::pipeline::Publisher;
-use crate::model::Shared;
-use crate::support::clock;
-use crate::transport::publisher::amqp::delivery::Delivery;
-use crate::transport::publisher::amqp::{self, NotifierPublisher};
-use crate::transport::publisher::queue::{Batch, Queue};
-use crate::transport::publisher::udp::{Outcome, UdpPublisher};
-use crate::transport::wire::{Datagram, Signing};
+use crate::workers::Workers;
+use crate::{DaemonError, Stop, files};
 
 /// Maximum number of polls queued for the broker. Unlike the agent, a command blocks when the queue is full, so nothing
 /// is lost.
@@ -27,7 +27,7 @@ const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(5);
 const FINISH_LIMIT: Duration = Duration::from_secs(10);
 
 /// A set of running publishers, each of which receives every reading.
-pub(crate) struct CommandPublishers {
+pub struct CommandPublishers {
     path: String,
     signing: Shared<Signing>,
     sent: Arc<Mutex<Sent>>,
@@ -41,22 +41,22 @@ enum Transport {
 
 /// Delivery statistics. Each reading counts once per publisher.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sent {
+pub struct Sent {
     /// The number of readings submitted for sending.
-    pub(crate) given: usize,
+    pub given: usize,
     /// The number of readings sent over UDP or confirmed by a broker.
-    pub(crate) sent: usize,
+    pub sent: usize,
     /// The number of datagrams and broker messages.
-    pub(crate) messages: u64,
+    pub messages: u64,
     /// The total size of the datagrams and messages, in bytes.
-    pub(crate) bytes: u64,
+    pub bytes: u64,
     /// The most recent error, if any.
-    pub(crate) last_error: Option<String>,
+    pub last_error: Option<String>,
 }
 
 impl CommandPublishers {
     /// Starts the publishers. Each broker publisher connects in a thread of its own.
-    pub(crate) fn start(
+    pub fn start(
         publishers: &[Publisher],
         settings: &Settings,
         signing: Signing,
@@ -91,13 +91,13 @@ impl CommandPublishers {
     }
 
     /// Returns the publishers' delivery paths, joined with "and".
-    pub(crate) fn path(&self) -> &str {
+    pub fn path(&self) -> &str {
         &self.path
     }
 
     /// Makes all later sends appear to come from another host. Readings are signed with `signing`, and datagrams to a
     /// loopback destination use `source` as their source address.
-    pub(crate) fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
+    pub fn pretend(&mut self, signing: &Signing, source: Ipv4Addr) {
         self.signing.set(signing.clone());
         for transport in &mut self.transports {
             if let Transport::Udp(publisher) = transport {
@@ -107,12 +107,12 @@ impl CommandPublishers {
     }
 
     /// Sends one poll. Blocks while a broker's queue is full, unless shutdown is requested.
-    pub(crate) fn send(&mut self, batch: &Batch, stop: &Stop) {
+    pub fn send(&mut self, batch: &Batch, stop: &Stop) {
         self.send_together(std::slice::from_ref(batch), stop);
     }
 
     /// Sends several polls together, as an agent does when they finish at the same time.
-    pub(crate) fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
+    pub fn send_together(&mut self, polls: &[Batch], stop: &Stop) {
         for transport in &mut self.transports {
             self.sent.lock().given += polls.iter().map(|poll| poll.len()).sum::<usize>();
             match transport {
@@ -134,7 +134,7 @@ impl CommandPublishers {
     }
 
     /// Encodes the polls for each publisher. Returns `None` unless all of them send compact frames.
-    pub(crate) fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
+    pub fn frames(&self, polls: &[Batch]) -> Option<Vec<Vec<Datagram>>> {
         let frames = |transport: &Transport| match transport {
             Transport::Udp(publisher) => publisher.frames(polls),
             Transport::Notifier(..) => None,
@@ -143,7 +143,7 @@ impl CommandPublishers {
     }
 
     /// Sends frames that were derived from [`Self::frames`].
-    pub(crate) fn send_frames(&mut self, frames: Vec<Vec<Datagram>>) {
+    pub fn send_frames(&mut self, frames: Vec<Vec<Datagram>>) {
         for (transport, frames) in self.transports.iter_mut().zip(frames) {
             if let Transport::Udp(publisher) = transport {
                 let given = frames.iter().map(|it| it.messages).sum::<usize>();
@@ -156,7 +156,7 @@ impl CommandPublishers {
     }
 
     /// Flushes the broker queues, for at most `FINISH_LIMIT` each, and returns the statistics.
-    pub(crate) fn finish(self) -> Sent {
+    pub fn finish(self) -> Sent {
         for transport in self.transports {
             if let Transport::Notifier(queue, workers) = transport {
                 queue.close();
@@ -206,7 +206,7 @@ impl Sent {
     }
 
     /// Returns the number of readings that were not sent or not confirmed.
-    pub(crate) fn failed(&self) -> usize {
+    pub fn failed(&self) -> usize {
         self.given.saturating_sub(self.sent)
     }
 }

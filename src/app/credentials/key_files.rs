@@ -5,16 +5,17 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use ha_wire::keys::{HostKey, KeyRing};
+
 use super::key_format::{check_version, with_version};
-use crate::app::files::decode_text;
-use crate::transport::wire::keys::{HostKey, KeyRing};
+use crate::files::decode_text;
 
 /// The file mode of a key file.
 const OWNER_ONLY: u32 = 0o600;
 
 /// Appends a line to a keys file, creating the file if necessary. Writes and syncs a copy with the same mode and owner,
 /// and then renames it over the original.
-pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
+pub fn append(path: &Path, line: &str) -> io::Result<()> {
     let (mut text, mode, owner) = match fs::metadata(path) {
         Ok(found) => (
             decode_text(fs::read(path)?).replace("\n\u{feff}", "\n"),
@@ -37,12 +38,7 @@ pub(crate) fn append(path: &Path, line: &str) -> io::Result<()> {
 }
 
 /// Replaces or creates a file atomically, with this mode and, if given, this user and group.
-pub(crate) fn replace(
-    path: &Path,
-    text: &str,
-    mode: u32,
-    owner: Option<(u32, u32)>,
-) -> io::Result<()> {
+pub fn replace(path: &Path, text: &str, mode: u32, owner: Option<(u32, u32)>) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let temporary = path.with_file_name(name);
@@ -59,12 +55,12 @@ pub(crate) fn replace(
 }
 
 /// Writes a host's key to a new file.
-pub(crate) fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
+pub fn write_host_key(path: &Path, key: &HostKey) -> io::Result<()> {
     write_private_file(path, &with_version(&key.issued()))
 }
 
 /// Creates a file that only its owner can access. Fails if the file exists.
-pub(crate) fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_private_file(path: &Path, text: &str) -> io::Result<()> {
     write_new(path, text, OWNER_ONLY, None)
 }
 

@@ -5,7 +5,7 @@
 //! The version is written as a comment line, so that older releases can still read the file. A file without a version
 //! line has format 1.
 
-use crate::transport::wire::keys::KeysError;
+use ha_wire::keys::KeysError;
 
 const HEADER: &str = "# ceilometer-ha key file, format";
 const VERSION: u32 = 1;

@@ -5,14 +5,13 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use ha_config::{Problem, Problems, Scope, Settings, Severity};
+use ha_model::is_host_name;
+use ha_wire::keys::{HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError};
+
 use super::key_format::check_version;
-use crate::app::DaemonError;
-use crate::app::files::{decode_text, read_bounded};
-use crate::config::{Problem, Problems, Scope, Settings, Severity};
-use crate::model::is_host_name;
-use crate::transport::wire::keys::{
-    HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError,
-};
+use crate::DaemonError;
+use crate::files::{decode_text, read_bounded};
 
 /// The group and other permission bits of a file mode.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
@@ -22,11 +21,11 @@ const KEY_RING_OPTION: &str = "[collector] host_keys_file";
 
 /// The host keys that a daemon has loaded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Keys {
+pub struct Keys {
     /// The agent's own host key.
-    pub(crate) own: Option<HostKey>,
+    pub own: Option<HostKey>,
     /// The keys with which a collector verifies hosts.
-    pub(crate) ring: KeyRing,
+    pub ring: KeyRing,
 }
 
 impl Keys {
@@ -74,7 +73,7 @@ fn load_host_key(path: &Path, host: &str) -> Result<HostKey, DaemonError> {
 }
 
 /// Loads a collector's key ring.
-pub(crate) fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
+pub fn ring(path: &Path) -> Result<KeyRing, DaemonError> {
     let text = read(path, KEY_RING_OPTION, KEYS_BYTES_MAX)?;
     KeyRing::parse(&text).map_err(|error| line_error(path, KEY_RING_OPTION, error))
 }
@@ -125,9 +124,10 @@ fn config_error(problem: Problem) -> DaemonError {
 
 #[cfg(test)]
 mod tests {
+    use ha_wire::keys::{master_line, retired_line};
+
     use super::*;
-    use crate::app::key_files::{append, write_host_key, write_private_file};
-    use crate::transport::wire::keys::{master_line, retired_line};
+    use crate::key_files::{append, write_host_key, write_private_file};
 
     #[test]
     fn append_adds_a_whole_line_and_keeps_the_file_mode() {
@@ -195,7 +195,10 @@ mod tests {
 
     fn released(commit: &str, name: &str) -> String {
         let root = env!("CARGO_MANIFEST_DIR");
-        fs::read_to_string(format!("{root}/tests/fixtures/releases/{commit}/{name}")).unwrap()
+        fs::read_to_string(format!(
+            "{root}/../../tests/fixtures/releases/{commit}/{name}"
+        ))
+        .unwrap()
     }
 
     #[test]

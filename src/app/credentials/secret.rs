@@ -8,10 +8,11 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use crate::app::DaemonError;
-use crate::app::files::decode_text;
-use crate::config::Settings;
-use crate::model::Secret;
+use ha_config::Settings;
+use ha_model::Secret;
+
+use crate::DaemonError;
+use crate::files::decode_text;
 
 /// The name of the file in `state_path` that holds the generated secret.
 const FILE: &str = "telemetry_secret";
@@ -19,7 +20,7 @@ const FILE: &str = "telemetry_secret";
 const RANDOM_BYTES: usize = 24;
 
 /// Returns the configured secret, or else the locally generated one, creating it if necessary.
-pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonError> {
+pub fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if settings.publisher.telemetry_secret.is_none() {
         let path = settings.state_path.join(FILE);
         let file = path.display();
@@ -36,7 +37,7 @@ pub(crate) fn telemetry_secret(settings: &Settings) -> Result<Secret, DaemonErro
 
 /// Returns the configured secret, or else the locally generated secret if it exists. One-shot commands use this
 /// function because they must not generate a secret.
-pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
+pub fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
     if let Some(secret) = &settings.publisher.telemetry_secret {
         return Ok(secret.clone());
     }
@@ -56,12 +57,12 @@ pub(crate) fn known_secret(settings: &Settings) -> Result<Secret, DaemonError> {
 }
 
 /// Generates a new telemetry secret, in hexadecimal.
-pub(crate) fn generate() -> io::Result<String> {
+pub fn generate() -> io::Result<String> {
     Ok(base16ct::lower::encode_string(&random::<RANDOM_BYTES>()?))
 }
 
 /// Cryptographically secure random bytes.
-pub(crate) fn random<const N: usize>() -> io::Result<[u8; N]> {
+pub fn random<const N: usize>() -> io::Result<[u8; N]> {
     let mut random = [0; N];
     fs::File::open("/dev/urandom")?.read_exact(&mut random)?;
     Ok(random)
@@ -96,8 +97,9 @@ fn create_if_missing(path: &Path) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
 
     #[test]
     fn secret_is_generated_once_with_owner_only_permissions() {

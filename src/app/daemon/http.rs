@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 
-use crate::app::health::{self, Health};
+use crate::health::{self, Health};
 
 /// Maximum number of concurrent connections, far more than scrapers, monitors and operators need. At the limit, a new
 /// connection closes the oldest, which is probably idle.
@@ -29,7 +29,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// Serves until the runtime shuts down. A failure to bind is only logged, because monitoring must continue without the
 /// HTTP endpoints.
-pub(crate) async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
+pub async fn serve(address: Option<SocketAddr>, health: Arc<dyn Health>) {
     let Some(address) = address else { return };
     let listener = match TcpListener::bind(address).await {
         Ok(listener) => listener,
@@ -80,10 +80,12 @@ async fn answer(stream: TcpStream, health: Arc<dyn Health>) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::support::clock;
     use std::io::{Read, Write};
     use std::net::TcpStream as Blocking;
+
+    use ha_support::clock;
+
+    use super::*;
 
     struct Healthy;
 

@@ -8,13 +8,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ha_model::closed_list;
+use ha_support::clock;
 use nix::errno::Errno;
 use nix::fcntl::{Flock, FlockArg};
 
-use crate::app::workers::within;
-use crate::app::{DaemonError, Stop};
-use crate::model::closed_list;
-use crate::support::clock;
+use crate::workers::within;
+use crate::{DaemonError, Stop};
 
 /// Timeout for taking the lock. If the disk does not respond in time, startup continues without the lock.
 const DISK_LIMIT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const PREDECESSOR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 closed_list! {
     /// A kind of daemon, of which only one may run per `state_path`.
-    pub(crate) Role {
+    pub Role {
         /// An agent.
         Agent = "agent";
         /// A collector.
@@ -43,7 +43,7 @@ enum LockError {
 
 /// Acquires the lock for this role until the process exits. If the disk is hung, full or read-only, logs a warning and
 /// succeeds, because monitoring must continue.
-pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
+pub fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
     let path = state_path.join(format!("{role}.lock"));
     let (file, deadline) = (path.clone(), clock::now() + PREDECESSOR_LIMIT);
     let claimed = within("instance", DISK_LIMIT, move || {
@@ -75,7 +75,7 @@ pub(crate) fn claim(state_path: &Path, role: Role) -> Result<(), DaemonError> {
 
 /// Returns the PID of the process that holds this role's lock, if any. Does not take the lock, which could make a
 /// starting daemon fail.
-pub(crate) fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
+pub fn holder(state_path: &Path, role: Role) -> io::Result<Option<u32>> {
     use std::os::unix::fs::MetadataExt;
     let path = state_path.join(format!("{role}.lock"));
     let inode = match fs::metadata(&path) {

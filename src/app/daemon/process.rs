@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use ha_config::Settings;
 use nix::errno::Errno;
 use nix::sys::mman::{MlockAllFlags, mlockall};
 use nix::sys::prctl;
@@ -11,16 +12,15 @@ use nix::sys::stat::{Mode, umask};
 
 use super::instance_lock::{self, Role};
 use super::process_metrics;
-use crate::app::logging::{self, LogGuard};
-use crate::app::{DaemonError, output};
-use crate::config::Settings;
+use crate::logging::{self, LogGuard};
+use crate::{DaemonError, output};
 
 /// The bit of `CAP_IPC_LOCK` in a capability set.
 const IPC_LOCK: u64 = 1 << 14;
 
 /// Sets up the process, starts logging and acquires the instance lock of each role. `instead_of_stderr` is a log file
 /// to use when the terminal is needed for other output.
-pub(crate) fn begin(
+pub fn begin(
     settings: &Settings,
     instead_of_stderr: Option<&Path>,
     roles: &[Role],
@@ -39,7 +39,7 @@ pub(crate) fn begin(
 }
 
 /// Sets the umask to 027, so that new files are readable by the group and inaccessible to others.
-pub(crate) fn keep_files_private() {
+pub fn keep_files_private() {
     umask(Mode::S_IWGRP | Mode::S_IRWXO);
 }
 
@@ -89,7 +89,7 @@ fn may_lock() -> bool {
 }
 
 /// Parses the effective capabilities from the text of `/proc/PID/status`. Returns 0 if the line is missing.
-pub(crate) fn effective_capabilities(status: &str) -> u64 {
+pub fn effective_capabilities(status: &str) -> u64 {
     let line = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
     line.and_then(|hex| u64::from_str_radix(hex.trim(), 16).ok())
         .unwrap_or(0)

@@ -5,11 +5,10 @@
 use std::fs;
 use std::time::Duration;
 
+use ha_support::clock;
+use ha_support::metrics::metrics;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeVal;
-
-use crate::support::clock;
-use crate::support::metrics::metrics;
 
 metrics! {
     /// Process metrics common to all daemons.
@@ -39,7 +38,7 @@ pub(crate) fn begin() {
 }
 
 /// Updates the readiness and resource usage metrics. Values that the kernel does not report are omitted.
-pub(crate) fn measure(is_ready: bool) {
+pub fn measure(is_ready: bool) {
     READY.set(&[], is_ready);
     if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
         let used = seconds(usage.user_time()) + seconds(usage.system_time());

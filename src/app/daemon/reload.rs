@@ -15,21 +15,21 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use ha_config::{Change, Problem};
+use ha_model::Secret;
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::metrics::metrics;
 use parking_lot::Mutex;
 
 use super::systemd::Service;
-use crate::app::DaemonError;
-pub(crate) use crate::app::configuration::Reader;
-use crate::app::configuration::{Configuration, PipelineDigest, pipeline_digest};
-use crate::app::health::Health;
-use crate::app::logging::LogGuard;
-use crate::app::signals::Hangups;
-use crate::app::workers::{Workers, within};
-use crate::config::{Change, Problem};
-use crate::model::Secret;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::metrics::metrics;
+use crate::DaemonError;
+pub use crate::configuration::Reader;
+use crate::configuration::{Configuration, PipelineDigest, pipeline_digest};
+use crate::health::Health;
+use crate::logging::LogGuard;
+use crate::signals::Hangups;
+use crate::workers::{Workers, within};
 
 /// Timeout for reading the files; a healthy disk takes milliseconds. On timeout the reload is reported as failed, and
 /// is retried once the read completes.
@@ -39,7 +39,7 @@ const LOAD_LIMIT: Duration = Duration::from_secs(10);
 const LOADERS_MAX: usize = 4;
 
 /// A component that accepts a new configuration while running.
-pub(crate) trait Part: Send + Sync + 'static {
+pub trait Part: Send + Sync + 'static {
     /// Applies the configuration. On failure, the component keeps running with the previous one.
     fn reload(&self, configuration: &Configuration, secret: &Secret) -> Result<(), DaemonError>;
 }
@@ -63,7 +63,7 @@ metrics! {
 }
 
 /// A handle to the reload thread.
-pub(crate) struct Reloads {
+pub struct Reloads {
     requests: SyncSender<Request>,
     failure: Arc<Mutex<Option<FailedReload>>>,
 }
@@ -86,7 +86,7 @@ struct FailedReload {
 
 impl Reloads {
     /// Starts the reload thread, which is never joined.
-    pub(crate) fn start(
+    pub fn start(
         reader: Reader,
         configuration: Configuration,
         log: &Arc<LogGuard>,
@@ -114,7 +114,7 @@ impl Reloads {
     }
 
     /// Returns a future that requests a reload on each SIGHUP.
-    pub(crate) fn at(&self, mut hangups: Hangups) -> impl Future<Output = ()> + Send + use<> {
+    pub fn at(&self, mut hangups: Hangups) -> impl Future<Output = ()> + Send + use<> {
         let requests = self.requests.clone();
         async move {
             while hangups.next().await {
@@ -125,7 +125,7 @@ impl Reloads {
     }
 
     /// Wraps a daemon's health so that the daemon also reports "not ready" after a failed reload.
-    pub(crate) fn watch(&self, daemon: Arc<dyn Health>) -> Arc<dyn Health> {
+    pub fn watch(&self, daemon: Arc<dyn Health>) -> Arc<dyn Health> {
         Arc::new(HealthWithReloads {
             daemon,
             failure: Arc::clone(&self.failure),

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ha_support::clock;
 use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 
-use crate::app::Stop;
-use crate::app::health::Health;
-use crate::app::workers::Workers;
-use crate::support::clock;
+use crate::Stop;
+use crate::health::Health;
+use crate::workers::Workers;
 
 /// Timeout for sending a notification to systemd, after which it is dropped.
 const SEND_LIMIT: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ const PING_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A service that has reported readiness to systemd.
-pub(crate) struct Service {
+pub struct Service {
     notifier: Arc<Option<Notifier>>,
     stop: Stop,
 }
@@ -34,7 +34,7 @@ pub(crate) struct Service {
 impl Service {
     /// Reports readiness, and starts a thread that pings the watchdog only while no component is stuck. An
     /// unconditional timer would not detect a hang.
-    pub(crate) fn ready(health: Vec<Arc<dyn Health>>) -> Self {
+    pub fn ready(health: Vec<Arc<dyn Health>>) -> Self {
         let service = Service {
             notifier: Arc::new(Notifier::from_environment()),
             stop: Stop::default(),
@@ -66,7 +66,7 @@ impl Service {
     }
 
     /// Notifies systemd of shutdown and stops the watchdog thread.
-    pub(crate) fn stopping(&self) {
+    pub fn stopping(&self) {
         self.stop.stop();
         self.notify("STOPPING=1\nSTATUS=draining");
     }
@@ -81,7 +81,7 @@ impl Service {
 /// Puts a socket in systemd's file descriptor store, replacing the previous one. After a restart the next process gets
 /// it back with the datagrams that arrived meanwhile, and no other process can bind the port in between. Stopping the
 /// service closes it.
-pub(crate) fn keep(socket: &UdpSocket) {
+pub fn keep(socket: &UdpSocket) {
     if let Some(notifier) = Notifier::from_environment() {
         notifier.notify("FDSTOREREMOVE=1\nFDNAME=udp");
         let kept = notifier.send_with_fd("FDSTORE=1\nFDNAME=udp\nFDPOLL=0", socket.as_raw_fd());

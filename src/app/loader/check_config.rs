@@ -1,16 +1,17 @@
 //! Prints the parts of the `--check-config` report that all programs share: database, secret, logging and changed options.
 
+use ha_config::DatabaseSettings;
+use ha_config::SetOption;
+use ha_config::{Loaded, Scope};
+use ha_config::{LogSettings, Settings};
+
 use super::files;
-use crate::app::ConfigArgs;
-use crate::app::{DaemonError, output};
-use crate::config::DatabaseSettings;
-use crate::config::SetOption;
-use crate::config::{Loaded, Scope};
-use crate::config::{LogSettings, Settings};
+use crate::ConfigArgs;
+use crate::{DaemonError, output};
 
 /// Loads the configuration of a command that uses the database. With `--check-config`, prints the report and returns
 /// `None`.
-pub(crate) fn load(args: &ConfigArgs, scope: Scope) -> Result<Option<Loaded>, DaemonError> {
+pub fn load(args: &ConfigArgs, scope: Scope) -> Result<Option<Loaded>, DaemonError> {
     let loaded = files::load_settings(args, scope)?;
     if args.check_config {
         print_connection(&loaded.settings.database)?;
@@ -21,14 +22,14 @@ pub(crate) fn load(args: &ConfigArgs, scope: Scope) -> Result<Option<Loaded>, Da
 }
 
 /// Prints the sections common to all daemons: secret, logging and options.
-pub(crate) fn print_daemon(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
+pub fn print_daemon(settings: &Settings, options: &[SetOption]) -> Result<(), DaemonError> {
     print_secret(settings)?;
     print_log(&settings.log)?;
     print_options(options)
 }
 
 /// Prints the database URL, without the password.
-pub(crate) fn print_connection(settings: &DatabaseSettings) -> Result<(), DaemonError> {
+pub fn print_connection(settings: &DatabaseSettings) -> Result<(), DaemonError> {
     output::print_line!("database {}", settings.shown())
 }
 
@@ -44,7 +45,7 @@ fn print_secret(settings: &Settings) -> Result<(), DaemonError> {
 }
 
 /// Prints the log level and destinations.
-pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
+pub fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
     let level = match (settings.debug, settings.verbose) {
         (true, _) => "debug",
         (false, true) => "info",
@@ -69,7 +70,7 @@ pub(crate) fn print_log(settings: &LogSettings) -> Result<(), DaemonError> {
 }
 
 /// Prints the options that differ from their default.
-pub(crate) fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
+pub fn print_options(options: &[SetOption]) -> Result<(), DaemonError> {
     let mut changed = options
         .iter()
         .filter(|option| !option.is_default)

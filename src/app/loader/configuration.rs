@@ -7,18 +7,16 @@ use std::any::Any;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use ha_config::pipeline::{self, Pipeline};
+use ha_config::{AllSettings, Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
+use ha_model::Secret;
 use sha2::{Digest, Sha256};
 
 use super::files::{self, Environment};
-use crate::app::keys::Keys;
-use crate::app::{ConfigArgs, DaemonError, secret};
-#[cfg(feature = "agent")]
-use crate::config::pipeline::{self, Pipeline};
-use crate::config::{AllSettings, Change, Draft, Loaded, Problem, Scope, SetOption, Settings};
-use crate::model::Secret;
+use crate::keys::Keys;
+use crate::{ConfigArgs, DaemonError, secret};
 
 /// A function that loads the pipeline and appends its warnings to the list. The `bool` argument is the `--strict` flag.
-#[cfg(feature = "agent")]
 type PipelineLoader = fn(&AllSettings, bool, &mut Vec<Problem>) -> Result<Pipeline, DaemonError>;
 
 /// A function that loads a component's files and appends their warnings to the list.
@@ -27,69 +25,66 @@ type FilesLoader =
 
 /// The parsed contents of files that only one component uses. An error in these files invalidates the whole
 /// configuration.
-pub(crate) trait ComponentFiles: Any + Send + Sync {
+pub trait ComponentFiles: Any + Send + Sync {
     /// Lists the changes in these files since the previous load.
     fn changes_since(&self, previous: &Configuration) -> Vec<String>;
 }
 
 /// Loads one program's configuration, from the same files at startup and on each reload.
 #[derive(Clone)]
-pub(crate) struct Reader {
+pub struct Reader {
     args: ConfigArgs,
     scope: Scope,
     environment: Environment,
     adjust: fn(&mut Settings),
-    #[cfg(feature = "agent")]
     load_pipeline: PipelineLoader,
     load_files: Option<FilesLoader>,
 }
 
 /// The complete configuration in effect.
 #[derive(Clone)]
-pub(crate) struct Configuration {
-    pub(crate) settings: Arc<AllSettings>,
+pub struct Configuration {
+    pub settings: Arc<AllSettings>,
     /// The pipeline. It has no sources if the process runs no agent.
-    #[cfg(feature = "agent")]
-    pub(crate) pipeline: Pipeline,
+    pub pipeline: Pipeline,
     /// The explicitly set options and their origins.
-    pub(crate) options: Vec<SetOption>,
+    pub options: Vec<SetOption>,
     /// The merged raw option values.
-    pub(crate) texts: Draft,
+    pub texts: Draft,
     /// The host keys.
-    pub(crate) keys: Keys,
+    pub keys: Keys,
     files: Option<Arc<dyn ComponentFiles>>,
     /// The warnings and notes from loading.
-    pub(in crate::app) warnings: Vec<Problem>,
+    pub(crate) warnings: Vec<Problem>,
     /// The digest of the pipeline file, taken just before it was read.
-    pub(in crate::app) digest: PipelineDigest,
+    pub(crate) digest: PipelineDigest,
 }
 
 impl Configuration {
     /// Returns the files loaded by the [`Reader::with_files`] function, if they are of type `F`.
-    pub(crate) fn files<F: ComponentFiles>(&self) -> Option<&F> {
+    pub fn files<F: ComponentFiles>(&self) -> Option<&F> {
         let files: &dyn Any = self.files.as_deref()?;
         files.downcast_ref()
     }
 }
 
 /// The SHA-256 digest of the pipeline file. `None` if the file is unreadable or `refresh_pipeline_cfg` is off.
-pub(in crate::app) type PipelineDigest = Option<[u8; 32]>;
+pub(crate) type PipelineDigest = Option<[u8; 32]>;
 
 impl Reader {
-    pub(crate) fn new(args: &ConfigArgs, scope: Scope) -> Self {
+    pub fn new(args: &ConfigArgs, scope: Scope) -> Self {
         Reader {
             args: args.clone(),
             scope,
             environment: Environment::Read,
             adjust: |_| {},
-            #[cfg(feature = "agent")]
             load_pipeline: |_, _, _| Ok(Pipeline::default()),
             load_files: None,
         }
     }
 
     /// Creates a reader that loads only `file` and ignores environment variables.
-    pub(crate) fn for_file_only(file: PathBuf, scope: Scope) -> Self {
+    pub fn for_file_only(file: PathBuf, scope: Scope) -> Self {
         let args = ConfigArgs {
             config_file: vec![file],
             config_dir: Vec::new(),
@@ -103,8 +98,7 @@ impl Reader {
     }
 
     /// Sets the function that loads the agent's pipeline.
-    #[cfg(feature = "agent")]
-    pub(crate) fn with_pipeline(self, load_pipeline: PipelineLoader) -> Self {
+    pub fn with_pipeline(self, load_pipeline: PipelineLoader) -> Self {
         Reader {
             load_pipeline,
             ..self
@@ -112,7 +106,7 @@ impl Reader {
     }
 
     /// Sets the function that loads a component's own files.
-    pub(crate) fn with_files(self, load: FilesLoader) -> Self {
+    pub fn with_files(self, load: FilesLoader) -> Self {
         Reader {
             load_files: Some(load),
             ..self
@@ -120,7 +114,7 @@ impl Reader {
     }
 
     /// The telemetry secret; empty for the decider, which neither signs nor verifies.
-    pub(in crate::app) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
+    pub(crate) fn secret(&self, settings: &Settings) -> Result<Secret, DaemonError> {
         match self.scope {
             Scope::Decider => Ok(Secret::default()),
             _ => secret::telemetry_secret(settings),
@@ -128,12 +122,12 @@ impl Reader {
     }
 
     /// Sets a function that adjusts the settings after every load.
-    pub(crate) fn adjusting(self, adjust: fn(&mut Settings)) -> Self {
+    pub fn adjusting(self, adjust: fn(&mut Settings)) -> Self {
         Reader { adjust, ..self }
     }
 
     /// Loads the configuration at startup. Prints warnings to stderr, because logging has not started yet.
-    pub(crate) fn read(&self) -> Result<Configuration, DaemonError> {
+    pub fn read(&self) -> Result<Configuration, DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
         files::print(&loaded.warnings);
         let printed = loaded.warnings.len();
@@ -144,16 +138,14 @@ impl Reader {
 
     /// Loads the configuration for a reload. Options that need a restart keep their running values. The returned
     /// changes include those to the pipeline.
-    pub(in crate::app) fn read_again(
+    pub(crate) fn read_again(
         &self,
         running: &Configuration,
     ) -> Result<(Configuration, Change), DaemonError> {
         let loaded = files::load(&self.args, self.scope, self.environment)?;
         let (loaded, mut change) = loaded.after(&running.texts).map_err(DaemonError::Config)?;
         let new = self.complete(loaded)?;
-        #[cfg(feature = "agent")]
         let differences = pipeline::differences(&running.pipeline, &new.pipeline);
-        #[cfg(feature = "agent")]
         change.live.extend(differences);
         if running.keys != new.keys {
             change.live.push("host keys".to_owned());
@@ -180,7 +172,6 @@ impl Reader {
         // Take the digest before reading, so that the next check detects any later change.
         let digest = pipeline_digest(&settings);
         let settings = Arc::new(AllSettings::new(settings, &texts));
-        #[cfg(feature = "agent")]
         let pipeline = (self.load_pipeline)(&settings, self.args.strict, &mut warnings)?;
         let files = self
             .load_files
@@ -188,7 +179,6 @@ impl Reader {
         Ok(Configuration {
             files: files.transpose()?,
             settings,
-            #[cfg(feature = "agent")]
             pipeline,
             options,
             texts,
@@ -200,7 +190,7 @@ impl Reader {
 }
 
 /// Returns the current digest of the pipeline file, if it is watched for changes.
-pub(in crate::app) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
+pub(crate) fn pipeline_digest(settings: &Settings) -> PipelineDigest {
     settings.pipeline_refresh()?;
     let text = std::fs::read(&settings.pipeline_cfg_file).ok()?;
     Some(Sha256::digest(text).into())

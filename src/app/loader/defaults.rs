@@ -7,11 +7,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// The name that stands for the built-in configuration in the list of files.
-pub(crate) const CONFIG_NAME: &str = "<built-in defaults>";
+pub const CONFIG_NAME: &str = "<built-in defaults>";
 const PIPELINE_NAME: &str = "<built-in pipeline>";
 
 /// The sample `pipeline_ha.yaml`.
-pub(crate) const PIPELINE: &str = include_str!("../../../pipeline_ha.yaml");
+pub const PIPELINE: &str = include_str!("pipeline_ha.yaml");
 
 /// The built-in text for a reserved name; `None` for any other path.
 pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
@@ -23,7 +23,7 @@ pub(super) fn text(path: &Path) -> Option<io::Result<String>> {
 }
 
 /// The per-user state directory of the XDG Base Directory Specification, escaped as an option value.
-pub(crate) fn user_state_path() -> io::Result<String> {
+pub fn user_state_path() -> io::Result<String> {
     let xdg = env::var_os("XDG_STATE_HOME").map(PathBuf::from);
     let home = env::home_dir().map(|home| home.join(".local/state"));
     let base = xdg.into_iter().chain(home).find(|base| base.is_absolute());

@@ -6,13 +6,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::defaults;
-use crate::app::cli::args::SYSTEM_CONFIG;
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::config::{
+use ha_config::{
     Account, BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
     SECRET_BYTES_MAX, Scope, SecretText, Settings, Severity,
 };
+
+use super::defaults;
+use crate::cli::args::SYSTEM_CONFIG;
+use crate::{ConfigArgs, DaemonError, output};
 
 /// The environment variable in which systemd passes the unit's credentials directory.
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
@@ -44,11 +45,7 @@ pub(super) fn load(
 }
 
 /// Returns the database URL of this account.
-#[cfg(feature = "decider")]
-pub(crate) fn connection_of(
-    args: &ConfigArgs,
-    account: Account,
-) -> Result<crate::model::Secret, DaemonError> {
+pub fn connection_of(args: &ConfigArgs, account: Account) -> Result<ha_model::Secret, DaemonError> {
     let loaded = load_as(args, Scope::Decider, Environment::Read, account)?;
     Ok(loaded.settings.database.connection)
 }
@@ -96,7 +93,7 @@ fn load_as(
 }
 
 /// Reads the configuration files, in increasing order of precedence.
-pub(crate) fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
+pub fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
     let mut paths = args.config_file.clone();
     for directory in &args.config_dir {
         paths.extend(files_in(directory)?);
@@ -106,7 +103,7 @@ pub(crate) fn texts(args: &ConfigArgs) -> Result<Vec<ConfigText>, DaemonError> {
 
 /// Returns the broker settings, or an error if they are invalid. Invalid broker settings cause only warnings at load
 /// time, when it is not yet known whether the program needs the broker.
-pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, DaemonError> {
+pub fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, DaemonError> {
     if settings.broker.is_usable {
         return Ok(Arc::new(settings.broker.clone()));
     }
@@ -118,7 +115,7 @@ pub(crate) fn usable_broker(settings: &Settings) -> Result<Arc<BrokerSettings>, 
 
 /// Creates `state_path`, the default location of the SQLite database. A failure is only a warning, because code that
 /// needs the directory reports a more specific error.
-pub(crate) fn make_state_path(settings: &Settings) {
+pub fn make_state_path(settings: &Settings) {
     if let Err(error) = fs::create_dir_all(&settings.state_path) {
         let path = settings.state_path.display();
         output::print_to_stderr(format_args!("warning: failed to create {path}: {error}"));
@@ -139,7 +136,7 @@ pub fn read_error(path: &Path, mut source: io::Error) -> DaemonError {
 }
 
 /// Reads a configuration file.
-pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
+pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     if let Some(text) = defaults::text(path) {
         let text = text.map_err(|error| read_error(path, error))?;
         let path = path.to_owned();
@@ -154,7 +151,7 @@ pub(crate) fn read(path: &Path) -> Result<ConfigText, DaemonError> {
 }
 
 /// Reads at most `bytes_max` + 1 bytes of a file, so that the caller can detect an oversized one.
-pub(crate) fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
     let limit = u64::try_from(bytes_max)
         .unwrap_or(u64::MAX)
         .saturating_add(1);
@@ -164,14 +161,14 @@ pub(crate) fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>>
 }
 
 /// Decodes a text file from UTF-8 or UTF-16, and converts all line endings to LF.
-pub(crate) fn decode_text(bytes: Vec<u8>) -> String {
+pub fn decode_text(bytes: Vec<u8>) -> String {
     String::from_utf8_lossy(&as_utf8(bytes))
         .replace("\r\n", "\n")
         .replace('\r', "\n")
 }
 
 /// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
-pub(in crate::app) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
+pub(crate) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
     let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
         Some([0xff, 0xfe]) => u16::from_le_bytes,
         Some([0xfe, 0xff]) => u16::from_be_bytes,
@@ -238,7 +235,7 @@ fn sorted(directory: &Path) -> Result<Vec<PathBuf>, DaemonError> {
     Ok(paths)
 }
 
-pub(crate) fn host_name() -> String {
+pub fn host_name() -> String {
     nix::unistd::gethostname()
         .ok()
         .and_then(|name| name.into_string().ok())

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use ha_support::clock;
 use parking_lot::Mutex;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
@@ -9,13 +10,12 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 
 use super::record::Record;
-use crate::support::clock;
 
 /// Maximum number of lines captured for one operation. Later lines are dropped.
 const LINES_MAX: usize = 100;
 
 /// Runs `work` on this thread, and returns its result and the lines that it logged.
-pub(crate) fn capture_logs<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
+pub fn capture_logs<T>(work: impl FnOnce() -> T) -> (T, Vec<String>) {
     let captured = CapturedLines::default();
     let subscriber = Registry::default()
         .with(LevelFilter::DEBUG)

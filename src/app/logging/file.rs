@@ -45,8 +45,9 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     fn lines(path: &Path) -> usize {
         fs::read_to_string(path).unwrap_or_default().lines().count()

@@ -77,9 +77,10 @@ fn put(entry: &mut Vec<u8>, name: &str, value: &str) {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::super::record::FieldValue;
     use super::*;
-    use crate::model::UtcTime;
 
     #[test]
     fn event_fields_cannot_inject_or_override_journal_fields() {

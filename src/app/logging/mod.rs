@@ -19,23 +19,23 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::LogSettings;
+use ha_support::clock;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::registry::Registry;
 use tracing_subscriber::reload;
 
-pub(crate) use self::capture::capture_logs;
+pub use self::capture::capture_logs;
 use self::file::LogFile;
-pub(crate) use self::queue::METRICS;
+pub use self::queue::METRICS;
 use self::queue::Queue;
 use self::record::{Form, Record};
 use self::stderr::Stderr;
 use self::syslog::Syslog;
 use super::workers::within;
 use super::{DaemonError, output};
-use crate::config::LogSettings;
-use crate::support::clock;
 
 /// Timeout for opening the log file at startup. On timeout, startup continues and the file is opened once the disk
 /// responds.
@@ -45,7 +45,7 @@ const DRAIN_LIMIT: Duration = Duration::from_secs(1);
 
 /// A handle to the running log. Dropping it flushes queued lines, for at most a second.
 // A one-shot command never changes its log level, but a daemon does on reload.
-pub(crate) struct LogGuard {
+pub struct LogGuard {
     queues: Vec<Arc<Queue>>,
     level: reload::Handle<LevelFilter, Registry>,
 }
@@ -92,7 +92,7 @@ pub(super) fn start(
 
 /// Starts logging for an interactive command, which prints its own output. Logs only to a configured file, syslog or
 /// journal.
-pub(crate) fn start_for_command(settings: &LogSettings) -> Result<Option<LogGuard>, DaemonError> {
+pub fn start_for_command(settings: &LogSettings) -> Result<Option<LogGuard>, DaemonError> {
     let settings = LogSettings {
         use_stderr: false,
         use_journal: settings.use_journal && journal::is_available(),

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_support::clock;
+use ha_support::metrics::metrics;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::record::Record;
-use crate::support::clock;
-use crate::support::metrics::metrics;
 
 /// Maximum number of lines queued for a slow disk or a full pipe; this amounts to a few megabytes. Additional lines are
 /// dropped, so that logging never delays a probe.
@@ -111,9 +111,11 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::UtcTime;
     use std::time::Duration;
+
+    use ha_model::UtcTime;
+
+    use super::*;
 
     #[test]
     fn dropped_lines_are_counted_and_marked_at_their_position() {

@@ -4,11 +4,10 @@
 
 use std::fmt::{self, Write};
 
+use ha_model::UtcTime;
 use serde_json::{Map, Value};
 use tracing::field::{Field, Visit};
 use tracing::{Event, Level};
-
-use crate::model::UtcTime;
 
 /// Maximum size of a message or field value; longer text is truncated. Together with the queue length limit, this
 /// bounds the memory that a stalled destination uses.

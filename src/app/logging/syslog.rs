@@ -2,9 +2,10 @@
 
 use std::io;
 
+use ha_config::FACILITIES;
+
 use super::record::{Record, cut};
 use super::socket::{program, send};
-use crate::config::FACILITIES;
 
 const SOCKET: &str = "/dev/log";
 /// Maximum message size, which is rsyslog's default limit. Longer messages are truncated.
@@ -38,8 +39,9 @@ impl Syslog {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     #[test]
     fn a_message_begins_with_facility_and_severity() {

@@ -4,9 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_support::clock;
+
 use super::queue::{Entry, Queue};
 use super::record::Record;
-use crate::support::clock;
 
 /// Delay before a failed write is retried.
 const RETRY: Duration = Duration::from_millis(250);

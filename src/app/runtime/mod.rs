@@ -1,5 +1,5 @@
 //! Concurrency support: the Tokio runtime, signals, worker threads and the shutdown flag.
 
-pub(crate) mod signals;
-pub(crate) mod stop;
-pub(crate) mod workers;
+pub mod signals;
+pub mod stop;
+pub mod workers;

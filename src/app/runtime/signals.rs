@@ -3,24 +3,24 @@
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::app::DaemonError;
-use crate::app::Stop;
+use crate::DaemonError;
+use crate::Stop;
 
 /// Handlers for SIGTERM and SIGINT. They are installed on creation, so a signal during startup is not lost.
-pub(crate) struct ShutdownSignals {
+pub struct ShutdownSignals {
     term: Signal,
     interrupt: Signal,
 }
 
 impl ShutdownSignals {
     /// Installs the handlers on `runtime`. Until then, the signals terminate the process by default.
-    pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
+    pub fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
         let _inside = runtime.enter();
         ShutdownSignals::here()
     }
 
     /// Installs the handlers on the current runtime.
-    pub(crate) fn here() -> Result<Self, DaemonError> {
+    pub fn here() -> Result<Self, DaemonError> {
         let listen = |kind| {
             signal(kind).map_err(|error| DaemonError::failed("installing signal handlers", error))
         };
@@ -31,7 +31,7 @@ impl ShutdownSignals {
     }
 
     /// Waits for SIGTERM or SIGINT.
-    pub(crate) async fn wait(mut self) {
+    pub async fn wait(mut self) {
         tokio::select! {
             _ = self.term.recv() => tracing::info!("SIGTERM: draining"),
             _ = self.interrupt.recv() => tracing::info!("SIGINT: draining"),
@@ -41,7 +41,7 @@ impl ShutdownSignals {
 
 /// Returns a [`Stop`] flag that is set on SIGTERM or SIGINT. Intended for programs that use threads instead of async
 /// tasks.
-pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
+pub fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
     let (end, stop) = (ShutdownSignals::listen(runtime)?, Stop::default());
     let on_signal = stop.clone();
     runtime.spawn(async move {
@@ -53,11 +53,11 @@ pub(crate) fn stop_on_signal(runtime: &Runtime) -> Result<Stop, DaemonError> {
 
 /// The SIGHUP handler. It is installed early in startup, because SIGHUP would otherwise terminate the process. Signals
 /// that arrive between waits are coalesced into one and delivered to the next wait.
-pub(crate) struct Hangups(Signal);
+pub struct Hangups(Signal);
 
 impl Hangups {
     /// Installs the handler on `runtime`.
-    pub(crate) fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
+    pub fn listen(runtime: &Runtime) -> Result<Self, DaemonError> {
         let _inside = runtime.enter();
         signal(SignalKind::hangup())
             .map(Hangups)
@@ -65,13 +65,13 @@ impl Hangups {
     }
 
     /// Waits for SIGHUP. Returns false if no more signals can arrive.
-    pub(crate) async fn next(&mut self) -> bool {
+    pub async fn next(&mut self) -> bool {
         self.0.recv().await.is_some()
     }
 }
 
 /// Builds the program's Tokio runtime. Tasks that are still running at shutdown are abandoned.
-pub(crate) fn runtime() -> Result<Runtime, DaemonError> {
+pub fn runtime() -> Result<Runtime, DaemonError> {
     Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -4,9 +4,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
+use ha_support::clock;
 use parking_lot::{Condvar, Mutex};
-
-use crate::support::clock;
 
 /// A shutdown flag, shared by all threads that must stop together.
 #[derive(Debug, Clone, Default)]
@@ -92,8 +91,9 @@ impl Stop {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::time::Duration;
+
+    use super::*;
 
     const HOUR: Duration = Duration::from_secs(3600);
 

@@ -4,12 +4,13 @@ use std::io;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, TryRecvError, channel};
 use std::time::Duration;
 
-use crate::app::DaemonError;
-use crate::support::clock;
+use ha_support::clock;
+
+use crate::DaemonError;
 
 /// Runs `work` in a named thread and waits at most `limit` for the result. Use it for operations that can hang forever,
 /// such as disk or resolver calls, so that a hang blocks only the spawned thread.
-pub(crate) fn within<T: Send + 'static>(
+pub fn within<T: Send + 'static>(
     name: &str,
     limit: Duration,
     work: impl FnOnce() -> T + Send + 'static,
@@ -21,7 +22,7 @@ pub(crate) fn within<T: Send + 'static>(
 }
 
 /// Runs `work` in a named thread. Returns a receiver for the result, which the caller may ignore.
-pub(crate) fn begin<T: Send + 'static>(
+pub fn begin<T: Send + 'static>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<Receiver<T>> {
@@ -34,11 +35,11 @@ pub(crate) fn begin<T: Send + 'static>(
 
 /// A set of threads that stop on request. Holds each thread's name and a receiver that signals its exit.
 #[derive(Debug, Default)]
-pub(crate) struct Workers(Vec<(String, Receiver<()>)>);
+pub struct Workers(Vec<(String, Receiver<()>)>);
 
 impl Workers {
     /// Starts a thread.
-    pub(crate) fn spawn(
+    pub fn spawn(
         &mut self,
         name: String,
         work: impl FnOnce() + Send + 'static,
@@ -53,7 +54,7 @@ impl Workers {
     }
 
     /// Waits at most `limit` for all threads, and returns the names of those still running.
-    pub(crate) fn join(self, limit: Duration) -> Vec<String> {
+    pub fn join(self, limit: Duration) -> Vec<String> {
         let deadline = clock::now() + limit;
         let is_busy = |(_, end): &(String, Receiver<()>)| {
             let left = deadline.saturating_duration_since(clock::now());

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
+use ha_config::{CatalogSettings, GnocchiSettings, Settings};
+use ha_db::{StoreError, StoredSample};
+use ha_openstack::{Call, Client, Endpoint, Method, StatusCode, TlsFiles};
+use ha_support::clock;
+use ha_support::log::now_and_then;
 use serde_json::Value;
 use thiserror::Error;
 
 use super::{ceilometer, message};
-use crate::config::{CatalogSettings, GnocchiSettings, Settings};
-use crate::db::{StoreError, StoredSample};
-use crate::openstack::{self, Call, Client, Endpoint, Method, StatusCode, TlsFiles};
-use crate::support::clock;
-use crate::support::log::now_and_then;
 
 /// Timeout for a request, including any login. After a timeout, the request's samples are sent again later.
 const REQUEST_LIMIT: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ pub(super) enum SendError {
     Database(#[from] StoreError),
     /// A request to Keystone or Gnocchi failed.
     #[error(transparent)]
-    Request(#[from] openstack::Error),
+    Request(#[from] ha_openstack::Error),
 }
 
 impl SendError {
@@ -53,7 +53,7 @@ pub(super) struct Gnocchi {
 
 impl Gnocchi {
     pub(super) fn new(settings: &Settings, catalog: CatalogSettings) -> Self {
-        let access = openstack::Settings {
+        let access = ha_openstack::Settings {
             auth_url: settings.credentials.auth_url.clone(),
             credentials: (&settings.credentials).into(),
             endpoint: Endpoint {
@@ -104,7 +104,7 @@ impl Gnocchi {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
-        let openstack::Error::Status { body, .. } = &refused else {
+        let ha_openstack::Error::Status { body, .. } = &refused else {
             return Err(refused.into());
         };
         let unknown = message::unknown_resources(body);
@@ -210,7 +210,7 @@ impl Gnocchi {
         )))
     }
 
-    async fn post_measures(&self, measures: &Value) -> Result<(), openstack::Error> {
+    async fn post_measures(&self, measures: &Value) -> Result<(), ha_openstack::Error> {
         let path = ["batch", "resources", "metrics", "measures"];
         let call = Call {
             microversion: None,
@@ -226,7 +226,7 @@ impl Gnocchi {
             .await?)
     }
 
-    async fn call(&self, call: &Call<'_>) -> Result<(), openstack::Error> {
+    async fn call(&self, call: &Call<'_>) -> Result<(), ha_openstack::Error> {
         self.client
             .call(call, self.client.deadline())
             .await

@@ -4,11 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_db::StoredSample;
+use ha_openstack::Project;
 use serde_json::{Value, json};
 
 use super::ceilometer;
-use crate::db::StoredSample;
-use crate::openstack::Project;
 
 /// Maximum length of a unit in Gnocchi, in characters. Longer units are truncated.
 const UNIT_CHARS_MAX: usize = 31;
@@ -90,8 +90,9 @@ pub(super) fn resources(id: &str, samples: &[&StoredSample]) -> Vec<(&'static st
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     fn sample(resource: &str, meter: &str, volume: f64) -> StoredSample {
         StoredSample {

@@ -10,15 +10,15 @@ mod message;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_app::Configuration;
+use ha_config::Dispatcher;
+use ha_db::Database;
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::metrics;
 use tokio::task::JoinHandle;
 
 use self::api::{Gnocchi, SendError};
-use crate::app::Configuration;
-use crate::config::Dispatcher;
-use crate::db::Database;
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::metrics;
 
 metrics! {
     /// Metrics of the Gnocchi export.

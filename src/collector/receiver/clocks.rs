@@ -4,8 +4,9 @@
 
 use std::time::{Duration, Instant};
 
+use ha_model::{ClockOff, Identity, Standing};
+
 use super::ttl_map::TtlMap;
-use crate::model::{ClockOff, Identity, Standing};
 
 /// Maximum number of observers with clock skew that are tracked. A fleet should have far fewer. Skewed readings from
 /// additional observers are counted but not logged individually.
@@ -82,10 +83,11 @@ impl Clocks {
 
 #[cfg(test)]
 mod tests {
+    use Standing::{Ancient, Backlog, Future, Live};
+    use ha_support::clock;
+
     use super::super::ttl_map::TTL;
     use super::*;
-    use crate::support::clock;
-    use Standing::{Ancient, Backlog, Future, Live};
 
     fn identity_of(observer: &str, seq: u64) -> Identity {
         Identity {

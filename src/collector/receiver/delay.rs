@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 use std::time::Instant;
 
-use crate::model::{Identity, Received, Standing, UtcTime, meters};
+use ha_model::{Identity, Received, Standing, UtcTime, meters};
 
 /// A sender's clock may run slow by up to one part in `DRIFT`. This covers chrony, which slows a fast clock by one
 /// twelfth to correct it. As a side effect, a constant delay is mistaken for a clock offset once it has persisted for
@@ -186,10 +186,12 @@ pub(super) fn is_heartbeat(message: &Received) -> Option<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::{Evidence, ReceivedMeter, Value};
-    use crate::support::clock;
     use std::time::Duration;
+
+    use ha_model::{Evidence, ReceivedMeter, Value};
+    use ha_support::clock;
+
+    use super::*;
 
     const SECOND: i64 = 1_000_000;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::{ClockOff, Identity, Received, Standing, Value};
+use ha_wire::{Refusal, entry};
 use parking_lot::Mutex;
 
 use super::clocks::Clocks;
 use super::refused::RefusedHosts;
-use crate::model::{ClockOff, Identity, Received, Standing, Value};
-use crate::transport::wire::{Refusal, entry};
 
 /// How long the collector stays not ready after dropping messages. This covers four scrapes at a typical Prometheus
 /// interval.
@@ -187,8 +187,9 @@ impl ReceiverHealth {
 
 #[cfg(test)]
 mod tests {
+    use ha_support::clock;
+
     use super::*;
-    use crate::support::clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

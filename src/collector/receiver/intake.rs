@@ -9,6 +9,11 @@ use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ha_model::Received;
+use ha_support::clock;
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
+use ha_wire::RepeatedFrame;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -18,11 +23,6 @@ use super::receipt::Receipt;
 use super::repeat_queue::{QueuedFrame, RepeatBatch, RepeatQueue};
 use super::senders::Senders;
 use super::write_queue::{Batch, Due, Limits, States, Waiting};
-use crate::model::Received;
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
-use crate::transport::wire::RepeatedFrame;
 
 metrics! {
     /// Metrics of the write queue.
@@ -421,10 +421,12 @@ impl Outlet {
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
+    use ha_model::{Identity, ReceivedMeter, Value};
+
     use super::super::write_queue::WAITING_MAX;
     use super::*;
-    use crate::model::{Identity, ReceivedMeter, Value};
-    use std::net::Ipv4Addr;
 
     const LONG_TIMEOUT: Limits = Limits {
         size: 3,
@@ -440,7 +442,7 @@ mod tests {
                 seq,
             }),
             path: None,
-            evidence: crate::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: seq.to_string(),
             signature: String::new(),

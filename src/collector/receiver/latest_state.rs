@@ -7,9 +7,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_model::{Identity, Received, Standing};
+
 use super::fair_queue::{Load, Sender};
 use super::receipt::Receipt;
-use crate::model::{Identity, Received, Standing};
 
 /// A queued message with its arrival time.
 #[derive(Debug)]
@@ -199,10 +200,12 @@ fn order(message: &Received) -> Option<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::{ReceivedMeter, Value};
-    use proptest::prelude::*;
     use std::collections::{BTreeMap, BTreeSet};
+
+    use ha_model::{ReceivedMeter, Value};
+    use proptest::prelude::*;
+
+    use super::*;
 
     fn message(key: u8, epoch: u64, seq: u64, path: u8, numbered: bool) -> Arc<Received> {
         Arc::new(Received {
@@ -212,7 +215,7 @@ mod tests {
                 seq,
             }),
             path: Some(path.to_string()),
-            evidence: crate::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: String::new(),
             signature: String::new(),

@@ -90,9 +90,11 @@ impl Receipt {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     /// How one receipt ends.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]

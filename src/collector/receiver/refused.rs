@@ -6,9 +6,10 @@
 
 use std::time::{Duration, Instant};
 
+use ha_model::is_host_name;
+use ha_wire::Refusal;
+
 use super::ttl_map::TtlMap;
-use crate::model::is_host_name;
-use crate::transport::wire::Refusal;
 
 /// Maximum number of hosts tracked at once. It exceeds the size of the largest supported fleet.
 const HOSTS_MAX: usize = 16_384;

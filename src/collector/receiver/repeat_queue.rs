@@ -10,9 +10,9 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
+use ha_wire::RepeatedFrame;
 
 use super::fair_queue::{Load, Sender};
-use crate::transport::wire::RepeatedFrame;
 
 /// How long a frame waits at most if no collector heartbeat arrives. A heartbeat normally arrives every 0.75 s.
 const WAIT_MAX: Duration = Duration::from_millis(800);
@@ -187,10 +187,11 @@ fn size_of_frame(frame: &RepeatedFrame) -> Load {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Proof, UtcTime};
+    use ha_support::clock;
+    use ha_wire::Measurement;
+
     use super::*;
-    use crate::model::{Proof, UtcTime};
-    use crate::support::clock;
-    use crate::transport::wire::Measurement;
 
     const TIMEOUT: Duration = Duration::from_millis(50);
 

@@ -6,9 +6,10 @@
 use std::hash::{BuildHasher, RandomState};
 use std::net::IpAddr;
 
+use ha_model::Authentication;
+use ha_model::{Proof, Received};
+
 use super::fair_queue::Sender;
-use crate::model::Authentication;
-use crate::model::{Proof, Received};
 
 /// Hashes sender identities with a random key, so that an attacker can't predict collisions.
 #[derive(Debug, Default)]

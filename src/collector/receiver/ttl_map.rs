@@ -55,8 +55,9 @@ impl<T: PartialEq, const MOST: usize> TtlMap<T, MOST> {
 
 #[cfg(test)]
 mod tests {
+    use ha_support::clock;
+
     use super::*;
-    use crate::support::clock;
 
     #[test]
     fn entries_expire_a_minute_after_the_last_update_and_then_count_as_new() {

@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use ha_support::log::now_and_then;
+use ha_support::metrics::{self, metrics};
+use ha_wire::Refusal;
 use prometheus::Counter;
-
-use crate::support::log::now_and_then;
-use crate::support::metrics::{self, metrics};
-use crate::transport::wire::Refusal;
 
 metrics! {
     /// Per-transport metrics.

@@ -18,11 +18,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_model::{Received, ReceivedMeter, Value};
+use ha_wire::RepeatedFrame;
+
 use super::fair_queue::{FairQueue, Load, Sender};
 use super::latest_state::{Arrived, OverflowStates};
 use super::receipt::Receipt;
-use crate::model::{Received, ReceivedMeter, Value};
-use crate::transport::wire::RepeatedFrame;
 
 /// Maximum number of UDP messages queued for history: a few seconds of traffic from 1,000 hosts. At the limit, new
 /// messages are lost as history, because UDP has no backpressure.
@@ -492,12 +493,14 @@ fn bytes_of_value(value: &Value) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use ha_model::Identity;
+    use ha_support::clock;
+    use proptest::prelude::*;
+
     use super::super::receipt::{Tickets, receipts};
     use super::*;
-    use crate::model::Identity;
-    use crate::support::clock;
-    use proptest::prelude::*;
-    use std::collections::{BTreeMap, BTreeSet};
 
     const LIMITS: Limits = Limits {
         size: 4,
@@ -520,7 +523,7 @@ mod tests {
                 seq,
             }),
             path: None,
-            evidence: crate::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: id.to_string(),
             signature: String::new(),

@@ -84,10 +84,10 @@ mod tests {
             "sources:\n{sources}sinks:\n    - name: s\n      publishers: [{}]\n",
             publishers.join(", ")
         );
-        crate::config::pipeline::parse(
+        crate::pipeline::parse(
             Path::new("p.yaml"),
             &text,
-            &crate::config::pipeline::Against::default(),
+            &crate::pipeline::Against::default(),
         )
         .unwrap()
         .0

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
+use ha_model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters};
 use parking_lot::Mutex;
 
-use crate::config::ComputeSettings;
-use crate::model::{INTERVAL, Identity, Metadata, Reading, Sample, Value, Volume, meters};
+use crate::ComputeSettings;
 
 /// The metadata key that holds a second copy of the host tags, because an existing fencing tool looks for them there.
 const USER_METADATA: &str = "user_metadata";
@@ -82,8 +82,8 @@ impl Emitter {
     }
 
     /// Reserves `count` sequence numbers and returns the first.
-    #[cfg(feature = "decider")]
-    pub(crate) fn take_numbers(&self, count: u64) -> u64 {
+    #[doc(hidden)]
+    pub fn take_numbers(&self, count: u64) -> u64 {
         let mut state = self.state.lock();
         state.last_seq += count;
         state.last_seq - count + 1
@@ -91,8 +91,8 @@ impl Emitter {
 
     /// Turns the agent's final sample into a numbered reading. Samples passed to [`Self::emit`] afterwards are
     /// discarded.
-    #[cfg(feature = "agent")]
-    pub(crate) fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
+    #[doc(hidden)]
+    pub fn emit_last(&self, interval: Duration, sample: Sample) -> Reading {
         let mut state = self.state.lock();
         state.is_closed = true;
         state.last_seq += 1;
@@ -152,8 +152,9 @@ fn tag(tags: &Metadata, metadata: &mut Metadata) {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Meter, UtcTime, metadata};
+
     use super::*;
-    use crate::model::{Meter, UtcTime, metadata};
 
     fn sample(meter: Meter) -> Sample {
         Sample {

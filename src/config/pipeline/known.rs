@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::{matches, may_match_below};
-use crate::config::nearest::nearest;
+use crate::nearest::nearest;
 
 /// The meters that the pollsters provide.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +31,8 @@ impl KnownMeters {
     }
 
     /// Returns a set that accepts every name, for programs that do not know the agents' meters.
-    pub(crate) fn any() -> Self {
+    #[doc(hidden)]
+    pub fn any() -> Self {
         KnownMeters {
             is_open: true,
             ..KnownMeters::default()

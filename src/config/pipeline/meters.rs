@@ -127,8 +127,9 @@ pub fn may_match_below(pattern: &str, name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn filter(meters: &[&str]) -> Result<MeterFilter, FilterError> {
         let meters: Vec<String> = meters.iter().map(|meter| (*meter).to_owned()).collect();

@@ -8,7 +8,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use crate::config::{FILE_BYTES_MAX, Problem, Problems, Severity, settle};
+use crate::{FILE_BYTES_MAX, Problem, Problems, Severity, settle};
 
 mod amqp_target;
 mod difference;
@@ -26,9 +26,7 @@ pub use emit::{Emitter, tags};
 pub use known::KnownMeters;
 pub use meters::{MeterFilter, matches, may_match_below};
 pub use reader::quoted;
-#[cfg(feature = "decider")]
-pub(crate) use target::COMPACT;
-pub use target::{DEFAULT_UDP_PORT, Publisher, UdpTarget};
+pub use target::{COMPACT, DEFAULT_UDP_PORT, Publisher, UdpTarget};
 
 /// The top-level keys of a pipeline file. `docs/reference/pipeline.md` documents all keys.
 pub const KEYS: [&str; 2] = ["sources", "sinks"];

@@ -16,8 +16,8 @@ use super::yaml::{Kind, Node, line_of};
 use super::{
     Against, KEYS, MeterFilter, Pipeline, Publisher, SINK_KEYS, SOURCE_KEYS, Sink, Source,
 };
-use crate::config::nearest::nearest;
-use crate::config::{EFFECTIVE_TIMEOUT_MIN, Problem, Severity};
+use crate::nearest::nearest;
+use crate::{EFFECTIVE_TIMEOUT_MIN, Problem, Severity};
 
 /// Maximum polling interval: one day. A longer one is probably given in the wrong unit.
 const INTERVAL_MAX: Duration = Duration::from_secs(86_400);

@@ -4,14 +4,14 @@
 
 use super::amqp_target::NotifierTarget;
 use super::url_problem::{PublisherError, UrlWarning};
-use crate::config::nearest::nearest;
-use crate::config::{host_in, joined};
+use crate::nearest::nearest;
+use crate::{host_in, joined};
 
 /// The default UDP port, which is that of Ceilometer's own collector.
 pub const DEFAULT_UDP_PORT: u16 = 4952;
 
 /// The URL suffix that selects compact frames.
-pub(crate) const COMPACT: &str = "?format=compact";
+pub const COMPACT: &str = "?format=compact";
 
 /// A destination of a sink's readings.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -125,12 +125,14 @@ impl Publisher {
 
 impl UdpTarget {
     /// Whether the target receives compact frames instead of Ceilometer messages.
-    pub(crate) fn is_compact(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_compact(&self) -> bool {
         self.path.ends_with(COMPACT)
     }
 
     /// Returns the path used in readings, metrics and messages.
-    pub(crate) fn without_options(&self) -> &str {
+    #[doc(hidden)]
+    pub fn without_options(&self) -> &str {
         self.path.strip_suffix(COMPACT).unwrap_or(&self.path)
     }
 
@@ -210,8 +212,9 @@ pub(super) fn options_for_all_collectors(url: &str) -> Option<&str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn udp_urls_are_normalised() {

@@ -155,8 +155,9 @@ impl<'de> Visitor<'de> for KindVisitor {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn line_numbers_are_kept_in_nested_lists_and_maps() {

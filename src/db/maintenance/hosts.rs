@@ -4,19 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_config::nearest::all_nearest;
+use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
-use crate::config::nearest::all_nearest;
-use crate::db::error::StoreError;
-use crate::db::plan::probed_host;
-use crate::db::plan::rounds;
-use crate::db::plan::seq_set::SeqSet;
-use crate::db::schema;
-use crate::db::schema::conditions::later;
-use crate::db::schema::layout::Layout;
-use crate::db::session::{OnConflict, SqlTable, table, values};
-use crate::db::write::transaction::{RETIRED, Transaction, seen_of};
-use crate::model::{UtcTime, meters};
+use crate::error::StoreError;
+use crate::plan::probed_host;
+use crate::plan::rounds;
+use crate::plan::seq_set::SeqSet;
+use crate::schema;
+use crate::schema::conditions::later;
+use crate::schema::layout::Layout;
+use crate::session::{OnConflict, SqlTable, table, values};
+use crate::write::transaction::{RETIRED, Transaction, seen_of};
 
 /// A host seen within this many seconds counts as active: if it were removed, its next reading would recreate it. The
 /// value equals four polls at 15 s, Ceilometer's shortest usual interval. If two epochs of a host were both seen within

@@ -3,14 +3,14 @@
 pub(super) mod hosts;
 mod quarantine;
 pub(super) mod retention;
-#[cfg(feature = "decider")]
 pub(super) mod windows;
+
+use ha_model::{Quarantined, QuarantinedMessage};
 
 use self::hosts::{ForgetOptions, Forgetting, Resetting};
 use self::retention::{Expired, Sweep};
 use super::database::{Database, with_reader, with_writer};
 use super::error::StoreError;
-use crate::model::{Quarantined, QuarantinedMessage};
 
 impl Database {
     /// Runs the next step of a retention pass and returns what it deleted.
@@ -51,20 +51,20 @@ impl Database {
     }
 
     /// Replaces a host's maintenance period, or ends it if `window` is None.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn set_maintenance(
+    #[doc(hidden)]
+    pub async fn set_maintenance(
         &self,
         host: &str,
-        window: Option<&crate::model::Maintenance>,
+        window: Option<&ha_model::Maintenance>,
     ) -> Result<windows::MaintenanceChange, StoreError> {
         with_writer!(self, false, |transaction| transaction
             .set_maintenance(host, window))
     }
 
     /// The database's clock.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn now(&self) -> Result<crate::model::UtcTime, StoreError> {
-        with_reader!(self, |session| session.now()).map(crate::model::UtcTime::from_unix_micros)
+    #[doc(hidden)]
+    pub async fn now(&self) -> Result<ha_model::UtcTime, StoreError> {
+        with_reader!(self, |session| session.now()).map(ha_model::UtcTime::from_unix_micros)
     }
 
     /// Lists quarantined messages, newest first.

@@ -1,9 +1,10 @@
 //! Lists, shows and purges quarantined messages.
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, FromRow, SqlRow, values};
-use crate::db::write::transaction::Transaction;
-use crate::model::{Quarantined, QuarantinedMessage, UtcTime};
+use ha_model::{Quarantined, QuarantinedMessage, UtcTime};
+
+use crate::error::StoreError;
+use crate::session::{DbSession, FromRow, SqlRow, values};
+use crate::write::transaction::Transaction;
 
 impl FromRow for Quarantined {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {

@@ -5,13 +5,13 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
 use sqlx::AssertSqlSafe;
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, SqlValue, values};
-use crate::db::write::history::METADATA;
-use crate::db::write::transaction::{MESSAGE_HORIZON_MICROS, Transaction};
-use crate::model::UtcTime;
+use crate::error::StoreError;
+use crate::session::{DbSession, SqlValue, values};
+use crate::write::history::METADATA;
+use crate::write::transaction::{MESSAGE_HORIZON_MICROS, Transaction};
 
 /// The number of rows that a retention pass deleted, by kind.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub enum Reach {
     Whole,
 }
 
-/// The progress of one retention pass, which [`crate::db::Database::sweep`] runs step by step.
+/// The progress of one retention pass, which [`crate::Database::sweep`] runs step by step.
 #[derive(Debug, Clone)]
 pub struct Sweep {
     keep: Option<Duration>,

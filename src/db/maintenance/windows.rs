@@ -1,10 +1,11 @@
 //! Starts and ends the maintenance of a host.
 
-use crate::config::nearest::all_nearest;
-use crate::db::error::StoreError;
-use crate::db::session::{OnConflict, SqlTable, table, values};
-use crate::db::write::transaction::Transaction;
-use crate::model::{HostNames, Maintenance, Resolved};
+use ha_config::nearest::all_nearest;
+use ha_model::{HostNames, Maintenance, Resolved};
+
+use crate::error::StoreError;
+use crate::session::{OnConflict, SqlTable, table, values};
+use crate::write::transaction::Transaction;
 
 const WINDOWS: SqlTable = table(
     "ha_maintenance",
@@ -14,7 +15,7 @@ const WINDOWS: SqlTable = table(
 
 /// The result of starting or ending maintenance.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum MaintenanceChange {
+pub enum MaintenanceChange {
     /// The change was made. Contains the host's name as its agent reports it.
     Done(String),
     /// There was no maintenance to end on this host.

@@ -23,12 +23,12 @@ use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use ha_model::meters;
 
 use super::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row, RowRefusal};
 use super::seq_set::{MAX_GAPS, SeqSet};
 use super::value_run::ValueRun;
-use crate::model::meters;
 
 /// The maximum number of paths recorded per reading and per observer. A deployment has two or three networks. Beyond
 /// the limit, readings are still stored, but the additional paths are not recorded.

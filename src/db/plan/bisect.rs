@@ -69,9 +69,11 @@ impl BatchParts {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::BTreeSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     proptest! {
         /// Good messages are stored once and in order, bad ones are quarantined, and the number of attempts stays

@@ -8,8 +8,9 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
+use ha_model::{Meter, meters};
+
 use super::rows::AgentReading;
-use crate::model::{Meter, meters};
 
 /// The range over which the hosts' downsampling periods are staggered, in microseconds. A fleet that wrote all its
 /// history at once would keep the database busy for seconds.
@@ -189,9 +190,10 @@ fn is_first(period: i64, reading: &AgentReading<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::db::plan::rows::ReadingOrder;
-    use crate::model::UtcTime;
+    use crate::plan::rows::ReadingOrder;
 
     const SECOND: i64 = 1_000_000;
 

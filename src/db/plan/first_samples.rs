@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 /// Up to this many agents, first samples are not limited: 500 hosts, and the observers on their controllers.
-pub(crate) const SMALL_FLEET: usize = 509;
+pub const SMALL_FLEET: usize = 509;
 
 /// The idle time that is charged for one first sample, which is roughly the time to write it on SQLite.
 const COST: Duration = Duration::from_micros(200);

@@ -97,9 +97,10 @@ pub(crate) fn after_readings<'a>(
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::db::plan::rows::ReadingOrder;
-    use crate::model::UtcTime;
+    use crate::plan::rows::ReadingOrder;
 
     const SECOND: i64 = 1_000_000;
 

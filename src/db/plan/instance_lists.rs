@@ -9,10 +9,11 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 
+use ha_model::{as_count, meters};
+
 use super::batch::{Deduplicated, HistoryPart, KnownState, ReceivePaths, StateKey, grouped};
 use super::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
-use crate::model::{as_count, meters};
 
 /// A summary of a host's newest instance poll. It exists only if the poll was complete and each of its readings updated
 /// its state.

@@ -7,10 +7,11 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{as_count, meters};
+
 use super::batch::{Deduplicated, Windows};
 use super::rows::{ReadingOrder, Row};
 use super::seq_set::SeqSet;
-use crate::model::{as_count, meters};
 
 /// The maximum number of incomplete rounds kept per observer. A reading that is still missing four rounds later was
 /// lost on all paths. Once a round is dropped, it can no longer confirm when a deleted instance was last seen.
@@ -129,7 +130,7 @@ fn round_of<'a>(row: &Row<'a>) -> Option<(&'a str, InstanceRound)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::plan::batch::EpochWindow;
+    use crate::plan::batch::EpochWindow;
 
     fn window(seen: SeqSet) -> Option<EpochWindow> {
         let retired_seq = 0;

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::model::meters;
+use ha_model::meters;
 
 /// External probe meters for a whole host, whose resource is the host name.
 const OF_HOSTS: [&str; 2] = ["host.connectivity", "host.power"];

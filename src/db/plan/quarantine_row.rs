@@ -2,12 +2,12 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Identity, Received, ReceivedMeter, Value};
 use md5::{Digest, Md5};
 
 use super::rows::{MAX_MESSAGE_ID, MAX_TEXT, RowRefusal};
-use crate::db::json::{self, NonFinite};
-use crate::db::session::SqlColumn;
-use crate::model::{Identity, Received, ReceivedMeter, Value};
+use crate::json::{self, NonFinite};
+use crate::session::SqlColumn;
 
 /// The maximum size of a quarantined message as JSON, in bytes. It fits every engine's `TEXT`, and no datagram carries
 /// much more. A longer message is truncated and marked as such.
@@ -137,10 +137,12 @@ fn cut(text: &str, characters: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::db::session::SqlValue;
-    use crate::model::UtcTime;
     use std::collections::BTreeMap;
+
+    use ha_model::UtcTime;
+
+    use super::*;
+    use crate::session::SqlValue;
 
     fn message(volume: f64, metadata: Value) -> Received {
         Received {
@@ -150,7 +152,7 @@ mod tests {
                 seq: 9,
             }),
             path: None,
-            evidence: crate::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: "m".into(),
             signature: "s".into(),

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use foldhash::HashMap;
+use ha_model::{Meter, meters};
 
 use super::batch::{KnownState, ReceivePaths, RoundPlace};
 use super::rows::{AgentReading, ReadingOrder};
 use super::value_run::ValueRun;
-use crate::model::{Meter, meters};
 
 /// A row of `ha_round`: the latest poll of a group of states that are reported together.
 #[derive(Debug, Clone, PartialEq)]

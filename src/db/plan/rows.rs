@@ -8,14 +8,14 @@ use std::hash::{BuildHasher as _, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use md5::{Digest, Md5};
-
-use crate::db::json::{self, NonFinite};
-use crate::db::session::{Engine, SqlValue};
-use crate::model::{
+use ha_model::{
     INTERVAL, Received, ReceivedMeter, Standing, UtcTime, Value, believed_for, closed_list,
     declared_interval,
 };
+use md5::{Digest, Md5};
+
+use crate::json::{self, NonFinite};
+use crate::session::{Engine, SqlValue};
 
 /// The maximum nesting depth of metadata. Real metadata is two or three levels deep. A deeper message indicates a
 /// faulty sender, and is rejected without being traversed further.
@@ -479,8 +479,9 @@ fn flatten_value(
 
 #[cfg(test)]
 mod tests {
+    use ha_model::Identity;
+
     use super::*;
-    use crate::model::Identity;
 
     fn reading() -> Received {
         Received {
@@ -490,7 +491,7 @@ mod tests {
                 seq: 1,
             }),
             path: Some("udp://192.0.2.1:4953".into()),
-            evidence: crate::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: "m-1".into(),
             signature: "0".repeat(64),

@@ -6,9 +6,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::leb128;
 use thiserror::Error;
-
-use crate::model::leb128;
 
 /// The maximum number of gaps per epoch. Beyond it, the oldest gap is closed.
 ///
@@ -177,9 +176,11 @@ fn take_run(rest: &mut &[u8], before: Option<&SeqRun>) -> Result<SeqRun, Damaged
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::collections::HashSet;
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     fn set_of(seqs: &[u64]) -> SeqSet {
         let mut set = SeqSet::default();

@@ -80,9 +80,10 @@ impl ValueRun {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::model::UtcTime;
+    use ha_model::UtcTime;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// A reading received at `second` that is valid for three seconds.
     fn reading(epoch: i64, seq: i64, volume: f64, second: i64) -> AgentReading<'static> {

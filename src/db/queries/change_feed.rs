@@ -4,17 +4,17 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use ha_model::{CollectorRow, ObserverRow, UtcTime};
 use sqlx::AssertSqlSafe;
 
 use super::fleet::{self, PATH_TIMEOUT};
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::db::plan::rounds::HEARTBEAT_ROUND;
-use crate::db::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
-use crate::db::schema::layout::Layout;
-use crate::db::session::{DbSession, Engine, values};
-use crate::model::{CollectorRow, ObserverRow, UtcTime};
+use crate::database::{Database, with_reader};
+use crate::error::StoreError;
+use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
+use crate::plan::rounds::HEARTBEAT_ROUND;
+use crate::schema::conditions::{FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use crate::schema::layout::Layout;
+use crate::session::{DbSession, Engine, values};
 
 /// How long a range of IDs keeps being searched on MySQL and Galera, in seconds. On these engines a row can become
 /// visible later than a row with a higher ID.
@@ -28,7 +28,7 @@ const CHANGES: &str = "SELECT observer, max(id), \
 
 /// Reports which hosts have changed since the previous poll.
 #[derive(Debug, Default)]
-pub(crate) struct ChangeFeed {
+pub struct ChangeFeed {
     /// Changes up to this ID are no longer searched. None before the first poll.
     floor: Option<i64>,
     /// The highest ID at each recent poll, oldest first.
@@ -44,33 +44,33 @@ pub(crate) struct ChangeFeed {
 
 /// The result of one poll.
 #[derive(Debug, Default)]
-pub(crate) struct ChangedHosts {
+pub struct ChangedHosts {
     /// Hosts for which a storage loss, silence or name conflict began or ended.
-    pub(crate) urgent: Vec<String>,
+    pub urgent: Vec<String>,
     /// Hosts with other changes.
-    pub(crate) others: Vec<String>,
+    pub others: Vec<String>,
     /// The changes are unknown, as on the first poll or after the database was restored.
-    pub(crate) is_reset: bool,
+    pub is_reset: bool,
 }
 
 /// All agents and collectors.
 #[derive(Debug)]
-pub(crate) struct Roster {
-    pub(crate) now: UtcTime,
-    pub(crate) agents: Vec<ObserverRow>,
-    pub(crate) collectors: Vec<CollectorRow>,
+pub struct Roster {
+    pub now: UtcTime,
+    pub agents: Vec<ObserverRow>,
+    pub collectors: Vec<CollectorRow>,
     /// The hosts with a polling round or publisher that became overdue since the previous roster.
-    pub(crate) expired: Vec<String>,
+    pub expired: Vec<String>,
 }
 
 impl ChangeFeed {
     /// The hosts that changed since the previous call. After an error, changes may have been lost.
-    pub(crate) async fn poll(&mut self, database: &Database) -> Result<ChangedHosts, StoreError> {
+    pub async fn poll(&mut self, database: &Database) -> Result<ChangedHosts, StoreError> {
         with_reader!(database, |session| self.read_changes(session))
     }
 
     /// Lists all agents and collectors. This reads one row per agent.
-    pub(crate) async fn roster(&mut self, database: &Database) -> Result<Roster, StoreError> {
+    pub async fn roster(&mut self, database: &Database) -> Result<Roster, StoreError> {
         with_reader!(database, |session| self.read_roster(session))
     }
 

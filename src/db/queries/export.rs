@@ -1,10 +1,10 @@
 //! Reads samples in ID order for export to Gnocchi.
 
+use ha_model::UtcTime;
 use sqlx::AssertSqlSafe;
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, FromRow, SqlRow, values};
-use crate::model::UtcTime;
+use crate::error::StoreError;
+use crate::session::{DbSession, FromRow, SqlRow, values};
 
 /// A stored sample with the fields that are exported to Gnocchi.
 #[derive(Debug, Clone, PartialEq)]

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
-
-use super::name_lists::fetch_for_names;
-use crate::db::error::StoreError;
-use crate::db::json;
-use crate::db::plan::rounds::HEARTBEAT_ROUND;
-use crate::db::schema::conditions::{FUTURE_MICROS_MAX, is_shared, later};
-use crate::db::session::{DbSession, FromRow, SqlRow, intact, values};
-use crate::model::{
+use ha_model::{
     CollectorRow, Fleet, ObserverRow, PathRow, Place, ReadingStatus, Rival, RoundRow, StateRow,
     UtcTime,
 };
+use sqlx::{AssertSqlSafe, SqlSafeStr as _, SqlStr};
+
+use super::name_lists::fetch_for_names;
+use crate::error::StoreError;
+use crate::json;
+use crate::plan::rounds::HEARTBEAT_ROUND;
+use crate::schema::conditions::{FUTURE_MICROS_MAX, is_shared, later};
+use crate::session::{DbSession, FromRow, SqlRow, intact, values};
 
 /// How much of the current state is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,7 +69,8 @@ fn sort(fleet: &mut Fleet) {
 #[derive(Debug, Clone, Copy)]
 pub struct ChangeCursor {
     /// The ID of the newest change that the snapshot includes.
-    pub(crate) change: i64,
+    #[doc(hidden)]
+    pub change: i64,
     /// When the snapshot was taken, by the database's clock.
     at: UtcTime,
 }
@@ -414,9 +415,9 @@ pub(crate) async fn clocks_in_history(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::db::schema::layout::Layout;
-    use crate::db::schema::view::views;
-    use crate::db::session::Engine;
+    use crate::schema::layout::Layout;
+    use crate::schema::view::views;
+    use crate::session::Engine;
 
     /// States are found through an index, and every joined row is a key lookup.
     #[tokio::test]

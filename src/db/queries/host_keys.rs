@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, FromRow, SqlRow};
+use crate::error::StoreError;
+use crate::session::{DbSession, FromRow, SqlRow};
 
 /// How long after its last use a key still counts as in use, in seconds. This covers an agent that is down overnight
 /// and has not yet switched to a new key.

@@ -1,9 +1,10 @@
 //! Reads the `ha_host` view: which hosts are silent, dead, shut down or in maintenance.
 
-use crate::db::error::StoreError;
-use crate::db::schema;
-use crate::db::session::{DbSession, FromRow, SqlRow, intact};
-use crate::model::{LivenessRow, LivenessRows, Maintenance, UtcTime, named};
+use ha_model::{LivenessRow, LivenessRows, Maintenance, UtcTime, named};
+
+use crate::error::StoreError;
+use crate::schema;
+use crate::session::{DbSession, FromRow, SqlRow, intact};
 
 /// Reads the hosts that are not up, or that ignore pings, announced a shutdown or are excused. Returns None if the
 /// migration that creates the view has not run yet.

@@ -5,17 +5,19 @@ pub(super) mod export;
 pub(super) mod fleet;
 pub(super) mod host_keys;
 mod liveness;
-pub(crate) mod name_lists;
+pub mod name_lists;
 mod notifications;
-#[cfg(any(feature = "collector", feature = "decider"))]
 mod probe_targets;
 pub(super) mod search;
-#[cfg(feature = "collector")]
 mod tally;
 mod timeline;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+use ha_model::{ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime};
+use ha_status::FleetStatus;
+use ha_status::query::{Field, Filter, Row};
 
 use self::export::StoredSample;
 use self::fleet::{ChangeCursor, Extent, FleetChanges};
@@ -25,11 +27,6 @@ pub use self::timeline::CHANGES_MAX;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
 use super::write::export_lease;
-use crate::model::{
-    ChangeRow, FigureRow, Fleet, LivenessRows, NovaNotification, StateRow, UtcTime,
-};
-use crate::status::FleetStatus;
-use crate::status::query::{Field, Filter, Row};
 
 impl Database {
     /// A consistent snapshot of the current state of all hosts.
@@ -44,19 +41,22 @@ impl Database {
     }
 
     /// Like [`Database::fleet`] for some observers only.
-    pub(crate) async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
+    #[doc(hidden)]
+    pub async fn fleet_of(&self, observers: &[String]) -> Result<Fleet, StoreError> {
         with_reader!(self, |session| fleet::read_hosts(session, observers))
     }
 
     /// The fleet as `compute-ha status` shows it.
-    pub(crate) async fn status(&self) -> Result<FleetStatus, StoreError> {
+    #[doc(hidden)]
+    pub async fn status(&self) -> Result<FleetStatus, StoreError> {
         let fleet = self.fleet().await?;
         Ok(FleetStatus::new(&fleet, self.liveness().await?))
     }
 
     /// The liveness of hosts that are not up or have a special condition; None until the schema is migrated. Call this
     /// after reading the fleet, so that the result covers every host that is silent in that snapshot.
-    pub(crate) async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
+    #[doc(hidden)]
+    pub async fn liveness(&self) -> Result<Option<LivenessRows>, StoreError> {
         with_reader!(self, |session| liveness::read(session))
     }
 

@@ -1,15 +1,14 @@
 //! Runs queries that take a list of names.
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, FromRow};
+use crate::error::StoreError;
+use crate::session::{DbSession, FromRow};
 
 /// The maximum number of names in one statement. It is a power of two, and below the length at which MariaDB turns a
 /// list into a subquery.
-#[cfg(feature = "decider")]
-pub(crate) const NAMES_MAX: usize = 256;
+pub const NAMES_MAX: usize = 256;
 
 /// Runs a query in which `(*)` stands for a list of names.
-pub(crate) async fn fetch_for_names<T: FromRow>(
+pub async fn fetch_for_names<T: FromRow>(
     session: &mut DbSession,
     operation: &'static str,
     text: &str,

@@ -1,8 +1,9 @@
 //! Reads stored Nova notifications.
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, FromRow, SqlRow, values};
-use crate::model::{NovaEvent, NovaNotification, UtcTime};
+use ha_model::{NovaEvent, NovaNotification, UtcTime};
+
+use crate::error::StoreError;
+use crate::session::{DbSession, FromRow, SqlRow, values};
 
 /// The maximum number of notifications read at once: enough for the evacuation of a hundred full hosts. Beyond it, the
 /// newest are returned.

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::session::DbSession;
+use crate::database::{Database, with_reader};
+use crate::error::StoreError;
+use crate::session::DbSession;
 
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -17,16 +17,15 @@ struct HostMetadata {
 
 impl Database {
     /// The addresses that each host last reported, regardless of the age of that report.
-    pub(crate) async fn reported_addresses(
-        &self,
-    ) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
+    #[doc(hidden)]
+    pub async fn reported_addresses(&self) -> Result<BTreeMap<String, Vec<String>>, StoreError> {
         let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
         Ok(hosts.map(|(host, it)| (host, it.addresses)).collect())
     }
 
     /// The system UUID that each host last reported.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
+    #[doc(hidden)]
+    pub async fn system_uuids(&self) -> Result<BTreeMap<String, String>, StoreError> {
         let hosts = with_reader!(self, |session| host_metadata(session))?.into_iter();
         Ok(hosts
             .filter_map(|(host, it)| Some((host, it.system_uuid?)))
@@ -34,7 +33,8 @@ impl Database {
     }
 
     /// The hosts that run a collector and whose agent has authenticated with a host key.
-    pub(crate) async fn keyed_controllers(&self) -> Result<BTreeSet<String>, StoreError> {
+    #[doc(hidden)]
+    pub async fn keyed_controllers(&self) -> Result<BTreeSet<String>, StoreError> {
         with_reader!(self, |session| keyed_controllers(session))
     }
 }

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+use ha_status::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
 use serde_json::Value;
 use sqlx::AssertSqlSafe;
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, Engine, FromRow, SqlRow, SqlValue, values};
-use crate::model::UtcTime;
-use crate::status::query::{Comparison, Condition, Field, Filter, GROUPS, Literal, Row};
+use crate::error::StoreError;
+use crate::session::{DbSession, Engine, FromRow, SqlRow, SqlValue, values};
 
 /// The maximum number of samples per page.
 const SAMPLES_MAX: u64 = 1000;
@@ -115,7 +115,7 @@ pub(crate) async fn samples(
 struct SampleRow {
     id: i64,
     timestamp: Option<String>,
-    /// The cells, in the order of [`crate::status::query::SAMPLES`].
+    /// The cells, in the order of [`ha_status::query::SAMPLES`].
     cells: Vec<Value>,
 }
 
@@ -363,7 +363,7 @@ impl FromRow for Sums {
 }
 
 impl Sums {
-    /// Returns the cells in the order of [`crate::status::query::STATISTICS`].
+    /// Returns the cells in the order of [`ha_status::query::STATISTICS`].
     fn cells(self, periods: Option<(i64, i64)>, groups: &[Field]) -> Row {
         let Sums { first, last, .. } = self;
         let (period, start, end) = match periods {

@@ -1,25 +1,26 @@
 //! Counts the hosts by their storage verdict, which shows cheaply whether an earlier snapshot still holds.
 
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::session::DbSession;
+use crate::database::{Database, with_reader};
+use crate::error::StoreError;
+use crate::session::DbSession;
 
 /// The number of hosts for each cluster, verdict and reason, and the number of hosts in maintenance.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct StorageTally {
+pub struct StorageTally {
     groups: Vec<(Option<String>, String, Option<String>, i64)>,
     in_maintenance: i64,
 }
 
 impl StorageTally {
-    pub(crate) fn hosts(&self) -> u32 {
+    pub fn hosts(&self) -> u32 {
         let hosts: i64 = self.groups.iter().map(|(.., hosts)| hosts).sum();
         u32::try_from(hosts).unwrap_or(u32::MAX)
     }
 }
 
 impl Database {
-    pub(crate) async fn storage_tally(&self) -> Result<StorageTally, StoreError> {
+    #[doc(hidden)]
+    pub async fn storage_tally(&self) -> Result<StorageTally, StoreError> {
         with_reader!(self, |session| read(session))
     }
 }

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::db::error::StoreError;
-use crate::db::plan::identity::CONFLICT;
-use crate::db::session::{DbSession, FromRow, SqlRow, values};
-use crate::model::storage_probe::LOST_STORAGE;
-use crate::model::{ChangeRow, FigureRow, UtcTime, meters};
+use ha_model::storage_probe::LOST_STORAGE;
+use ha_model::{ChangeRow, FigureRow, UtcTime, meters};
+
+use crate::error::StoreError;
+use crate::plan::identity::CONFLICT;
+use crate::session::{DbSession, FromRow, SqlRow, values};
 
 /// The maximum number of changes read at once: enough for a thousand hosts that lose and regain their storage. Beyond
 /// it, the newest are returned.

@@ -1,8 +1,8 @@
 //! Creates Ceilometer's history tables, or adopts those of an existing Ceilometer database.
 
 use super::versions::{Installed, SCHEMA_LOG, TAKEN_OVER, columns};
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, values};
+use crate::error::StoreError;
+use crate::session::{DbSession, values};
 
 /// The Ceilometer schema version of a new database, which an adopted database must have too.
 pub(super) const MIGRATE_VERSION: i64 = 45;

@@ -5,21 +5,21 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::db::plan::silence::VALID_MICROS;
+use crate::plan::silence::VALID_MICROS;
 
 /// How far in the future a reading may be, in microseconds, before the database's clock is assumed to have been set
 /// back. The servers of one database cluster differ by less.
-pub(crate) const FUTURE_MICROS_MAX: i64 = 3_000_000;
+pub const FUTURE_MICROS_MAX: i64 = 3_000_000;
 
 /// How long a second agent with the same name counts as a conflict, in microseconds: two polls at Ceilometer's
 /// usual 30 s interval.
-pub(crate) const CONFLICT_MICROS: i64 = 60_000_000;
+pub const CONFLICT_MICROS: i64 = 60_000_000;
 
 /// The maximum age of a running collector's newest heartbeat, in microseconds. Collectors send one every 0.75 s.
-pub(crate) const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;
+pub const HEARTBEAT_AGE_MICROS_MAX: i64 = VALID_MICROS;
 
 /// Joins a host's heartbeat (round 0) and its `ha_liveness` row, in which the collectors record silence.
-pub(crate) const JOINS: &str =
+pub const JOINS: &str =
     "LEFT JOIN ha_round AS heartbeat ON heartbeat.observer = agent.observer AND heartbeat.round = 0
         AND heartbeat.epoch = agent.epoch
     LEFT JOIN ha_liveness AS liveness ON liveness.observer = agent.observer";
@@ -32,10 +32,10 @@ pub(super) const COLLECTOR_JOINS: &str =
         AND listener.listened_until >= collector.sent_at";
 
 /// How long after its last reading a host is overdue.
-pub(crate) const TIMEOUT: &str = "coalesce(heartbeat.believed_for, agent.believed_for)";
+pub const TIMEOUT: &str = "coalesce(heartbeat.believed_for, agent.believed_for)";
 
 /// Whether two agents currently use the host name.
-pub(crate) fn is_shared() -> String {
+pub fn is_shared() -> String {
     format!(
         "agent.rival_at BETWEEN clock.now - {CONFLICT_MICROS} AND clock.now + {FUTURE_MICROS_MAX}"
     )

@@ -6,18 +6,18 @@ use super::conditions::{
     COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, is_overdue, is_proven, is_shared, is_unusable,
     later, overdue_reason,
 };
-use crate::db::session::Engine;
+use crate::session::Engine;
 
 /// How long an announced reboot explains a host's silence: 15 minutes.
-pub(crate) const REBOOT_MICROS_MAX: i64 = 900_000_000;
+pub const REBOOT_MICROS_MAX: i64 = 900_000_000;
 
 /// A host is considered to ignore pings if it still reports this long after its external probes began to fail. The
 /// delay is needed because a host that has just recovered is reported as down until the next probe.
-pub(crate) const IGNORING_MICROS: i64 = 2_000_000;
+pub const IGNORING_MICROS: i64 = 2_000_000;
 
 /// How long a probe result stays valid after a later poll has failed. This keeps one late poll from making a dead host
 /// flap.
-pub(crate) const FAILED_PROBE_SECONDS: i64 = 3;
+pub const FAILED_PROBE_SECONDS: i64 = 3;
 
 /// The SQL that defines `ha_host`, without the leading `CREATE VIEW`. `states` is the table of the stored states.
 pub(super) fn definition(engine: Engine, states: &str) -> String {

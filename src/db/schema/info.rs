@@ -1,9 +1,10 @@
 //! Describes a database: server version, whether it was taken over from Ceilometer, and remaining sample IDs.
 
+use ha_model::UtcTime;
+
 use super::versions::{SCHEMA_VERSION, TAKEN_OVER};
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, values};
-use crate::model::UtcTime;
+use crate::error::StoreError;
+use crate::session::{DbSession, values};
 
 /// A description of a reachable database with a compatible schema.
 #[derive(Debug, Clone, PartialEq)]

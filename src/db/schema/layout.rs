@@ -3,8 +3,8 @@
 //! In the quiet layout, collectors do not rewrite the rows of unchanged hosts. Three released tables then have the
 //! suffix `_stored`, and views with their released names add the arrivals that the watermarks record.
 
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, SqlTable};
+use crate::error::StoreError;
+use crate::session::{DbSession, SqlTable};
 
 /// The released names of the tables that the quiet layout replaces with views, and their names in that layout.
 pub(super) const RENAMED: [(&str, &str); 3] = [
@@ -18,7 +18,7 @@ pub(super) const UNFINISHED: &str = "ha_state_spare";
 
 /// How the tables of the current state are arranged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Layout {
+pub enum Layout {
     /// The released tables, which collectors of every release since 0.2 can write.
     Plain,
     /// The tables are renamed, but `ha_present` may not read the watermarks yet.

@@ -9,15 +9,14 @@
 
 use std::collections::HashSet;
 
+use ha_model::{INTERVAL, Value, believed_for, declared_interval};
+
 use super::migrations;
 use super::versions::{Installed, SCHEMA_LOG, SCHEMA_VERSION, TAKEN_OVER, columns};
-use crate::db::error::StoreError;
-use crate::db::json;
-use crate::db::plan::rows::MAX_TEXT;
-use crate::db::session::{
-    DbSession, Engine, OnConflict, SqlColumn, SqlTable, UpdateClauses, table,
-};
-use crate::model::{INTERVAL, Value, believed_for, declared_interval};
+use crate::error::StoreError;
+use crate::json;
+use crate::plan::rows::MAX_TEXT;
+use crate::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
 
 const OPERATION: &str = "failed to migrate the schema of release 0.1";
 
@@ -78,7 +77,7 @@ pub(super) async fn clean_up(session: &mut DbSession) -> Result<(), StoreError> 
 
 /// Lists the hosts that were known at the migration, except those that have since authenticated or been removed with
 /// `forget`.
-pub(in crate::db) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
+pub(crate) async fn hosts(session: &mut DbSession) -> Result<Vec<String>, StoreError> {
     if !Installed::read(session).await?.has_table("ha_legacy_host") {
         return Ok(Vec::new());
     }

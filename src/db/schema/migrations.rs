@@ -3,8 +3,8 @@
 use super::layout::Layout;
 use super::versions::{Installed, MIGRATION_LOG, run_ddl};
 use super::view;
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, Engine};
+use crate::error::StoreError;
+use crate::session::{DbSession, Engine};
 
 /// A schema change, which is never edited once released.
 pub(super) struct Migration {

@@ -8,16 +8,16 @@
 //! has finished, and the next run completes an interrupted one.
 
 mod ceilometer;
-pub(crate) mod conditions;
-pub(crate) mod host_view;
+pub mod conditions;
+pub mod host_view;
 mod info;
-pub(crate) mod layout;
+pub mod layout;
 pub(super) mod legacy;
 mod migrations;
 pub(crate) mod steady_views;
 pub(crate) mod switch;
 mod versions;
-pub(crate) mod view;
+pub mod view;
 
 use self::ceilometer::MIGRATE_VERSION;
 pub use self::info::DatabaseInfo;
@@ -38,7 +38,7 @@ pub(crate) async fn check(session: &mut DbSession, target: &DbTarget) -> Result<
 
 /// Converts a query's error to None if a migration is pending, because the query may use a table that does not exist
 /// yet. This lets programs keep working on an older schema until a collector or `dbsync` migrates it.
-pub(crate) async fn unless_outdated<T>(
+pub async fn unless_outdated<T>(
     session: &mut DbSession,
     result: Result<T, StoreError>,
 ) -> Result<Option<T>, StoreError> {

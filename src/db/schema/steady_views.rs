@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::db::plan::steady::{BLOCK_READINGS, PATH_BLOCK};
-use crate::db::session::Engine;
+use crate::plan::steady::{BLOCK_READINGS, PATH_BLOCK};
+use crate::session::Engine;
 
 /// The earliest and the latest time at which the last repeat of a row of `ha_steady` can have arrived.
 pub(crate) const EARLIEST: &str = "coalesce(steady.received_at, mark.oldest)";

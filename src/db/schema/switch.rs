@@ -6,8 +6,8 @@
 use super::layout::{Layout, RENAMED};
 use super::versions::run_ddl;
 use super::{check, is_migrated, steady_views, view};
-use crate::db::error::StoreError;
-use crate::db::session::{Access, DbSession, DbTarget, Engine, values};
+use crate::error::StoreError;
+use crate::session::{Access, DbSession, DbTarget, Engine, values};
 
 /// What a collector that can write the quiet layout stores in the column `hosts` of its own row in `ha_listener`.
 /// Earlier releases store 0, so a downgrade removes the mark.
@@ -20,7 +20,7 @@ const OPERATION: &str = "failed to switch the layout of the current state";
 
 /// What stands between a database and the quiet layout.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum SwitchState {
+pub enum SwitchState {
     /// It has that layout.
     Done,
     /// It can be switched now.
@@ -33,7 +33,7 @@ pub(crate) enum SwitchState {
 
 impl SwitchState {
     /// What [`to_quiet`] has done or could not do, if it found this state.
-    pub(crate) fn outcome(&self) -> Option<String> {
+    pub fn outcome(&self) -> Option<String> {
         match self {
             SwitchState::Done | SwitchState::Outdated => None,
             SwitchState::Due => Some(
@@ -80,7 +80,6 @@ pub(crate) async fn inspect(target: &DbTarget) -> Result<SwitchState, StoreError
 }
 
 /// Creates empty tables under the future names, so that privileges on them can be granted before the switch.
-#[cfg(feature = "decider")]
 pub(crate) async fn reserve_names(target: &DbTarget) -> Result<(), StoreError> {
     let mut session = lock(target).await?;
     if Layout::read(&mut session).await? == Layout::Plain {

@@ -3,8 +3,8 @@
 use sqlx::AssertSqlSafe;
 
 use super::view;
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, values};
+use crate::error::StoreError;
+use crate::session::{DbSession, values};
 
 /// The compatibility version. Raising it locks out all older programs. The next value is 4, because release 0.1 would
 /// mistake 2 and 3 for its own versions.

@@ -9,13 +9,13 @@ use super::conditions::{
 use super::host_view;
 use super::layout::Layout;
 use super::steady_views::{self, EARLIEST, REPEATS, SHARED_ROUND, greatest};
-use crate::db::plan::identity::RIVAL_SLACK_MICROS;
-use crate::db::session::Engine;
+use crate::plan::identity::RIVAL_SLACK_MICROS;
+use crate::session::Engine;
 
 /// The SQL expression for the database's clock in Unix microseconds. SQLite's has millisecond resolution. MySQL's
 /// avoids the session time zone, because `now()` is off by an hour during the hour that repeats when daylight saving
 /// time ends.
-pub(crate) fn clock(engine: Engine) -> &'static str {
+pub fn clock(engine: Engine) -> &'static str {
     engine.choose(
         "CAST(round((julianday('now') - 2440587.5) * 86400000.0) AS INTEGER) * 1000",
         "TIMESTAMPDIFF(MICROSECOND, '1970-01-01', UTC_TIMESTAMP(6))",
@@ -87,7 +87,7 @@ impl Steady {
 ///
 /// The first applicable reason for `unknown` is reported. An instance's presence and validity come from its host's
 /// newest instance round, because the row of a removed instance is never updated.
-pub(crate) fn views(engine: Engine, layout: Layout) -> String {
+pub fn views(engine: Engine, layout: Layout) -> String {
     // On MySQL, `SECURITY INVOKER` checks the reader's privileges, so the view keeps working if the user who created it
     // is dropped.
     let create = engine.choose("CREATE VIEW", "CREATE OR REPLACE SQL SECURITY INVOKER VIEW");

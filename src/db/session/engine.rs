@@ -4,11 +4,11 @@
 
 use std::borrow::Cow;
 
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// The SQL dialect of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Engine {
+pub enum Engine {
     /// SQLite.
     Sqlite,
     /// MySQL or MariaDB.
@@ -17,7 +17,7 @@ pub(crate) enum Engine {
 
 impl Engine {
     /// Returns the alternative for this engine.
-    pub(crate) fn choose<T>(self, sqlite: T, mysql: T) -> T {
+    pub fn choose<T>(self, sqlite: T, mysql: T) -> T {
         match self {
             Engine::Sqlite => sqlite,
             Engine::Mysql => mysql,

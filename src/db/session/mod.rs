@@ -13,27 +13,29 @@ mod writer_log;
 use std::path::PathBuf;
 
 use futures_util::future::join;
+use ha_config::{Connection, MysqlConnection};
+use ha_model::Secret;
 use sqlx::mysql::MySqlRow;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{AssertSqlSafe, SqlSafeStr};
 
-pub(crate) use self::engine::Engine;
+pub use self::engine::Engine;
 use self::mysql::{MysqlServers, MysqlSession};
 use self::sqlite::SqliteSession;
-pub(crate) use self::statements::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
+pub(crate) use self::statements::UpdateClauses;
+pub use self::statements::{OnConflict, SqlColumn, SqlTable, table};
 use self::statements::{
     Padding, REPEAT_ROW, ROWS_PER_STATEMENT, change, insert, lookup, statements,
 };
+pub(crate) use self::value::intact;
 use self::value::{EngineRow, arguments};
-pub(crate) use self::value::{FromRow, SqlRow, SqlValue, intact, values};
+pub use self::value::{FromRow, SqlRow, SqlValue, values};
 pub(crate) use self::writer_log::OtherWriters;
 use super::error::{StoreError, during};
-use crate::config::{Connection, MysqlConnection};
-use crate::model::Secret;
 
 /// A database that can be connected to.
 #[derive(Debug, Clone)]
-pub(crate) enum DbTarget {
+pub enum DbTarget {
     /// An SQLite file.
     Sqlite(PathBuf),
     /// A MySQL or MariaDB database.
@@ -42,7 +44,7 @@ pub(crate) enum DbTarget {
 
 /// What a session is opened for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Access {
+pub enum Access {
     /// Creating and altering tables.
     Migrate,
     /// Writing rows.
@@ -63,7 +65,7 @@ pub(crate) enum Durability {
 
 impl DbTarget {
     /// Parses a SQLAlchemy URL.
-    pub(crate) fn of(connection: &Secret) -> Result<DbTarget, StoreError> {
+    pub fn of(connection: &Secret) -> Result<DbTarget, StoreError> {
         match Connection::parse(connection.expose()).map_err(StoreError::Connection)? {
             Connection::Sqlite(file) => Ok(DbTarget::Sqlite(file)),
             Connection::Mysql(mysql) => Ok(DbTarget::mysql(mysql)),
@@ -106,16 +108,16 @@ impl DbTarget {
 /// After an error, a transaction may still be open. Call [`DbSession::rollback`], and drop the session if that fails
 /// too. Also drop the session after cancelling one of its futures.
 #[derive(Debug)]
-pub(crate) enum DbSession {
+pub enum DbSession {
     Sqlite(SqliteSession),
     Mysql(Box<MysqlSession>),
 }
 
 /// The result of a statement.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SqlDone {
+pub struct SqlDone {
     /// The number of affected rows.
-    pub(crate) changed: u64,
+    pub changed: u64,
     /// The ID of the last inserted row.
     pub(crate) last_id: i64,
 }
@@ -132,7 +134,7 @@ macro_rules! either {
 
 impl DbSession {
     /// The session's SQL dialect.
-    pub(crate) fn engine(&self) -> Engine {
+    pub fn engine(&self) -> Engine {
         match self {
             DbSession::Sqlite(_) => Engine::Sqlite,
             DbSession::Mysql(_) => Engine::Mysql,
@@ -185,8 +187,7 @@ impl DbSession {
 
     /// Begins a write transaction on tables that collectors do not use. Except on SQLite, it runs concurrently with
     /// their transactions.
-    #[cfg(feature = "decider")]
-    pub(crate) async fn begin_concurrent_write(
+    pub async fn begin_concurrent_write(
         &mut self,
         operation: &'static str,
     ) -> Result<(), StoreError> {
@@ -201,7 +202,7 @@ impl DbSession {
     }
 
     /// Begins a read transaction with a consistent snapshot.
-    pub(crate) async fn begin_read(&mut self, operation: &'static str) -> Result<(), StoreError> {
+    pub async fn begin_read(&mut self, operation: &'static str) -> Result<(), StoreError> {
         let text = self.engine().choose(
             "BEGIN",
             "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ; \
@@ -211,17 +212,17 @@ impl DbSession {
     }
 
     /// Commits the transaction. See [`Durability`].
-    pub(crate) async fn commit(&mut self, operation: &'static str) -> Result<(), StoreError> {
+    pub async fn commit(&mut self, operation: &'static str) -> Result<(), StoreError> {
         either!(self.commit()).map_err(during(operation))
     }
 
     /// Rolls back the transaction, if one is open.
-    pub(crate) async fn rollback(&mut self, operation: &'static str) -> Result<(), StoreError> {
+    pub async fn rollback(&mut self, operation: &'static str) -> Result<(), StoreError> {
         either!(self.rollback()).map_err(during(operation))
     }
 
     /// Closes the connection. Errors are ignored, because committed data is already safe.
-    pub(crate) async fn close(self) {
+    pub async fn close(self) {
         match self {
             DbSession::Sqlite(session) => session.close().await,
             DbSession::Mysql(session) => session.close().await,
@@ -238,7 +239,7 @@ impl DbSession {
     }
 
     /// Runs one statement.
-    pub(crate) async fn run(
+    pub async fn run(
         &mut self,
         operation: &'static str,
         text: impl SqlSafeStr,
@@ -249,7 +250,7 @@ impl DbSession {
     }
 
     /// Runs a query and returns all its rows.
-    pub(crate) async fn fetch_all<T: FromRow>(
+    pub async fn fetch_all<T: FromRow>(
         &mut self,
         operation: &'static str,
         text: impl SqlSafeStr,
@@ -278,7 +279,7 @@ impl DbSession {
     }
 
     /// Runs a query and returns its first row, which must exist.
-    pub(crate) async fn fetch_one<T: FromRow>(
+    pub async fn fetch_one<T: FromRow>(
         &mut self,
         operation: &'static str,
         text: impl SqlSafeStr,
@@ -290,7 +291,7 @@ impl DbSession {
     }
 
     /// Reads the database's clock, in Unix microseconds.
-    pub(crate) async fn now(&mut self) -> Result<i64, StoreError> {
+    pub async fn now(&mut self) -> Result<i64, StoreError> {
         let text = "SELECT now FROM ha_clock";
         self.fetch_one("failed to read the database time", text, vec![])
             .await
@@ -298,7 +299,7 @@ impl DbSession {
 
     /// Inserts or upserts rows with multi-row statements, building the next statements while the engine runs the
     /// current ones.
-    pub(crate) fn put<'s, R>(
+    pub fn put<'s, R>(
         &'s mut self,
         table: &'s SqlTable,
         rows: R,
@@ -436,7 +437,7 @@ impl DbSession {
     }
 
     /// Runs a statement in which `(*)` stands for a list of values. Returns the number of affected rows.
-    pub(crate) async fn run_for<V: Copy + Into<SqlValue>>(
+    pub async fn run_for<V: Copy + Into<SqlValue>>(
         &mut self,
         operation: &'static str,
         text: &str,

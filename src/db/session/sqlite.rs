@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use ha_support::clock;
 use sqlx::sqlite::{SqliteConnectOptions, SqliteConnection, SqliteRow, SqliteSynchronous};
 use sqlx::{AssertSqlSafe, ConnectOptions, Connection as _, SqlStr, Sqlite, raw_sql};
 use tokio::task::JoinHandle;
@@ -14,8 +15,7 @@ use super::checkpoints::{self, Checkpoints};
 use super::file::{OpenFile, replaced};
 use super::write_marks::WriteMarks;
 use super::{Access, Durability, SqlDone, SqlValue, arguments};
-use crate::db::error::{StoreError, during, is_sqlite_busy};
-use crate::support::clock;
+use crate::error::{StoreError, during, is_sqlite_busy};
 
 /// How long a statement waits for another process's lock before it fails with a transient error. A batch takes tens of
 /// milliseconds and a checkpoint takes a second, so a process that holds the lock for longer is stuck. The value is
@@ -37,7 +37,7 @@ const FILE_MODE: u32 = 0o640;
 
 /// A connection to an SQLite file.
 #[derive(Debug)]
-pub(crate) struct SqliteSession {
+pub struct SqliteSession {
     conn: SqliteConnection,
     file: OpenFile,
     /// None unless the session is a writer.
@@ -159,7 +159,6 @@ impl SqliteSession {
     }
 
     /// Begins a transaction on the decider's tables, which leaves the caches of collectors valid.
-    #[cfg(feature = "decider")]
     pub(super) async fn begin_journal_write(&mut self) -> Result<(), sqlx::Error> {
         self.run_all("BEGIN IMMEDIATE").await?;
         let marks = self.marks().await?;
@@ -240,10 +239,9 @@ impl SqliteSession {
 }
 
 #[cfg(test)]
-#[cfg(feature = "decider")]
 mod tests {
     use super::*;
-    use crate::db::StoreErrorKind;
+    use crate::StoreErrorKind;
 
     #[tokio::test]
     async fn writer_cache_is_invalidated_by_all_foreign_commits_except_the_deciders() {

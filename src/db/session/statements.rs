@@ -7,7 +7,7 @@ use std::iter;
 use super::{Engine, SqlValue};
 
 /// A column name and its value in one row.
-pub(crate) type SqlColumn = (&'static str, SqlValue);
+pub type SqlColumn = (&'static str, SqlValue);
 
 /// The maximum number of rows per statement. The row count of a statement is always a power of two, so that few
 /// distinct statements are prepared. The widest row has 23 columns, so 256 rows stay far below SQLite's limit of 32,766
@@ -25,7 +25,7 @@ const STATEMENT_BYTES_MAX: usize = 2 << 20;
 
 /// What to do when a row's key already exists. The listed columns keep their values.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum OnConflict {
+pub enum OnConflict {
     /// The key is not expected to exist: a plain `INSERT`.
     Fail,
     /// Keep the existing row.
@@ -41,22 +41,18 @@ pub(crate) enum OnConflict {
 
 /// A table that rows are written into.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SqlTable {
+pub struct SqlTable {
     /// The table name.
-    pub(crate) name: &'static str,
+    pub name: &'static str,
     /// The name by which the clauses of an update refer to the table.
     alias: &'static str,
     /// The error message for a failed write.
-    pub(crate) operation: &'static str,
+    pub operation: &'static str,
     existing: OnConflict,
 }
 
 /// Declares a table and how existing keys are handled.
-pub(crate) const fn table(
-    name: &'static str,
-    operation: &'static str,
-    existing: OnConflict,
-) -> SqlTable {
+pub const fn table(name: &'static str, operation: &'static str, existing: OnConflict) -> SqlTable {
     SqlTable {
         name,
         alias: name,
@@ -347,8 +343,9 @@ mod tests {
     /// For any number of keys, the update searches an index instead of scanning the table.
     #[tokio::test]
     async fn keyed_updates_use_an_index() {
-        use crate::db::write::state::{CONFIRM, SAMPLE};
         use sqlx::{AssertSqlSafe, Connection, Row, raw_sql};
+
+        use crate::write::state::{CONFIRM, SAMPLE};
         let mut conn = sqlx::SqliteConnection::connect("sqlite::memory:")
             .await
             .unwrap();

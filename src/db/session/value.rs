@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use ha_model::UtcTime;
 use sqlx::mysql::MySqlRow;
 use sqlx::sqlite::SqliteRow;
 use sqlx::{Arguments as _, Database, Decode, Encode, MySql, Row as _, Sqlite, Type};
 
 use super::Engine;
-use crate::db::error::{StoreError, during};
-use crate::model::UtcTime;
+use crate::error::{StoreError, during};
 
 /// A statement parameter.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum SqlValue {
+pub enum SqlValue {
     /// NULL.
     Null,
     /// An integer; booleans are 0 and 1.
@@ -27,12 +27,13 @@ pub(crate) enum SqlValue {
 }
 
 /// Builds a statement's parameter list.
+#[macro_export]
 macro_rules! values {
     ($($value:expr),* $(,)?) => {
-        vec![$($crate::db::session::SqlValue::from($value)),*]
+        vec![$($crate::session::SqlValue::from($value)),*]
     };
 }
-pub(crate) use values;
+pub use values;
 
 macro_rules! from {
     ($($from:ty => $value:ident $sql:expr;)+) => {
@@ -86,13 +87,13 @@ where
 }
 
 /// A type that can be read from a result row.
-pub(crate) trait FromRow: Sized {
+pub trait FromRow: Sized {
     /// Reads the value from the row's next columns.
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError>;
 }
 
 /// A cursor over the columns of a result row.
-pub(crate) struct SqlRow<'r> {
+pub struct SqlRow<'r> {
     pub(super) row: EngineRow<'r>,
     pub(super) next: usize,
     pub(super) operation: &'static str,
@@ -106,7 +107,7 @@ pub(super) enum EngineRow<'r> {
 
 impl SqlRow<'_> {
     /// Reads the next column.
-    pub(crate) fn read<T>(&mut self) -> Result<T, StoreError>
+    pub fn read<T>(&mut self) -> Result<T, StoreError>
     where
         T: for<'r> Decode<'r, Sqlite> + for<'r> Decode<'r, MySql>,
     {

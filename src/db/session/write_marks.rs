@@ -38,7 +38,6 @@ impl WriteMarks {
         WriteMarks { writer, ..self }
     }
 
-    #[cfg(feature = "decider")]
     pub(super) fn after_journal_commit(self) -> Self {
         let journal = (self.journal + 1) & JOURNAL_MASK;
         WriteMarks { journal, ..self }

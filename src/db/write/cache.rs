@@ -8,14 +8,14 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use foldhash::{HashMap, HashSet};
+use ha_model::{Received, ReceivedMeter};
 
-use crate::db::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
-use crate::db::plan::identity::ObserverEpoch;
-use crate::db::plan::instance_lists::InstanceList;
-use crate::db::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
-use crate::db::plan::rows::ResourceOf;
-use crate::db::schema::layout::Layout;
-use crate::model::{Received, ReceivedMeter};
+use crate::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
+use crate::plan::identity::ObserverEpoch;
+use crate::plan::instance_lists::InstanceList;
+use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
+use crate::plan::rows::ResourceOf;
+use crate::schema::layout::Layout;
 
 /// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand
 /// hosts with two gateways and fifty instances each. A full cache is cleared, which costs one lookup per entry that is

@@ -5,11 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::{HostNames, Resolved};
+
 use super::silence::LIVENESS;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, OnConflict, SqlTable, table};
-use crate::model::{HostNames, Resolved};
+use crate::error::StoreError;
+use crate::session::{DbSession, OnConflict, SqlTable, table};
 
 const ALIASES: SqlTable = table(
     "ha_host_alias",
@@ -23,23 +24,23 @@ const CONTRADICTION_MICROS: i64 = 1_000_000;
 
 /// The rows that need to change.
 #[derive(Debug, Default)]
-pub(in crate::db) struct Corrections {
+pub(crate) struct Corrections {
     /// All aliases with their agents, if they differ from the stored ones.
     aliases: Option<BTreeSet<(String, String)>>,
     /// New values of `ha_liveness.ping_failed_at`.
     ping_failed: Vec<(String, Option<i64>)>,
     /// Whether a host fails a probe or is marked. Otherwise, only a change of state can call for a correction.
-    pub(in crate::db) has_doubts: bool,
+    pub(crate) has_doubts: bool,
 }
 
 impl Corrections {
-    pub(in crate::db) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.aliases.is_none() && self.ping_failed.is_empty()
     }
 }
 
 /// Finds the rows that need to change.
-pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
+pub(crate) async fn find(session: &mut DbSession) -> Result<Corrections, StoreError> {
     let operation = "failed to compare external probes with agent readings";
     let text = "SELECT resource_id, min(volume) FROM ha_state WHERE meter = 'host.connectivity' GROUP BY resource_id";
     let probed: Vec<(String, f64)> = session.fetch_all(operation, text, vec![]).await?;
@@ -107,10 +108,7 @@ pub(in crate::db) async fn find(session: &mut DbSession) -> Result<Corrections, 
 
 impl Transaction {
     /// Applies what [`find`] returned.
-    pub(in crate::db) async fn correct(
-        &mut self,
-        corrections: Corrections,
-    ) -> Result<(), StoreError> {
+    pub(crate) async fn correct(&mut self, corrections: Corrections) -> Result<(), StoreError> {
         if let Some(aliases) = corrections.aliases {
             let text = "DELETE FROM ha_host_alias";
             self.session.run(ALIASES.operation, text, vec![]).await?;

@@ -3,9 +3,9 @@
 //! The `sample` table is the queue; `ha_gnocchi` records the lease holder and the last exported ID.
 
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::session::DbSession;
-use crate::db::session::values;
+use crate::error::StoreError;
+use crate::session::DbSession;
+use crate::session::values;
 
 /// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
 const CLAIM_MICROS: i64 = 120 * 1_000_000;

@@ -10,10 +10,10 @@
 use sqlx::AssertSqlSafe;
 
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::schema::conditions::FUTURE_MICROS_MAX;
-use crate::db::schema::layout::Layout;
-use crate::db::session::values;
+use crate::error::StoreError;
+use crate::schema::conditions::FUTURE_MICROS_MAX;
+use crate::schema::layout::Layout;
+use crate::session::values;
 
 /// The tables and columns of the event times.
 const EVENT_TIMES: [(&str, &str); 4] = [

@@ -3,20 +3,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::{ClockOff, is_same_host};
 use sqlx::AssertSqlSafe;
 
 use super::silence::{self, Overdue};
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::overdue::OverdueSearch;
-use crate::db::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
-use crate::db::schema;
-use crate::db::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
-use crate::db::schema::switch::WRITES_QUIETLY;
-use crate::db::session::{
-    DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values,
-};
-use crate::model::{ClockOff, is_same_host};
+use crate::error::StoreError;
+use crate::overdue::OverdueSearch;
+use crate::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
+use crate::schema;
+use crate::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
+use crate::schema::switch::WRITES_QUIETLY;
+use crate::session::{DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 
 /// Each collector's newest heartbeat.
 const COLLECTORS: SqlTable = table(
@@ -48,7 +46,7 @@ pub struct ListeningCollector {
     /// The collector's name.
     collector: String,
     /// The machine that the collector runs on.
-    pub(in crate::db) host: String,
+    pub(crate) host: String,
     /// The send time of the newest heartbeat that this process stored, by the database's clock.
     written: Option<i64>,
     /// The uninterrupted period of the collector's own heartbeats. It is kept here because the database cannot store it
@@ -59,7 +57,8 @@ pub struct ListeningCollector {
     foreign_heartbeats: u32,
     overdue: OverdueSearch,
     /// The hosts whose messages were refused recently, with the reason and age of the last refusal.
-    pub(crate) refused_hosts: Vec<(String, &'static str, Duration)>,
+    #[doc(hidden)]
+    pub refused_hosts: Vec<(String, &'static str, Duration)>,
 }
 
 /// A heartbeat that a collector sent to itself and received through its socket and queue.

@@ -3,12 +3,13 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use ha_model::{Received, ReceivedMeter, UtcTime};
+
 use super::cache::ResourceHash;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::rows::{self, ResourceKey, Row};
-use crate::db::session::{Engine, OnConflict, SqlTable, SqlValue, intact, table, values};
-use crate::model::{Received, ReceivedMeter, UtcTime};
+use crate::error::StoreError;
+use crate::plan::rows::{self, ResourceKey, Row};
+use crate::session::{Engine, OnConflict, SqlTable, SqlValue, intact, table, values};
 
 /// Ceilometer's `sample` table.
 const SAMPLES: SqlTable = table("sample", "failed to store samples", OnConflict::Fail);

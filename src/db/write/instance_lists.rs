@@ -1,16 +1,17 @@
 //! Records repeated instance polls. Before a host's instances change, copies the recorded repeats into their rows.
 
+use ha_model::{as_count, meters};
+
 use super::state::STATES;
 use super::state_rows::of_observer;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
-use crate::db::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
-use crate::db::plan::rounds;
-use crate::db::plan::rows::{AgentReading, Row};
-use crate::db::schema;
-use crate::db::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
-use crate::model::{as_count, meters};
+use crate::error::StoreError;
+use crate::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};
+use crate::plan::instance_lists::{InstancePoll, Repeat, concerns_list};
+use crate::plan::rounds;
+use crate::plan::rows::{AgentReading, Row};
+use crate::schema;
+use crate::session::{OnConflict, SqlColumn, SqlTable, UpdateClauses, table};
 
 const REPEATS: SqlTable = table(
     "ha_state",

@@ -1,9 +1,10 @@
 //! Records in `ha_change` which storage a host has lost, so that past events can name the affected instances.
 
-use crate::db::plan::batch::{KnownState, StateChange, StateKey};
-use crate::db::session::SqlColumn;
-use crate::model::Value;
-use crate::model::storage_probe::LOST_STORAGE;
+use ha_model::Value;
+use ha_model::storage_probe::LOST_STORAGE;
+
+use crate::plan::batch::{KnownState, StateChange, StateKey};
+use crate::session::SqlColumn;
 
 /// The maximum number of lost storage entries recorded per reading. Events omit the instances that use any additional
 /// entries.

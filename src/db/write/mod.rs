@@ -5,7 +5,6 @@
 //! `state` and `quarantine`.
 
 mod cache;
-#[cfg(feature = "collector")]
 pub(super) mod cross_check;
 pub(super) mod export_lease;
 mod future_times;
@@ -16,12 +15,10 @@ mod lost_storage;
 mod notifications;
 mod ownership;
 #[cfg(test)]
-#[cfg(feature = "publisher")]
 mod ownership_tests;
 mod postdated;
 mod quarantine;
 #[cfg(test)]
-#[cfg(feature = "publisher")]
 mod repeated_frames_tests;
 pub(super) mod report;
 mod silence;
@@ -31,7 +28,6 @@ mod state_rows;
 pub(super) mod steady;
 mod steady_rows;
 #[cfg(test)]
-#[cfg(feature = "publisher")]
 mod steady_tests;
 mod superseded;
 pub(super) mod transaction;

@@ -1,9 +1,10 @@
 //! Stores Nova notifications. They are informational and never affect current state.
 
+use ha_model::NovaNotification;
+
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::session::{OnConflict, SqlTable, table};
-use crate::model::NovaNotification;
+use crate::error::StoreError;
+use crate::session::{OnConflict, SqlTable, table};
 
 /// Nova notifications, deduplicated by message ID.
 const NOTIFICATIONS: SqlTable = table(

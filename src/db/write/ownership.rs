@@ -1,21 +1,21 @@
 //! Lets several collectors share a database without storing an unchanged host more than once.
 //!
 //! `ha_observer.collector` names a host's owner. A collector claims a host before it changes any row that collectors
-//! cache, so what it has cached about its own hosts stays valid. See also [`crate::db::plan::ownership`].
+//! cache, so what it has cached about its own hosts stays valid. See also [`crate::plan::ownership`].
 
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};
+use ha_model::meters;
 
 use super::state::OBSERVERS;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::distinct;
-use crate::db::plan::ownership::{BACKLOG_AGE_MICROS, ForeignHost};
-use crate::db::plan::rows::{AgentReading, ReadingOrder, Row};
-use crate::db::plan::seq_set::SeqSet;
-use crate::db::session::{FromRow, SqlRow, UpdateClauses, values};
-use crate::model::meters;
+use crate::error::StoreError;
+use crate::plan::batch::distinct;
+use crate::plan::ownership::{BACKLOG_AGE_MICROS, ForeignHost};
+use crate::plan::rows::{AgentReading, ReadingOrder, Row};
+use crate::plan::seq_set::SeqSet;
+use crate::session::{FromRow, SqlRow, UpdateClauses, values};
 
 impl Transaction {
     /// Makes this collector the owner of the rows' hosts. A host is left to its owner if that can do without all its

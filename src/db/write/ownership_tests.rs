@@ -5,15 +5,15 @@ use std::hash::RandomState;
 use std::ops::Range;
 use std::time::Duration;
 
+use ha_config::pipeline::Emitter;
+use ha_model::{Metadata, Sample, Secret, UtcTime, meters};
+use ha_wire::RepeatedFrame;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
 use super::repeated_frames_tests::{repeated_frame, store_frames};
-use crate::config::pipeline::Emitter;
-use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
-use crate::model::{Metadata, Sample, Secret, UtcTime, meters};
-use crate::transport::wire::RepeatedFrame;
+use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
 /// Hosts report every four steps, and collectors write every three.
 const STEP_MICROS: i64 = 250_000;

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
+use ha_model::{UtcTime, meters};
+
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::Deduplicated;
-use crate::db::plan::rows::Row;
-use crate::db::session::values;
-use crate::model::{UtcTime, meters};
+use crate::error::StoreError;
+use crate::plan::batch::Deduplicated;
+use crate::plan::rows::Row;
+use crate::session::values;
 
 /// The "last six" query counts samples recorded within this many microseconds.
 const WINDOW_MICROS: i64 = 240_000_000;

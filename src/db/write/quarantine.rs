@@ -1,13 +1,14 @@
 //! Quarantines messages that cannot be stored. Each message is recorded once, with the reason for its rejection.
 
+use ha_model::Received;
+
 use super::report::StoreReport;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::bisect::BatchPart;
-use crate::db::plan::quarantine_row::quarantine_row;
-use crate::db::plan::rows::RowRefusal;
-use crate::db::session::{DbSession, OnConflict, SqlTable, table, values};
-use crate::model::Received;
+use crate::error::StoreError;
+use crate::plan::bisect::BatchPart;
+use crate::plan::quarantine_row::quarantine_row;
+use crate::plan::rows::RowRefusal;
+use crate::session::{DbSession, OnConflict, SqlTable, table, values};
 
 /// The maximum number of quarantined messages. This many suffice, because they exist for an operator to inspect and a
 /// faulty sender keeps sending similar ones. Beyond the limit, the oldest are deleted and counted.

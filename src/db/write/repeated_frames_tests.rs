@@ -3,6 +3,11 @@
 use std::hash::RandomState;
 use std::time::Duration;
 
+use ha_config::HistorySettings;
+use ha_config::pipeline::Emitter;
+use ha_model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
+use ha_support::clock;
+use ha_wire::{Frame, RepeatedFrame, Signing, Verifier, Via};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
@@ -10,13 +15,8 @@ use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 use super::report::StoreReport;
 use super::transaction::Transaction;
 use super::writer::Writer;
-use crate::config::HistorySettings;
-use crate::config::pipeline::Emitter;
-use crate::db::Database;
-use crate::db::plan::bisect::BatchParts;
-use crate::model::{Proof, Reading, Received, Sample, Secret, UtcTime, Volume, metadata, meters};
-use crate::support::clock;
-use crate::transport::wire::{self, Frame, RepeatedFrame, Signing, Verifier, Via};
+use crate::Database;
+use crate::plan::bisect::BatchParts;
 
 const SECOND: i64 = 1_000_000;
 const PATHS: [&str; 2] = ["udp://storage:4953", "udp://management:4953"];
@@ -162,7 +162,9 @@ pub(super) fn repeated_frame(
     hasher: &RandomState,
 ) -> RepeatedFrame {
     let signing = Signing::new("openstack", Secret::new("secret"));
-    let bytes = wire::frames(readings, path, &signing, 1200).remove(0).bytes;
+    let bytes = ha_wire::frames(readings, path, &signing, 1200)
+        .remove(0)
+        .bytes;
     let frame = Frame::open(&bytes).unwrap();
     let measurements = frame.measurements().unwrap().into_iter();
     RepeatedFrame {
@@ -256,8 +258,8 @@ impl Pair {
             let arrived_at = UtcTime::from_unix_micros(second * SECOND);
             frames.push(repeated_frame(readings, path, arrived_at, &self.hasher));
             for reading in readings {
-                let datagram = wire::encode(reading, path, &self.signing);
-                let mut message = wire::receive(&datagram, &verifier, Via::Anywhere)
+                let datagram = ha_wire::encode(reading, path, &self.signing);
+                let mut message = ha_wire::receive(&datagram, &verifier, Via::Anywhere)
                     .0
                     .remove(0);
                 message.arrived_at = Some(arrived_at);

@@ -1,14 +1,14 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::db::plan::listening::Period;
-use crate::db::plan::silence::{OverdueHost, Silence};
-use crate::db::schema::conditions::{JOINS, TIMEOUT};
-use crate::db::schema::layout::Layout;
-use crate::db::schema::steady_views::{self, LATEST};
-use crate::db::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
+use crate::error::StoreError;
+use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
+use crate::plan::listening::Period;
+use crate::plan::silence::{OverdueHost, Silence};
+use crate::schema::conditions::{JOINS, TIMEOUT};
+use crate::schema::layout::Layout;
+use crate::schema::steady_views::{self, LATEST};
+use crate::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
 
 /// The table of host liveness, as determined by the collectors. Each kind of update sets only its own columns.
 pub(super) const LIVENESS: SqlTable = table(

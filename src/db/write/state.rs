@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use foldhash::HashSet;
+use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use super::lost_storage;
@@ -12,21 +13,20 @@ use super::state_rows::{
     sample_row, shared_round_row, state_row,
 };
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::json;
-use crate::db::plan::batch::{
+use crate::error::StoreError;
+use crate::json;
+use crate::plan::batch::{
     self, ByState, Deduplicated, HistoryPart, KnownState, MAX_PATHS, StateChange, StateKey,
     Windows, distinct,
 };
-use crate::db::plan::identity::{self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch};
-use crate::db::plan::instance_lists;
-use crate::db::plan::instance_rounds::{self, InstanceRound};
-use crate::db::plan::probed_host;
-use crate::db::plan::rounds::{self, InRound, Moved};
-use crate::db::plan::rows::AgentReading;
-use crate::db::schema::layout::Layout;
-use crate::db::session::{OnConflict, SqlTable, UpdateClauses, table, values};
-use crate::model::{UtcTime, meters};
+use crate::plan::identity::{self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch};
+use crate::plan::instance_lists;
+use crate::plan::instance_rounds::{self, InstanceRound};
+use crate::plan::probed_host;
+use crate::plan::rounds::{self, InRound, Moved};
+use crate::plan::rows::AgentReading;
+use crate::schema::layout::Layout;
+use crate::session::{OnConflict, SqlTable, UpdateClauses, table, values};
 
 /// The newest reading of each observer, meter and resource, with the paths over which it was received.
 pub(super) const STATES: SqlTable = table(

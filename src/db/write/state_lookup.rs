@@ -5,16 +5,16 @@ use foldhash::HashMap;
 use super::state::{SHARED_ROUNDS, STATES};
 use super::state_rows::of_observer;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::json;
-use crate::db::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
-use crate::db::plan::downsampling::NewestSample;
-use crate::db::plan::instance_lists::{InstanceList, ListedState, concerns_list};
-use crate::db::plan::instance_rounds::InstanceRound;
-use crate::db::plan::rounds::{self, SharedRound};
-use crate::db::plan::rows::ReadingOrder;
-use crate::db::plan::value_run::ValueRun;
-use crate::db::session::{FromRow, SqlRow};
+use crate::error::StoreError;
+use crate::json;
+use crate::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
+use crate::plan::downsampling::NewestSample;
+use crate::plan::instance_lists::{InstanceList, ListedState, concerns_list};
+use crate::plan::instance_rounds::InstanceRound;
+use crate::plan::rounds::{self, SharedRound};
+use crate::plan::rows::ReadingOrder;
+use crate::plan::value_run::ValueRun;
+use crate::session::{FromRow, SqlRow};
 
 impl Transaction {
     /// Reads the given states that cannot share a round. Such states are never cached.

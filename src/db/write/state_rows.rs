@@ -2,16 +2,17 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::db::json::{self, NonFinite};
-use crate::db::plan::batch::{KnownState, StateKey};
-use crate::db::plan::identity::ObserverChange;
-use crate::db::plan::instance_rounds::InstanceRound;
-use crate::db::plan::rounds::SharedRound;
-use crate::db::plan::rows::{self, AgentReading};
-use crate::db::plan::value_run::ValueRun;
-use crate::db::session::SqlColumn;
-use crate::model::Authentication;
-use crate::model::{Proof, Received};
+use ha_model::Authentication;
+use ha_model::{Proof, Received};
+
+use crate::json::{self, NonFinite};
+use crate::plan::batch::{KnownState, StateKey};
+use crate::plan::identity::ObserverChange;
+use crate::plan::instance_rounds::InstanceRound;
+use crate::plan::rounds::SharedRound;
+use crate::plan::rows::{self, AgentReading};
+use crate::plan::value_run::ValueRun;
+use crate::session::SqlColumn;
 
 pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
     vec![("observer", (*observer).into())]

@@ -1,20 +1,18 @@
-//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::db::plan::steady`].
+//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::plan::steady`].
 
 use std::hash::{BuildHasher as _, RandomState};
 
 use foldhash::HashSet;
+use ha_wire::RepeatedFrame;
 
 use super::report::StoreReport;
 use super::state_rows::key_number;
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::StateKey;
-use crate::db::plan::rows::{self, Row};
-use crate::db::plan::seq_set::MAX_GAPS;
-use crate::db::plan::steady::{
-    Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings,
-};
-use crate::transport::wire::RepeatedFrame;
+use crate::error::StoreError;
+use crate::plan::batch::StateKey;
+use crate::plan::rows::{self, Row};
+use crate::plan::seq_set::MAX_GAPS;
+use crate::plan::steady::{Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings};
 
 /// How long a history sample is left to the collector that owns its host.
 const OWNER_WAIT_MICROS: i64 = 2_000_000;
@@ -24,14 +22,14 @@ const LOOKUPS_MAX: usize = 512;
 
 /// The result of vouching.
 #[derive(Debug, Default)]
-pub(crate) struct Vouched {
-    pub(crate) report: StoreReport,
+pub struct Vouched {
+    pub report: StoreReport,
     /// The frames that are now accounted for.
-    pub(crate) arrivals: Vec<Arrival>,
+    pub arrivals: Vec<Arrival>,
     /// The frames that must be stored after all.
-    pub(crate) returned: Vec<RepeatedFrame>,
+    pub returned: Vec<RepeatedFrame>,
     /// The number of readings that history may lack, because the database was unavailable for too long.
-    pub(crate) lost: usize,
+    pub lost: usize,
 }
 
 impl Transaction {

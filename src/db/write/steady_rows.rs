@@ -4,16 +4,16 @@ use foldhash::HashMap;
 use sqlx::AssertSqlSafe;
 
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::rounds;
-use crate::db::plan::rows::ReadingOrder;
-use crate::db::plan::steady::{
+use crate::error::StoreError;
+use crate::plan::rounds;
+use crate::plan::rows::ReadingOrder;
+use crate::plan::steady::{
     BLOCK_READINGS, Publication, RowKey, SteadyRow, StoredHost, StoredReadings, StoredRow,
 };
-use crate::db::schema::steady_views::{
+use crate::schema::steady_views::{
     EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, steady_rows,
 };
-use crate::db::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
+use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 
 const STEADY: SqlTable = table(
     "ha_steady",

@@ -5,20 +5,20 @@ use std::collections::{BTreeMap, HashMap};
 use std::hash::RandomState;
 use std::time::Duration;
 
+use ha_config::HistorySettings;
+use ha_config::pipeline::Emitter;
+use ha_model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
+use ha_wire::RepeatedFrame;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
 use super::repeated_frames_tests::{repeated_frame, store_frames};
-use crate::config::HistorySettings;
-use crate::config::pipeline::Emitter;
-use crate::db::database::with_reader;
-use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::db::plan::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::db::plan::steady::{Clock, Dropped, Publication, SteadyFrames};
-use crate::db::{CollectorHeartbeat, Database, ListeningCollector};
-use crate::model::{Metadata, Reading, Sample, Secret, UtcTime, meters};
-use crate::transport::wire::RepeatedFrame;
+use crate::database::with_reader;
+use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
+use crate::plan::downsampling::{CHECKPOINT_MICROS, period_number};
+use crate::plan::steady::{Clock, Dropped, Publication, SteadyFrames};
+use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
 /// Hosts report every four steps, and collectors write every three.
 const STEP_MICROS: i64 = 250_000;

@@ -3,13 +3,13 @@
 use foldhash::{HashMap, HashSet};
 
 use super::transaction::Transaction;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::{Deduplicated, StateKey, distinct};
-use crate::db::plan::rounds;
-use crate::db::plan::rows::{AgentReading, Row};
-use crate::db::plan::steady::{Repeated, StoredHost, StoredRow, repeats_of};
-use crate::db::schema::layout::Layout;
-use crate::db::session::values;
+use crate::error::StoreError;
+use crate::plan::batch::{Deduplicated, StateKey, distinct};
+use crate::plan::rounds;
+use crate::plan::rows::{AgentReading, Row};
+use crate::plan::steady::{Repeated, StoredHost, StoredRow, repeats_of};
+use crate::schema::layout::Layout;
+use crate::session::values;
 
 /// The registrations of the hosts in a batch.
 pub(super) type Registered = HashMap<String, StoredHost>;

@@ -3,24 +3,22 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use ha_model::{Received, UtcTime, Value};
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
 use super::report::StoreReport;
-use crate::db::error::StoreError;
-use crate::db::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
-use crate::db::plan::bisect::BatchPart;
-use crate::db::plan::downsampling::Downsampling;
-use crate::db::plan::first_samples::FirstSamples;
-use crate::db::plan::listening::Receptions;
-use crate::db::plan::rows::{self, HeldBack, Row, RowRefusal};
-use crate::db::plan::seq_set::SeqSet;
-use crate::db::plan::steady::SteadyFrames;
-use crate::db::schema::layout::Layout;
-use crate::db::session::{
-    DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values,
-};
-use crate::model::{Received, UtcTime, Value};
+use crate::error::StoreError;
+use crate::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
+use crate::plan::bisect::BatchPart;
+use crate::plan::downsampling::Downsampling;
+use crate::plan::first_samples::FirstSamples;
+use crate::plan::listening::Receptions;
+use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
+use crate::plan::seq_set::SeqSet;
+use crate::plan::steady::SteadyFrames;
+use crate::schema::layout::Layout;
+use crate::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
 
 /// The maximum number of epochs with deduplication records per observer. Each agent start adds one, so an agent that
 /// crashes every ten seconds reaches the limit in ten minutes. Readings of older epochs are then rejected, because

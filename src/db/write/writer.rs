@@ -5,27 +5,27 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_config::HistorySettings;
+use ha_model::{Received, Shared};
+use ha_support::clock;
+use ha_support::log::Chain;
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
 use super::report::StoreReport;
 use super::steady::Vouched;
 use super::transaction::Transaction;
-use crate::config::HistorySettings;
-use crate::db::connection::ManagedConnection;
-use crate::db::error::{StoreError, is_data_error, is_foreign_key_error};
-use crate::db::plan::bisect::BatchParts;
-use crate::db::plan::downsampling::Downsampling;
-use crate::db::plan::first_samples::FirstSamples;
-use crate::db::plan::listening::Receptions;
-use crate::db::plan::rows::RowRefusal;
-use crate::db::plan::steady::SteadyFrames;
-use crate::db::schema;
-use crate::db::schema::layout::Layout;
-use crate::db::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
-use crate::model::{Received, Shared};
-use crate::support::clock;
-use crate::support::log::Chain;
+use crate::connection::ManagedConnection;
+use crate::error::{StoreError, is_data_error, is_foreign_key_error};
+use crate::plan::bisect::BatchParts;
+use crate::plan::downsampling::Downsampling;
+use crate::plan::first_samples::FirstSamples;
+use crate::plan::listening::Receptions;
+use crate::plan::rows::RowRefusal;
+use crate::plan::steady::SteadyFrames;
+use crate::schema;
+use crate::schema::layout::Layout;
+use crate::session::{Access, DbSession, DbTarget, Durability, Engine, OtherWriters};
 
 /// A longer wait for another collector's transaction shows that they compete for an overloaded database, as does a
 /// backlog. They then count as competing for `CONTENTION_PERIOD`.

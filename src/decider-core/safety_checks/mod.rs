@@ -1,7 +1,6 @@
 //! Tests each condition of the start guard and of the check before a fence on its own.
 //!
-//! The conditions back each other up, so a scenario often passes without one of them. These are unit tests of
-//! `failover::core`, which includes this folder.
+//! The conditions back each other up, so a scenario often passes without one of them.
 
 mod fence_check;
 mod start_guard;

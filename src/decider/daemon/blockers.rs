@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::failover::core::coverage::{Blocker, Reason};
-use crate::failover::core::{Cause, Event, EventKind};
-use crate::model::UtcTime;
+use ha_decider_core::coverage::{Blocker, Reason};
+use ha_decider_core::{Cause, Event, EventKind};
+use ha_model::UtcTime;
 
 /// How long a blocker must persist before it is journalled. An API restart takes less time, so it is not reported.
 const ANNOUNCE_AFTER: Duration = Duration::from_secs(30);
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn only_persistent_blockers_are_journalled_and_only_once() {
-        let (mut blockers, start) = (Blockers::default(), crate::support::clock::now());
+        let (mut blockers, start) = (Blockers::default(), ha_support::clock::now());
         let mut journalled = Vec::new();
         for second in 0..200 {
             let is_blocked = (5..20).contains(&second) || (50..150).contains(&second);

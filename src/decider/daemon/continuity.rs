@@ -5,7 +5,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::model::UtcTime;
+use ha_model::UtcTime;
 
 /// Maximum time between the ends of two consecutive reads. A longer interval is a gap.
 const GAP_MAX: Duration = Duration::from_secs(5);

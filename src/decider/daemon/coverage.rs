@@ -9,24 +9,25 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use ha_app::health::is_scraped;
+use ha_db::Database;
+use ha_decider_core::coverage::{
+    self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
+    Protection, Reason,
+};
+use ha_decider_core::{Facts, Incident, Mode, Order, Phase, Policy, State};
+use ha_model::Secret;
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::metrics::{self, metrics};
 use serde::de::IgnoredAny;
 use tokio::sync::oneshot;
 
 use super::setup::Setup;
-use crate::app::health::is_scraped;
-use crate::db::Database;
-use crate::failover::core::coverage::{
-    self, Blocker, Coverage, HOST_KIND, HostRow, Input, LATEST_KIND, LATEST_NAME, Latest,
-    Protection, Reason,
-};
-use crate::failover::core::{Facts, Incident, Mode, Order, Phase, Policy, State};
-use crate::failover::evidence::Topology;
-use crate::failover::journal::{Journal, JournalError};
-use crate::failover::nova::Nova;
-use crate::model::Secret;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::metrics::{self, metrics};
+use crate::evidence;
+use crate::evidence::Topology;
+use crate::journal::{Journal, JournalError};
+use crate::nova::Nova;
 
 /// The pause between scheduled reports, as a multiple of the previous report's duration. It is clamped to between
 /// `PAUSE_MIN` and `PERIOD`.
@@ -234,8 +235,11 @@ impl Job {
         let nova = nova.ok_or("no OpenStack credentials are configured")?;
         let cloud = nova.cloud().await.map_err(|failure| failure.message)?;
         let names = Vec::from_iter(self.facts.hosts.keys().cloned());
-        let observers = self.database.storage_observers(&names, &self.topology);
-        let (storage_observers, guests) = (observers.await?, self.database.all_guests().await?);
+        let observers = evidence::storage_observers(&self.database, &names, &self.topology);
+        let (storage_observers, guests) = (
+            observers.await?,
+            evidence::all_guests(&self.database).await?,
+        );
         let samples = coverage::samples(&cloud, &guests, &self.policy);
         Ok(Input {
             preflight: nova.detached().preflight(&samples).await,

@@ -7,6 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_config::Settings;
+use ha_db::{Database, StoreError};
+use ha_decider_core::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
+use ha_model::{HostNames, Resolved, Secret, Shared, UtcTime};
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
 use tokio::sync::oneshot;
 use tokio::time::sleep_until;
 
@@ -17,14 +23,8 @@ use super::leadership::Leadership;
 use super::outbox::Notifier;
 use super::setup::Setup;
 use super::{guard, telemetry};
-use crate::config::Settings;
-use crate::db::{Database, StoreError};
-use crate::failover::core::{Action, Decider, Facts, Order, POWER_OFF_PERIOD};
-use crate::failover::evidence::{Evidence, lacks_readings};
-use crate::failover::journal::{Journal, JournalError};
-use crate::model::{HostNames, Resolved, Secret, Shared, UtcTime};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
+use crate::evidence::{Evidence, lacks_readings};
+use crate::journal::{Journal, JournalError};
 
 /// The interval between the starts of two loop passes. A reply to an action starts the next pass sooner.
 const PASS_PERIOD: Duration = Duration::from_millis(500);

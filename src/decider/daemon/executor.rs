@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::guard::Permit;
-use super::setup::Setup;
-use crate::db::{Database, StoreError};
-use crate::failover::core::{
+use ha_db::{Database, StoreError};
+use ha_decider_core::{
     Action, Failure, FailureKind, Guest, GuestState, KDUMP_WAIT, LevelCheck, Outcome, Request,
     Survey, find_duplicates, match_services,
 };
-use crate::failover::fence::{CHECK_REUSE, Fencer};
-use crate::failover::nova::Nova;
-use crate::model::{HostNames, Maintenance, Resolved, UtcTime};
-use crate::support::log::Chain;
+use ha_fence::{CHECK_REUSE, Fencer};
+use ha_model::{HostNames, Maintenance, Resolved, UtcTime};
+use ha_support::log::Chain;
+
+use super::guard::Permit;
+use super::setup::Setup;
+use crate::evidence;
+use crate::nova::Nova;
 
 /// The length of a drained host's maintenance: a year, so that it lasts until the host is returned to service.
 const MAINTENANCE_MICROS: i64 = 365 * 86_400 * 1_000_000;
@@ -64,7 +66,7 @@ impl Executor {
                 survey.await.map(Outcome::Survey)
             }
             Action::ListGuests => {
-                let list = self.query(self.database.guest_list(host));
+                let list = self.query(evidence::guest_list(&self.database, host));
                 list.await.map(Outcome::Guests)
             }
             Action::FindQueued {
@@ -142,11 +144,11 @@ impl Executor {
                 Ok(Outcome::Preflight(self.nova()?.preflight(samples).await))
             }
             Action::ListCrashes => self
-                .query(self.database.crashes())
+                .query(evidence::crashes(&self.database))
                 .await
                 .map(Outcome::Crashes),
             Action::ListDuplicates { known } => {
-                let search = self.query(self.database.duplicates(known.as_deref()));
+                let search = self.query(evidence::duplicates(&self.database, known.as_deref()));
                 search.await.map(Outcome::Duplicates)
             }
             // The driver performs the hand-over by ending the leadership term, so there is nothing to do here.
@@ -159,7 +161,9 @@ impl Executor {
         let mut checks = self.fencer()?.check(host).await?;
         for cluster in checks.iter_mut().filter_map(|it| it.ceph.as_mut()) {
             let now = self.query(self.database.now()).await?;
-            let list = self.query(self.database.guest_list(host)).await?;
+            let list = self
+                .query(evidence::guest_list(&self.database, host))
+                .await?;
             // The list of clients may be cached, and so lack a guest that has just started.
             let is_client = |guest: &Guest| {
                 guest.is_current
@@ -193,14 +197,18 @@ impl Executor {
         let mut polled_at = self
             .polled_at(rows.flat_map(|row| &row.destination).collect())
             .await?;
-        let mut guests = self.query(self.database.guests(host, &ids)).await?;
+        let mut guests = self
+            .query(evidence::guests(&self.database, host, &ids))
+            .await?;
         let duplicates = find_duplicates(&guests);
         if !duplicates.is_empty() {
             polled_at.extend(
                 self.polled_at(duplicates.values().flatten().collect())
                     .await?,
             );
-            guests = self.query(self.database.guests(host, &ids)).await?;
+            guests = self
+                .query(evidence::guests(&self.database, host, &ids))
+                .await?;
         }
         Ok(Survey {
             nova,
@@ -239,7 +247,9 @@ impl Executor {
             Resolved::Ambiguous(_) | Resolved::Unknown => None,
         };
         let names = Vec::from_iter(hosts.iter().filter_map(|host| agent_of(host)));
-        let polls = self.query(self.database.complete_polls(&names)).await?;
+        let polls = self
+            .query(evidence::complete_polls(&self.database, &names))
+            .await?;
         let entry = |host: &String| Some((host.clone(), *polls.get(&agent_of(host)?)?));
         Ok(hosts.into_iter().filter_map(entry).collect())
     }

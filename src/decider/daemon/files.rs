@@ -4,18 +4,18 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ha_app::DaemonError;
+use ha_app::files::read_bounded;
+use ha_app::{ComponentFiles, Configuration};
+use ha_config::AllSettings;
+use ha_config::spec::OptionSpec;
+use ha_config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
+use ha_fence::DevicesFile;
+use ha_support::log::Chain;
 use sha2::{Digest, Sha256};
 
-use crate::app::DaemonError;
-use crate::app::files::read_bounded;
-use crate::app::{ComponentFiles, Configuration};
-use crate::config::AllSettings;
-use crate::config::spec::OptionSpec;
-use crate::config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
-use crate::failover::fence::DevicesFile;
-use crate::failover::notify::Channel;
-use crate::failover::nova::Nova;
-use crate::support::log::Chain;
+use crate::notify::Channel;
+use crate::nova::Nova;
 
 /// Maximum number of warnings about individual devices. `doctor` lists them all.
 const WARNINGS_MAX: usize = 20;
@@ -23,7 +23,7 @@ const WARNINGS_MAX: usize = 20;
 /// The clients and settings loaded from `clouds_file` and `fence_devices_file`. A field is None if its file is not
 /// configured.
 #[derive(Clone, Default)]
-pub(crate) struct DeciderFiles {
+pub struct DeciderFiles {
     pub(crate) nova: Option<Arc<Nova>>,
     pub(crate) devices: Option<DevicesFile>,
     pub(crate) channels: Vec<Channel>,
@@ -33,7 +33,7 @@ pub(crate) struct DeciderFiles {
 
 impl DeciderFiles {
     /// Reads the files and reports all their problems together. It contacts no server.
-    pub(crate) fn load(
+    pub fn load(
         all: &AllSettings,
         draft: &Draft,
         warnings: &mut Vec<Problem>,

@@ -5,11 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_decider_core::{Failure, FailureKind};
+use ha_support::clock;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-
-use crate::failover::core::{Failure, FailureKind};
-use crate::support::clock;
 
 /// Timeout for checking the stop file. After a timeout, the file is treated as present.
 const STOP_FILE_LIMIT: Duration = Duration::from_secs(2);

@@ -2,12 +2,11 @@
 
 use std::time::{Duration, Instant};
 
+use ha_app::health::Health;
+use ha_app::process_metrics;
+use ha_support::clock;
+use ha_support::metrics::{self, Metrics};
 use parking_lot::Mutex;
-
-use crate::app::health::Health;
-use crate::app::process_metrics;
-use crate::support::clock;
-use crate::support::metrics::{self, Metrics};
 
 /// The loop is reported as stuck if no pass has finished for this long. An unavailable database does not reach this
 /// limit, because a pass then fails much sooner.

@@ -10,17 +10,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_decider_core::Decider;
+use ha_decider_core::coverage::Blocker;
+use ha_support::clock;
+use ha_support::log::Chain;
 use tokio::task::JoinSet;
 
 use super::guard::Permit;
 use super::setup::Setup;
 use super::telemetry;
 use super::term::Term;
-use crate::failover::core::Decider;
-use crate::failover::core::coverage::Blocker;
-use crate::failover::journal::{DeciderStatus, Journal, JournalError, Tenure};
-use crate::support::clock;
-use crate::support::log::Chain;
+use crate::journal::{DeciderStatus, Journal, JournalError, Tenure};
 
 /// Interval at which the decider renews the lease and publishes its status. Two renewals can fail before the lease
 /// expires.

@@ -7,12 +7,12 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::time::{Duration, Instant};
 
+use ha_decider_core::Preview;
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::Preview;
-use crate::failover::journal::{Journal, JournalError};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
+use crate::journal::{Journal, JournalError};
 
 const KIND: &str = "previews";
 const NAME: &str = "all";
@@ -30,11 +30,11 @@ const INSTANCES_MAX: usize = 2000;
 
 /// A preview as it is published.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct LivePreview {
+pub struct LivePreview {
     /// The preview. Excluded instances are listed first, so that truncation removes them last.
-    pub(crate) preview: Preview,
+    pub preview: Preview,
     /// The number of instances omitted from the preview.
-    pub(crate) omitted: usize,
+    pub omitted: usize,
 }
 
 /// Publishes the previews during one leadership term.
@@ -87,13 +87,13 @@ impl PreviewPublisher {
 }
 
 /// The published previews. They are out of date if the leader has stopped.
-pub(crate) async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalError> {
+pub async fn read(journal: &Journal) -> Result<Vec<LivePreview>, JournalError> {
     let document = journal.published_one(KIND, NAME).await?;
     Ok(document.map(|(_, previews)| previews).unwrap_or_default())
 }
 
 /// Hashes the previews, ignoring the numbers that change every second.
-pub(crate) fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
+pub fn outline<'p>(previews: impl IntoIterator<Item = &'p Preview>) -> u64 {
     let mut hasher = DefaultHasher::new();
     for preview in previews {
         let assessment = &preview.assessment;
@@ -121,9 +121,10 @@ fn bounded(previews: Vec<Preview>) -> Vec<LivePreview> {
 
 #[cfg(test)]
 mod tests {
+    use ha_decider_core::{Assessment, Grace, Mode, PREVIEWS_MAX, Prospect, Verdict};
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::failover::core::{Assessment, Grace, Mode, PREVIEWS_MAX, Prospect, Verdict};
-    use crate::model::UtcTime;
 
     /// A preview whose last instance is excluded.
     fn preview(remaining_seconds: u64, instances: usize) -> Preview {

@@ -1,7 +1,7 @@
 //! Runs the decider: reads evidence, calls the pure core, journals its decisions and executes them.
 //!
 //! ```text
-//! lease ─► commands ─► evidence ─► core::step ────► journal commit ─► executor
+//! lease ─► commands ─► evidence ─► step ──────────► journal commit ─► executor
 //!                                        ▲                               │
 //!                                        └─────────── replies ───────────┘
 //! ```
@@ -30,7 +30,7 @@ pub(crate) mod files;
 mod guard;
 mod health;
 mod leadership;
-pub(crate) mod live;
+pub mod live;
 mod outbox;
 mod policy;
 mod setup;
@@ -39,28 +39,28 @@ mod term;
 
 use std::sync::Arc;
 
+use ha_app::health::Health;
+use ha_app::reload::{Part, Reader, Reloads};
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::systemd::Service;
+use ha_app::{
+    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
+    process_metrics, reload, signals,
+};
+use ha_config::Scope;
+use ha_model::{Secret, Shared};
+use ha_support::metrics::{self, Metrics};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use self::driver::Driver;
-pub(crate) use self::files::DeciderFiles;
+pub use self::files::DeciderFiles;
 use self::health::DeciderHealth;
 pub use self::live::PreviewPublisher;
 pub use self::outbox::test_notification;
 use self::setup::Setup;
-pub(crate) use self::setup::print_plan;
-use crate::app::health::Health;
-use crate::app::reload::{Part, Reader, Reloads};
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::systemd::Service;
-use crate::app::{
-    ConfigArgs, Configuration, DRAIN_LIMIT, DaemonError, check_config, http, logging, process,
-    process_metrics, reload, signals,
-};
-use crate::config::Scope;
-pub use crate::failover::evidence::{Evidence, Pass, Topology};
-use crate::model::{Secret, Shared};
-use crate::support::metrics::{self, Metrics};
+pub use self::setup::print_plan;
+pub use crate::evidence::{Evidence, Pass, Topology};
 
 /// The metrics that the decider serves at `/metrics`.
 pub const METRICS: &[Metrics] = &[
@@ -109,7 +109,7 @@ pub fn run(args: &ConfigArgs) -> Result<(), DaemonError> {
 }
 
 /// A running decider.
-pub(crate) struct Decider {
+pub struct Decider {
     setup: Shared<Setup>,
     health: Arc<DeciderHealth>,
     stop: oneshot::Sender<()>,
@@ -118,7 +118,7 @@ pub(crate) struct Decider {
 
 impl Decider {
     /// Starts the loop on the current runtime. It does not wait for the database.
-    pub(crate) fn start(configuration: &Configuration) -> Result<Self, DaemonError> {
+    pub fn start(configuration: &Configuration) -> Result<Self, DaemonError> {
         metrics::begin(METRICS, &[]);
         telemetry::begin();
         outbox::begin();
@@ -135,16 +135,16 @@ impl Decider {
         })
     }
 
-    pub(crate) fn health(&self) -> Arc<dyn Health> {
+    pub fn health(&self) -> Arc<dyn Health> {
         self.health.clone()
     }
 
-    pub(crate) fn part(&self) -> Arc<dyn Part> {
-        Arc::new(self.setup.clone())
+    pub fn part(&self) -> Arc<dyn Part> {
+        Arc::new(Reloadable(self.setup.clone()))
     }
 
     /// Waits briefly for in-flight effects, and releases the lease.
-    pub(crate) async fn stop(mut self) {
+    pub async fn stop(mut self) {
         // Sending fails only if the loop has already ended.
         let _ = self.stop.send(());
         let ended = tokio::time::timeout(DRAIN_LIMIT, &mut self.driver);
@@ -157,9 +157,12 @@ impl Decider {
     }
 }
 
-impl Part for Shared<Setup> {
+/// Replaces the running decider's setup at each reload.
+struct Reloadable(Shared<Setup>);
+
+impl Part for Reloadable {
     fn reload(&self, configuration: &Configuration, _: &Secret) -> Result<(), DaemonError> {
-        self.set(Setup::new(configuration));
+        self.0.set(Setup::new(configuration));
         Ok(())
     }
 }

@@ -2,50 +2,48 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::config::DeciderSettings;
-use crate::config::{ClusterMode, DeciderMode, DrainMode};
-use crate::failover::core::{Mode, Policy};
+use ha_config::DeciderSettings;
+use ha_config::{ClusterMode, DeciderMode, DrainMode};
+use ha_decider_core::{Mode, Policy};
 
-impl From<&DeciderSettings> for Policy {
-    fn from(settings: &DeciderSettings) -> Self {
-        let of_cluster = |it: &ClusterMode| (it.cluster.clone(), mode(it.mode));
-        Policy {
-            mode: mode(settings.mode),
-            cluster_modes: settings.cluster_modes.iter().map(of_cluster).collect(),
-            grace: settings.grace_period,
-            domain_grace: settings.domain_grace_period,
-            startup: settings.startup_period,
-            nova_report_interval: settings.nova_report_interval,
-            hung_after: settings.hung_after,
-            fence_hung_hosts: settings.fence_hung_hosts,
-            cancel_after: settings.cancel_after,
-            mass_failure_hosts: settings.mass_failure_hosts.into(),
-            mass_failure_percent: settings.mass_failure_percent.into(),
-            power_offs_per_hour: settings.power_offs_per_hour.into(),
-            trusted_projects: settings.trusted_projects.iter().cloned().collect(),
-            return_stranded_after: settings.return_stranded_after,
-            benefit_wait: settings.benefit_wait,
-            kdump_max: settings.kdump_max,
-            nfs_lease: settings.nfs_lease,
-            opt_in: settings.opt_in,
-            included_projects: settings.included_projects.iter().cloned().collect(),
-            excluded_projects: settings.excluded_projects.iter().cloned().collect(),
-            evacuate_local_disks: settings.evacuate_local_disks,
-            parallel_evacuations: settings.parallel_evacuations.into(),
-            priority_wait: settings.priority_wait,
-            auto_recover_after: settings.auto_recover_after,
-            recovery_probation: settings.recovery_probation,
-            crash_restarts_per_hour: settings.crash_restarts_per_hour.into(),
-            drain_mode: match settings.drain_mode {
-                DrainMode::Off => None,
-                DrainMode::Observe => Some(Mode::Observe),
-                DrainMode::Approve => Some(Mode::Approve),
-                DrainMode::Auto => Some(Mode::Auto),
-            },
-            drain_after: settings.drain_after,
-            fence_timeout: settings.fence_timeout,
-            api_timeout: settings.api_timeout,
-        }
+pub(super) fn policy(settings: &DeciderSettings) -> Policy {
+    let of_cluster = |it: &ClusterMode| (it.cluster.clone(), mode(it.mode));
+    Policy {
+        mode: mode(settings.mode),
+        cluster_modes: settings.cluster_modes.iter().map(of_cluster).collect(),
+        grace: settings.grace_period,
+        domain_grace: settings.domain_grace_period,
+        startup: settings.startup_period,
+        nova_report_interval: settings.nova_report_interval,
+        hung_after: settings.hung_after,
+        fence_hung_hosts: settings.fence_hung_hosts,
+        cancel_after: settings.cancel_after,
+        mass_failure_hosts: settings.mass_failure_hosts.into(),
+        mass_failure_percent: settings.mass_failure_percent.into(),
+        power_offs_per_hour: settings.power_offs_per_hour.into(),
+        trusted_projects: settings.trusted_projects.iter().cloned().collect(),
+        return_stranded_after: settings.return_stranded_after,
+        benefit_wait: settings.benefit_wait,
+        kdump_max: settings.kdump_max,
+        nfs_lease: settings.nfs_lease,
+        opt_in: settings.opt_in,
+        included_projects: settings.included_projects.iter().cloned().collect(),
+        excluded_projects: settings.excluded_projects.iter().cloned().collect(),
+        evacuate_local_disks: settings.evacuate_local_disks,
+        parallel_evacuations: settings.parallel_evacuations.into(),
+        priority_wait: settings.priority_wait,
+        auto_recover_after: settings.auto_recover_after,
+        recovery_probation: settings.recovery_probation,
+        crash_restarts_per_hour: settings.crash_restarts_per_hour.into(),
+        drain_mode: match settings.drain_mode {
+            DrainMode::Off => None,
+            DrainMode::Observe => Some(Mode::Observe),
+            DrainMode::Approve => Some(Mode::Approve),
+            DrainMode::Auto => Some(Mode::Auto),
+        },
+        drain_after: settings.drain_after,
+        fence_timeout: settings.fence_timeout,
+        api_timeout: settings.api_timeout,
     }
 }
 
@@ -63,6 +61,6 @@ mod tests {
 
     #[test]
     fn option_defaults_are_the_default_policy() {
-        assert_eq!(Policy::from(&DeciderSettings::default()), Policy::default());
+        assert_eq!(policy(&DeciderSettings::default()), Policy::default());
     }
 }

@@ -3,11 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::app::{Configuration, DaemonError, output};
-use crate::config::NotifySettings;
-use crate::failover::core::Policy;
-use crate::failover::daemon::DeciderFiles;
-use crate::failover::evidence::Topology;
+use ha_app::{Configuration, DaemonError, output};
+use ha_config::NotifySettings;
+use ha_decider_core::Policy;
+
+use super::policy::policy;
+use crate::daemon::DeciderFiles;
+use crate::evidence::Topology;
 
 /// One version of the decider's configuration.
 pub(super) struct Setup {
@@ -24,7 +26,7 @@ impl Setup {
     pub(super) fn new(configuration: &Configuration) -> Self {
         let settings = &configuration.settings.decider;
         Setup {
-            policy: Policy::from(settings),
+            policy: policy(settings),
             topology: Topology::from(settings),
             files: DeciderFiles::of(configuration),
             notifications: configuration.settings.notify.clone(),
@@ -45,7 +47,7 @@ impl Setup {
 }
 
 /// Prints what the decider would do with this configuration.
-pub(crate) fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
+pub fn print_plan(configuration: &Configuration) -> Result<(), DaemonError> {
     let settings = &configuration.settings.decider;
     let files = DeciderFiles::of(configuration);
     output::print_line!("decider in {} mode", settings.mode)?;

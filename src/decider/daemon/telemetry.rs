@@ -2,15 +2,16 @@
 
 use std::time::Instant;
 
-use super::blockers;
-use crate::failover::core::coverage::Blocker;
-use crate::failover::core::{
+use ha_decider_core::coverage::Blocker;
+use ha_decider_core::{
     Action, Event, EventKind, Facts, Failure, FailureKind, Mode, NeedCode, Outcome, Phase, Policy,
     Report, Request, Stored, Verdict,
 };
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::support::metrics::{self, Metric as _, metrics};
+use ha_support::clock;
+use ha_support::log::now_and_then;
+use ha_support::metrics::{self, Metric as _, metrics};
+
+use super::blockers;
 
 const NEEDS_OPERATOR: &str = "needs_operator";
 const SUCCEEDED: &str = "succeeded";

@@ -3,6 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use ha_decider_core::{
+    Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
+};
+use ha_model::UtcTime;
+use ha_support::clock;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
@@ -12,12 +17,7 @@ use super::executor::Executor;
 use super::guard::Permit;
 use super::live::PreviewPublisher;
 use super::telemetry;
-use crate::failover::core::{
-    self, Decision, Facts, Policy, Preview, Reply, Report, Request, State, Stored, Verdict,
-};
-use crate::failover::journal::{Journal, JournalError};
-use crate::model::UtcTime;
-use crate::support::clock;
+use crate::journal::{Journal, JournalError};
 
 /// One leadership term. Dropping the term cancels its read actions, revokes its permit and discards any later replies.
 pub(super) struct Term {
@@ -92,7 +92,7 @@ impl Term {
                 state,
                 actions,
                 report,
-            } = core::step(policy, old, facts, now);
+            } = ha_decider_core::step(policy, old, facts, now);
             match self.commit(journal, &report).await {
                 Ok(()) => {
                     report.events.iter().for_each(telemetry::log_event);

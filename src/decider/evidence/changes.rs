@@ -2,13 +2,11 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::db::error::StoreError;
-use crate::db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::db::schema::conditions::{
-    CONFLICT_MICROS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared,
-};
-use crate::db::session::{DbSession, values};
-use crate::model::UtcTime;
+use ha_db::error::StoreError;
+use ha_db::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
+use ha_db::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_shared};
+use ha_db::session::{DbSession, values};
+use ha_model::UtcTime;
 
 /// Number of seconds for which a range of IDs keeps being queried. On MySQL and Galera, a row can become visible later
 /// than a row with a higher ID. The rolling refresh of all hosts catches rows that appear after this period.

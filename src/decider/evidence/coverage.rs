@@ -2,38 +2,42 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::guests::GUESTS;
+use ha_db::database::{Database, with_reader};
+use ha_db::error::StoreError;
+use ha_db::queries::name_lists::NAMES_MAX;
+use ha_decider_core::Guest;
+
+use super::guests::{GUESTS, GuestRow};
 use super::host::Topology;
 use super::rows::{self, HostRows};
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::queries::name_lists::NAMES_MAX;
-use crate::failover::core::Guest;
 
-impl Database {
-    /// Returns the guests that the agents of all hosts have reported.
-    #[doc(hidden)]
-    pub async fn all_guests(&self) -> Result<Vec<Guest>, StoreError> {
-        let operation = "failed to read the instances' current state";
-        with_reader!(self, |session| session.fetch_all(operation, GUESTS, vec![]))
-    }
+/// Returns the guests that the agents of all hosts have reported.
+pub async fn all_guests(database: &Database) -> Result<Vec<Guest>, StoreError> {
+    let operation = "failed to read the instances' current state";
+    let rows = with_reader!(database, |session| session.fetch_all(
+        operation,
+        GUESTS,
+        vec![]
+    ))?;
+    Ok(rows.into_iter().map(|GuestRow(guest)| guest).collect())
+}
 
-    /// Returns, for each of these hosts, the observers that would detect its failure by probing its storage network.
-    #[doc(hidden)]
-    pub async fn storage_observers(
-        &self,
-        names: &[String],
-        topology: &Topology,
-    ) -> Result<BTreeMap<String, BTreeSet<String>>, StoreError> {
-        let mut observers = BTreeMap::new();
-        for chunk in names.chunks(NAMES_MAX) {
-            let hosts = with_reader!(self, |session| rows::read_with(session, chunk, |_| true))?;
-            for (name, rows) in hosts {
-                observers.insert(name, down_on_storage(rows, topology));
-            }
+/// Returns, for each of these hosts, the observers that would detect its failure by probing its storage network.
+pub async fn storage_observers(
+    database: &Database,
+    names: &[String],
+    topology: &Topology,
+) -> Result<BTreeMap<String, BTreeSet<String>>, StoreError> {
+    let mut observers = BTreeMap::new();
+    for chunk in names.chunks(NAMES_MAX) {
+        let hosts = with_reader!(database, |session| rows::read_with(session, chunk, |_| {
+            true
+        }))?;
+        for (name, rows) in hosts {
+            observers.insert(name, down_on_storage(rows, topology));
         }
-        Ok(observers)
     }
+    Ok(observers)
 }
 
 fn down_on_storage(mut rows: HostRows, topology: &Topology) -> BTreeSet<String> {

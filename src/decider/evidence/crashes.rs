@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use ha_db::database::{Database, with_reader};
+use ha_db::error::StoreError;
+use ha_db::queries::name_lists::fetch_for_names;
+use ha_db::session::{DbSession, values};
+use ha_decider_core::{CRASH_AGE_MAX, Crash};
+use ha_model::UtcTime;
 use serde::Deserialize;
 
 use super::guests::CRASH_REASONS;
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::queries::name_lists::fetch_for_names;
-use crate::db::session::{DbSession, values};
-use crate::failover::core::{CRASH_AGE_MAX, Crash};
-use crate::model::UtcTime;
 
 /// The guests that went from an active state (1 to 4) to shutoff (5) or crashed (6). The current state's `since` does not
 /// show that, because it restarts after a gap in the readings.
@@ -25,12 +25,9 @@ struct Metadata {
     reason: String,
 }
 
-impl Database {
-    /// The guests that crashed within [`CRASH_AGE_MAX`] and are still down.
-    #[doc(hidden)]
-    pub async fn crashes(&self) -> Result<Vec<Crash>, StoreError> {
-        with_reader!(self, |session| read(session))
-    }
+/// The guests that crashed within [`CRASH_AGE_MAX`] and are still down.
+pub async fn crashes(database: &Database) -> Result<Vec<Crash>, StoreError> {
+    with_reader!(database, |session| read(session))
 }
 
 async fn read(session: &mut DbSession) -> Result<Vec<Crash>, StoreError> {

@@ -1,12 +1,13 @@
 //! Finds the guests that several agents currently report as running.
 
-use super::guests::GUESTS;
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::queries::name_lists::{NAMES_MAX, fetch_for_names};
-use crate::db::session::{DbSession, values};
-use crate::failover::core::{Duplicates, Guest, find_duplicates};
-use crate::model::UtcTime;
+use ha_db::database::{Database, with_reader};
+use ha_db::error::StoreError;
+use ha_db::queries::name_lists::NAMES_MAX;
+use ha_db::session::{DbSession, values};
+use ha_decider_core::{Duplicates, find_duplicates};
+use ha_model::UtcTime;
+
+use super::guests::{GUESTS, fetch_guests};
 
 /// How far back a partial search looks for started guests. It covers several searches, since a change can be committed
 /// seconds after its time.
@@ -20,12 +21,12 @@ const STARTED: &str = "SELECT DISTINCT resource_id FROM ha_change \
 const REPEATED: &str = "SELECT resource_id FROM ha_state WHERE meter = 'instance.state' AND volume IN (1, 2) \
      GROUP BY resource_id HAVING count(*) > 1";
 
-impl Database {
-    /// Searches all instances, or only the `known` ones and those whose guest has just started.
-    #[doc(hidden)]
-    pub async fn duplicates(&self, known: Option<&[String]>) -> Result<Duplicates, StoreError> {
-        with_reader!(self, |session| read(session, known))
-    }
+/// Searches all instances, or only the `known` ones and those whose guest has just started.
+pub async fn duplicates(
+    database: &Database,
+    known: Option<&[String]>,
+) -> Result<Duplicates, StoreError> {
+    with_reader!(database, |session| read(session, known))
 }
 
 async fn read(session: &mut DbSession, known: Option<&[String]>) -> Result<Duplicates, StoreError> {
@@ -46,6 +47,6 @@ async fn read(session: &mut DbSession, known: Option<&[String]>) -> Result<Dupli
     }
     candidates.extend_from_slice(known.unwrap_or_default());
     let text = format!("{GUESTS} AND resource IN (*)");
-    let guests: Vec<Guest> = fetch_for_names(session, operation, &text, &candidates).await?;
+    let guests = fetch_guests(session, operation, &text, &candidates).await?;
     Ok(find_duplicates(&guests))
 }

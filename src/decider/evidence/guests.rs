@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_db::database::{Database, with_reader};
+use ha_db::error::StoreError;
+use ha_db::queries::name_lists::fetch_for_names;
+use ha_db::session::{DbSession, FromRow, SqlRow, values};
+use ha_decider_core::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK};
+use ha_model::{UtcTime, as_count, instance_state_name};
 use serde::Deserialize;
 
 use super::rows::or_default;
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::queries::name_lists::fetch_for_names;
-use crate::db::session::{DbSession, FromRow, SqlRow, values};
-use crate::failover::core::{Guest, GuestDevices, GuestList, GuestState, SHUTDOWN_SLACK};
-use crate::model::{UtcTime, as_count, instance_state_name};
 
 pub(super) const GUESTS: &str = "SELECT resource, observer, value, since, reason, metadata FROM ha_present \
      WHERE meter = 'instance.state' AND place <> 'gone'";
@@ -63,28 +63,27 @@ struct Metadata {
     io_errors: bool,
 }
 
-impl Database {
-    /// Returns the guests that the agent of `host` last reported, together with any agent's reports about `instances`.
-    #[doc(hidden)]
-    pub async fn guests(&self, host: &str, instances: &[String]) -> Result<Vec<Guest>, StoreError> {
-        with_reader!(self, |session| read(session, host, instances))
-    }
+/// Returns the guests that the agent of `host` last reported, together with any agent's reports about `instances`.
+pub async fn guests(
+    database: &Database,
+    host: &str,
+    instances: &[String],
+) -> Result<Vec<Guest>, StoreError> {
+    with_reader!(database, |session| read(session, host, instances))
+}
 
-    /// Returns the guest list that the agent of `host` last reported.
-    #[doc(hidden)]
-    pub async fn guest_list(&self, host: &str) -> Result<GuestList, StoreError> {
-        with_reader!(self, |session| read_list(session, host))
-    }
+/// Returns the guest list that the agent of `host` last reported.
+pub async fn guest_list(database: &Database, host: &str) -> Result<GuestList, StoreError> {
+    with_reader!(database, |session| read_list(session, host))
+}
 
-    /// Returns the time at which each host's latest guest list arrived. Hosts whose list is incomplete or out of date
-    /// are omitted.
-    #[doc(hidden)]
-    pub async fn complete_polls(
-        &self,
-        hosts: &[String],
-    ) -> Result<BTreeMap<String, UtcTime>, StoreError> {
-        with_reader!(self, |session| read_polls(session, hosts))
-    }
+/// Returns the time at which each host's latest guest list arrived. Hosts whose list is incomplete or out of date
+/// are omitted.
+pub async fn complete_polls(
+    database: &Database,
+    hosts: &[String],
+) -> Result<BTreeMap<String, UtcTime>, StoreError> {
+    with_reader!(database, |session| read_polls(session, hosts))
 }
 
 async fn read_list(session: &mut DbSession, host: &str) -> Result<GuestList, StoreError> {
@@ -125,17 +124,27 @@ async fn read(
     let operation = "failed to read the instances' current state";
     session.begin_read(operation).await?;
     let text = format!("{GUESTS} AND observer IN (*)");
-    let mut guests: Vec<Guest> =
-        fetch_for_names(session, operation, &text, &[host.to_owned()]).await?;
+    let mut guests = fetch_guests(session, operation, &text, &[host.to_owned()]).await?;
     let instances = Vec::from_iter(instances.iter().map(|id| id.to_ascii_lowercase()));
     let text = format!("{GUESTS} AND resource IN (*)");
-    let reports: Vec<Guest> = fetch_for_names(session, operation, &text, &instances).await?;
+    let reports = fetch_guests(session, operation, &text, &instances).await?;
     guests.extend(reports);
     add_runs(session, operation, &mut guests).await?;
     session.commit(operation).await?;
     guests.sort_by(|a, b| (&a.instance, &a.host).cmp(&(&b.instance, &b.host)));
     guests.dedup_by(|a, b| a.instance == b.instance && a.host == b.host);
     Ok(guests)
+}
+
+/// Runs a query that narrows [`GUESTS`] down to a list of names.
+pub(super) async fn fetch_guests(
+    session: &mut DbSession,
+    operation: &'static str,
+    text: &str,
+    names: &[String],
+) -> Result<Vec<Guest>, StoreError> {
+    let rows = fetch_for_names(session, operation, text, names).await?;
+    Ok(rows.into_iter().map(|GuestRow(guest)| guest).collect())
 }
 
 /// Fills in [`Guest::ran_until`].
@@ -160,7 +169,10 @@ async fn add_runs(
     Ok(())
 }
 
-impl FromRow for Guest {
+/// A row of [`GUESTS`].
+pub(super) struct GuestRow(pub(super) Guest);
+
+impl FromRow for GuestRow {
     fn from_row(row: &mut SqlRow<'_>) -> Result<Self, StoreError> {
         let (instance, host, value): (String, String, f64) =
             (row.read()?, row.read()?, row.read()?);
@@ -168,7 +180,7 @@ impl FromRow for Guest {
         let is_current = row.read::<Option<String>>()?.is_none();
         let metadata: Metadata = serde_json::from_str(&row.read::<String>()?).unwrap_or_default();
         let state = state(value, &metadata);
-        Ok(Guest {
+        Ok(GuestRow(Guest {
             has_crashed: state == GuestState::Stopped
                 && CRASH_REASONS.contains(&metadata.reason.as_str()),
             instance: instance.to_ascii_lowercase(),
@@ -186,7 +198,7 @@ impl FromRow for Guest {
                 has_encrypted_volume: metadata.encrypted,
                 has_tpm: metadata.tpm,
             },
-        })
+        }))
     }
 }
 

@@ -4,14 +4,13 @@
 
 use std::net::IpAddr;
 
+use ha_config::{DeciderSettings, Subnet};
+use ha_db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
+use ha_decider_core::{Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage};
+use ha_model::storage_probe;
+use ha_model::{Meter, UtcTime, meters};
+
 use super::rows::{HostRows, Metadata, Reading};
-use crate::config::{DeciderSettings, Subnet};
-use crate::db::schema::host_view::{FAILED_PROBE_SECONDS, IGNORING_MICROS, REBOOT_MICROS_MAX};
-use crate::failover::core::{
-    Excuse, Gateway, Heartbeat, Host, Hosting, Probe, ProbeResult, Storage,
-};
-use crate::model::storage_probe;
-use crate::model::{Meter, UtcTime, meters};
 
 /// The values of `compute.shutdown`.
 const STOP: f64 = 1.0;

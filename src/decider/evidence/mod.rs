@@ -26,16 +26,21 @@ mod rows;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_db::database::{Database, with_reader};
+use ha_db::error::StoreError;
+use ha_db::overdue::OverdueSearch;
+use ha_db::queries::name_lists::NAMES_MAX;
+use ha_db::session::DbSession;
+use ha_decider_core::{Heartbeat, Host, Storage};
+use ha_model::{HostNames, UtcTime};
+
 use self::backlog::Backlog;
 use self::changes::Cursor;
+pub use self::coverage::{all_guests, storage_observers};
+pub use self::crashes::crashes;
+pub use self::duplicates::duplicates;
+pub use self::guests::{complete_polls, guest_list, guests};
 pub use self::host::Topology;
-use crate::db::database::{Database, with_reader};
-use crate::db::error::StoreError;
-use crate::db::overdue::OverdueSearch;
-use crate::db::queries::name_lists::NAMES_MAX;
-use crate::db::session::DbSession;
-use crate::failover::core::{Heartbeat, Host, Storage};
-use crate::model::{HostNames, UtcTime};
 
 /// Every host is re-read within this many seconds. This catches changes that leave no row in `ha_change`, such as new
 /// tags or an expired reading.

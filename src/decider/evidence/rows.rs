@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use ha_db::error::StoreError;
+use ha_db::queries::name_lists::fetch_for_names;
+use ha_db::session::{DbSession, FromRow, SqlRow};
+use ha_model::{UtcTime, meters};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-
-use crate::db::error::StoreError;
-use crate::db::queries::name_lists::fetch_for_names;
-use crate::db::session::{DbSession, FromRow, SqlRow};
-use crate::model::{UtcTime, meters};
 
 /// Selects the agents' records. Names that contain `@` are skipped, because they come from `compute-ha send-sample`.
 const AGENTS: &str = "SELECT agent.observer, agent.epoch, agent.received_at, liveness.silent_since, \
@@ -244,13 +243,13 @@ impl FromRow for Reading {
 
 #[cfg(test)]
 mod tests {
+    use ha_db::schema::layout::Layout;
+    use ha_db::schema::view::views;
+    use ha_db::session::Engine;
     use sqlx::AssertSqlSafe;
     use sqlx::{Connection, Row, raw_sql};
 
     use super::*;
-    use crate::db::schema::layout::Layout;
-    use crate::db::schema::view::views;
-    use crate::db::session::Engine;
 
     #[tokio::test]
     async fn queries_use_indexes_without_table_scans_or_grouping() {

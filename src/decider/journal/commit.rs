@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use ha_db::error::StoreError;
+use ha_db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
+use ha_decider_core::{Event, HostRecord, Incident, Report, Stored, Write};
+use ha_model::UtcTime;
+
 use super::columns::{decode, encode, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use super::queue::answer;
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, OnConflict, SqlColumn, SqlTable, table};
-use crate::failover::core::{Event, HostRecord, Incident, Report, Stored, Write};
-use crate::model::UtcTime;
 
 const RECORDS: SqlTable = table(
     "ha_decider_record",

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use ha_db::session::{OnConflict, SqlTable, table, values};
+use ha_decider_core::Mode;
+use ha_decider_core::coverage::Blocker;
+use ha_model::{UtcTime, as_text};
 use serde::{Deserialize, Serialize};
 
 use super::columns::{encode, micros, name};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use super::lease::LEASE_DURATION;
-use crate::db::session::{OnConflict, SqlTable, table, values};
-use crate::failover::core::Mode;
-use crate::failover::core::coverage::Blocker;
-use crate::model::{UtcTime, as_text};
 
 const DECIDERS: SqlTable = table(
     "ha_decider",

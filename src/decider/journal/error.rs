@@ -1,8 +1,7 @@
 //! Defines the journal's errors.
 
+use ha_db::error::{StoreError, StoreErrorKind};
 use thiserror::Error;
-
-use crate::db::error::{StoreError, StoreErrorKind};
 
 /// A failed journal operation.
 #[derive(Debug, Error)]

@@ -4,15 +4,15 @@ use std::fmt;
 use std::hash::{BuildHasher as _, Hasher as _, RandomState};
 use std::sync::Arc;
 
+use ha_db::connection::ManagedConnection;
+use ha_db::error::{StoreError, StoreErrorKind, is_conflict};
+use ha_db::schema::unless_outdated;
+use ha_db::session::{Access, DbSession, DbTarget};
+use ha_model::{Secret, UtcTime};
 use tokio::sync::Mutex;
 
 use super::error::JournalError;
 use super::takeover::Timers;
-use crate::db::connection::ManagedConnection;
-use crate::db::error::{StoreError, StoreErrorKind, is_conflict};
-use crate::db::schema::unless_outdated;
-use crate::db::session::{Access, DbSession, DbTarget};
-use crate::model::{Secret, UtcTime};
 
 /// The maximum number of attempts at a transaction that the server rolls back because of a conflict.
 pub(super) const ATTEMPTS_MAX: u32 = 4;
@@ -25,7 +25,7 @@ macro_rules! query {
         let (mut session, _) = connection.take().await?;
         let $session = &mut session;
         let result = async { $body }.await;
-        $crate::failover::journal::handle::put_back(&mut connection, session, result).await
+        $crate::journal::handle::put_back(&mut connection, session, result).await
     }};
 }
 
@@ -33,9 +33,9 @@ macro_rules! query {
 /// conflict.
 macro_rules! transaction {
     ($journal:ident, |$session:ident| $body:expr) => {{
-        let mut attempts = 1..$crate::failover::journal::handle::ATTEMPTS_MAX;
+        let mut attempts = 1..$crate::journal::handle::ATTEMPTS_MAX;
         loop {
-            let result = $crate::failover::journal::handle::query!($journal.writer, |$session| {
+            let result = $crate::journal::handle::query!($journal.writer, |$session| {
                 let operation = "failed to start a journal transaction";
                 $session.begin_concurrent_write(operation).await?;
                 let result: Result<_, JournalError> = async { $body }.await;
@@ -43,9 +43,7 @@ macro_rules! transaction {
                 $session.commit("failed to commit to the journal").await?;
                 Ok(value)
             });
-            if !$crate::failover::journal::handle::has_conflicted(&result)
-                || attempts.next().is_none()
-            {
+            if !$crate::journal::handle::has_conflicted(&result) || attempts.next().is_none() {
                 break result;
             }
         }

@@ -1,15 +1,15 @@
 //! Reads incidents, journal entries and assessments for operators.
 
+use ha_db::error::StoreError;
+use ha_db::session::{FromRow, SqlRow, values};
+use ha_decider_core::{Basis, Incident};
+use ha_model::{UtcTime, as_text};
 use serde::Serialize;
 
 use super::columns::{decode, number};
 use super::commit::decode_incident;
 use super::error::JournalError;
 use super::handle::{Journal, query};
-use crate::db::error::StoreError;
-use crate::db::session::{FromRow, SqlRow, values};
-use crate::failover::core::{Basis, Incident};
-use crate::model::{UtcTime, as_text};
 
 const READ_OPERATION: &str = "failed to read the journal";
 
@@ -33,7 +33,7 @@ pub struct Entry {
     /// Empty if the entry concerns no particular host.
     pub host: String,
     pub incident: Option<u64>,
-    /// The name of an [`EventKind`](crate::failover::core::EventKind). It may be a kind that only a newer version
+    /// The name of an [`EventKind`](ha_decider_core::EventKind). It may be a kind that only a newer version
     /// knows.
     pub kind: String,
     pub message: String,
@@ -41,7 +41,7 @@ pub struct Entry {
 
 impl Journal {
     /// The incidents that are not closed.
-    pub(crate) async fn open_incidents(&self) -> Result<Vec<Incident>, JournalError> {
+    pub async fn open_incidents(&self) -> Result<Vec<Incident>, JournalError> {
         let open = IncidentFilter {
             host: None,
             closed_since: UtcTime::from_unix_micros(0),

@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use ha_db::error::StoreError;
+use ha_db::schema::view;
+use ha_db::session::{DbSession, values};
+use ha_decider_core::Lease;
+use ha_model::UtcTime;
+use ha_support::clock;
 use sqlx::AssertSqlSafe;
 
 use super::columns::{micros, name, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
 use super::takeover::{Clocks, LeaseRow};
-use crate::db::error::StoreError;
-use crate::db::schema::view;
-use crate::db::session::{DbSession, values};
-use crate::failover::core::Lease;
-use crate::model::UtcTime;
-use crate::support::clock;
 
 /// How long the lease lasts after each renewal.
 pub const LEASE_DURATION: Duration = Duration::from_secs(10);

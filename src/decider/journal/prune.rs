@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use ha_db::error::StoreError;
+use ha_db::session::{DbSession, SqlValue, values};
+
 use super::columns::micros;
 use super::error::JournalError;
 use super::handle::{Journal, transaction};
-use crate::db::error::StoreError;
-use crate::db::session::{DbSession, SqlValue, values};
 
 /// The maximum number of rows per table that one call deletes, which keeps its transaction short.
 const BATCH_ROWS_MAX: i64 = 256;

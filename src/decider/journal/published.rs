@@ -1,13 +1,13 @@
 //! Stores additional data that the leader publishes, as JSON documents keyed by kind and name.
 
+use ha_db::session::{OnConflict, SqlColumn, SqlTable, table, values};
+use ha_model::UtcTime;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::columns::{decode, encode};
 use super::error::JournalError;
 use super::handle::{Journal, query, transaction};
-use crate::db::session::{OnConflict, SqlColumn, SqlTable, table, values};
-use crate::model::UtcTime;
 
 const DATA: SqlTable = table(
     "ha_decider_data",

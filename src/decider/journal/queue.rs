@@ -5,11 +5,12 @@
 
 use std::time::Duration;
 
+use ha_db::session::{DbSession, values};
+use ha_decider_core::{Answer, Command, Order, Response};
+
 use super::columns::{decode, encode, micros, number};
 use super::error::JournalError;
 use super::handle::{Journal, query, random, transaction};
-use crate::db::session::{DbSession, values};
-use crate::failover::core::{Answer, Command, Order, Response};
 
 /// Time after which an unanswered command expires.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);

@@ -129,7 +129,7 @@ mod tests {
 
     /// Returns the wait in seconds that each poll yields. A poll is given as (row, database time, monotonic time).
     fn waits(polls: &[(LeaseRow, i64, u64)]) -> Vec<Option<u64>> {
-        let (start, mut timers) = (crate::support::clock::now(), Timers::default());
+        let (start, mut timers) = (ha_support::clock::now(), Timers::default());
         let poll = |(row, database, elapsed): &(LeaseRow, i64, u64)| {
             let wait = timers.wait_if_free(row, clocks(start, *database, *elapsed));
             wait.map(|wait| wait.as_secs())
@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn settled_at_is_adjusted_when_the_database_clock_jumps() {
-        let (start, mut timers) = (crate::support::clock::now(), Timers::default());
+        let (start, mut timers) = (ha_support::clock::now(), Timers::default());
         timers.took_over(clocks(start, 5000, 0), Duration::from_secs(60));
         for (database, elapsed, expected) in [(5021, 20, 5060), (120, 20, 160), (9020, 20, 9060)] {
             let settled_at = timers.settled_at(clocks(start, database, elapsed));

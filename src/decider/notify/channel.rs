@@ -4,14 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::spec::OptionSpec;
+use ha_config::{NotifySettings, Problem};
+use ha_fence::secret_file;
+use ha_model::{Secret, closed_list};
+
 use super::error::{SendError, invalid};
 use super::mail::{self, Relay};
 use super::message::Notification;
 use super::webhook::Webhook;
-use crate::config::spec::OptionSpec;
-use crate::config::{NotifySettings, Problem};
-use crate::failover::fence::secret_file;
-use crate::model::{Secret, closed_list};
 
 closed_list! {
     /// The kinds of channel.

@@ -4,9 +4,9 @@
 
 use std::fmt::Display;
 
-use crate::config::spec::OptionSpec;
-use crate::config::{Problem, Severity};
-use crate::support::text::printable;
+use ha_config::spec::OptionSpec;
+use ha_config::{Problem, Severity};
+use ha_support::text::printable;
 
 /// The error of a failed delivery attempt. Its message contains no secret.
 #[derive(Debug, thiserror::Error)]

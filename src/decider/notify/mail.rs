@@ -4,6 +4,11 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_config::spec::OptionSpec;
+use ha_config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns_name};
+use ha_model::Secret;
+use ha_support::clock;
+use ha_support::log::Chain;
 use lettre::Address;
 use lettre::transport::smtp;
 use lettre::transport::smtp::authentication::{Credentials, DEFAULT_MECHANISMS};
@@ -14,11 +19,6 @@ use super::error::{SendError, invalid};
 use super::mail_tls::{self, MailTls};
 use super::message::Notification;
 use super::mime;
-use crate::config::spec::OptionSpec;
-use crate::config::{NotifySettings as Options, Problem, SmtpTls, host_in, is_dns_name};
-use crate::model::Secret;
-use crate::support::clock;
-use crate::support::log::Chain;
 
 /// Maximum number of recipients. Each recipient has its own task and connection. Exceeding the limit is a configuration
 /// error.

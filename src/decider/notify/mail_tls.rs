@@ -8,16 +8,16 @@ use std::error::Error;
 use std::io;
 use std::time::Duration;
 
+use ha_config::{NotifySettings as Options, Problem};
+use ha_openstack::{Trust, tls};
+use ha_support::clock;
+use ha_support::log::Chain;
 use lettre::transport::smtp::client::{AsyncSmtpConnection, CertificateStore, TlsParameters};
 use tokio_rustls::rustls;
 use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::error::invalid;
-use crate::config::{NotifySettings as Options, Problem};
-use crate::openstack::{Trust, tls};
-use crate::support::clock;
-use crate::support::log::Chain;
 
 pub(super) struct MailTls {
     parameters: TlsParameters,

@@ -4,11 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use ha_decider_core::{Mode, Verdict};
+use ha_model::{UtcTime, as_text};
+use ha_support::text::sanitize;
 use serde::Serialize;
-
-use crate::failover::core::{Mode, Verdict};
-use crate::model::{UtcTime, as_text};
-use crate::support::text::sanitize;
 
 /// Maximum displayed length of a name, in characters. Longer text is truncated with an ellipsis.
 const NAME_CHARS_MAX: usize = 100;

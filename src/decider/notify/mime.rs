@@ -6,12 +6,12 @@ use std::time::SystemTime;
 
 use email_encoding::headers::rfc2047;
 use email_encoding::headers::writer::EmailWriter;
+use ha_model::UtcTime;
 use lettre::message::SinglePart;
 use lettre::message::header::{HeaderName, HeaderValue};
 use lettre::{Address, Message};
 
 use super::message::Notification;
-use crate::model::UtcTime;
 
 pub(super) fn encode(
     notification: &Notification,

@@ -2,16 +2,16 @@
 
 use std::path::Path;
 
+use ha_config::{NotifySettings as Options, Problem};
+use ha_model::Secret;
+use ha_openstack::{TlsFiles, http, tls};
+use ha_support::log::Chain;
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{Client, StatusCode, Url};
 
 use super::error::{SendError, invalid};
 use super::message::Notification;
 use super::webhook_body::body;
-use crate::config::{NotifySettings as Options, Problem};
-use crate::model::Secret;
-use crate::openstack::{TlsFiles, http, tls};
-use crate::support::log::Chain;
 
 /// Maximum number of bytes read from an error response.
 const REFUSAL_BYTES_MAX: usize = 16 << 10;

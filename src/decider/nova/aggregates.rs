@@ -2,25 +2,30 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider_core::{Failure, FailureKind};
+use ha_openstack::client::Call;
 use serde::Deserialize;
 
 use super::compute::Nova;
+use super::failure::request_failure;
 use super::records;
-use crate::failover::core::{Failure, FailureKind};
-use crate::openstack::client::Call;
 
 /// A named group of hosts.
 #[derive(Debug, Deserialize)]
-pub(crate) struct Aggregate {
-    pub(crate) name: String,
-    pub(crate) hosts: Vec<String>,
-    pub(crate) metadata: BTreeMap<String, String>,
+pub struct Aggregate {
+    pub name: String,
+    pub hosts: Vec<String>,
+    pub metadata: BTreeMap<String, String>,
 }
 
 impl Nova {
-    pub(crate) async fn aggregates(&self) -> Result<Vec<Aggregate>, Failure> {
+    pub async fn aggregates(&self) -> Result<Vec<Aggregate>, Failure> {
         let call = Call::get(&["os-aggregates"], &[]);
-        let page = self.client.call(&call, self.client.deadline()).await?;
+        let page = self
+            .client
+            .call(&call, self.client.deadline())
+            .await
+            .map_err(request_failure)?;
         let read = |item| {
             Aggregate::deserialize(item).map_err(|error| Failure {
                 kind: FailureKind::Unknown,

@@ -1,5 +1,6 @@
 //! Performs the decider's actions on Nova, and classifies each failure by whether the request may have taken effect.
 
+use super::failure::{is_not_found, request_failure};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -7,21 +8,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use reqwest::{Method, StatusCode};
+use ha_decider_core::{
+    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service,
+};
+use ha_openstack::client::{Call, Client, Settings};
+use ha_openstack::clouds::{self, CloudsError};
+use ha_openstack::error::Error;
+use ha_support::clock;
+use ha_support::text::sanitize;
+use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::marks::MarkCache;
 use super::placement;
 use super::records::{self, InstanceAction, RecordError};
-use crate::failover::core::{
-    CELL_WAIT, Failure, FailureKind, Inventory, Migration, Resources, Server, Service,
-};
-use crate::openstack::client::{Call, Client, Settings};
-use crate::openstack::clouds::{self, CloudsError};
-use crate::openstack::error::Error;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::text::sanitize;
 
 /// The microversion of Queens, the first release that paginates migrations. With microversion 2.95 or later, an
 /// evacuated instance would stay stopped.
@@ -71,7 +71,7 @@ impl Nova {
         })
     }
 
-    pub(crate) fn new(settings: Settings, timeout: Duration) -> Nova {
+    pub fn new(settings: Settings, timeout: Duration) -> Nova {
         Nova {
             client: Client::new(settings, timeout).with_microversion(MICROVERSION),
             is_slow: AtomicBool::new(false),
@@ -118,11 +118,15 @@ impl Nova {
     /// Checks that Keystone responds, and lists the `nova-compute` services.
     pub async fn services(&self) -> Result<Vec<Service>, Failure> {
         let deadline = self.client.deadline();
-        self.client.check_keystone(deadline).await?;
+        self.client
+            .check_keystone(deadline)
+            .await
+            .map_err(request_failure)?;
         let has_ironic = self
             .client
             .service_types(deadline)
-            .await?
+            .await
+            .map_err(request_failure)?
             .contains("baremetal");
         let (path, query) = (["os-services"], [("binary", "nova-compute")]);
         let extended = deadline + self.cell_wait();
@@ -268,14 +272,20 @@ impl Nova {
     async fn update_service(&self, service: &str, change: &Value) -> Result<(), Failure> {
         let path = ["os-services", checked(service)?];
         let call = Call::with_body(Method::PUT, &path, change);
-        self.client.call(&call, self.client.deadline()).await?;
+        self.client
+            .call(&call, self.client.deadline())
+            .await
+            .map_err(request_failure)?;
         Ok(())
     }
 
     async fn act(&self, instance: &str, action: &Value) -> Result<(), Failure> {
         let path = ["servers", checked(instance)?, "action"];
         let call = Call::with_body(Method::POST, &path, action);
-        self.client.call(&call, self.client.deadline()).await?;
+        self.client
+            .call(&call, self.client.deadline())
+            .await
+            .map_err(request_failure)?;
         Ok(())
     }
 
@@ -318,7 +328,7 @@ impl Nova {
         match self.client.call(&Call::get(&path, &[]), deadline).await {
             Ok(body) => Ok(Some(records::server(body.get("server").unwrap_or(&body))?)),
             Err(error) if is_not_found(&error) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(error) => Err(request_failure(error)),
         }
     }
 
@@ -384,7 +394,11 @@ impl Nova {
         for _ in 0..PAGES_MAX {
             let mut query = query.to_vec();
             query.extend(marker.as_deref().map(|marker| ("marker", marker)));
-            let page = self.client.call(&Call::get(path, &query), deadline).await?;
+            let page = self
+                .client
+                .call(&Call::get(path, &query), deadline)
+                .await
+                .map_err(request_failure)?;
             for item in records::items(&page, key)? {
                 all.push(convert(item)?);
             }
@@ -404,11 +418,6 @@ pub(super) async fn concurrently<T>(
     results.try_collect().await
 }
 
-/// Whether Nova itself, and not a proxy, answered that the instance does not exist.
-pub(super) fn is_not_found(error: &Error) -> bool {
-    matches!(error, Error::Status { status: StatusCode::NOT_FOUND, body, .. } if body.get("itemNotFound").is_some())
-}
-
 /// A loose UUID check, sufficient to keep an ID from selecting another API route.
 fn is_uuid(id: &str) -> bool {
     !id.is_empty() && id.chars().all(|c| c == '-' || c.is_ascii_hexdigit())
@@ -419,42 +428,4 @@ pub(super) fn checked(id: &str) -> Result<&str, Failure> {
         kind: FailureKind::NotSent,
         message: format!("{:?} is not a UUID", format!("{id:.64}")),
     })
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Self {
-        let kind = match &error {
-            Error::Tls { .. }
-            | Error::Url(_)
-            | Error::Catalog(_)
-            | Error::Login(_)
-            | Error::Connect { .. } => FailureKind::NotSent,
-            Error::Status { status, .. } if status.is_client_error() => FailureKind::Refused,
-            // 503 means that the request was not processed: the load balancer has no backend, or Nova cannot reach
-            // Keystone.
-            Error::Status {
-                status: StatusCode::SERVICE_UNAVAILABLE,
-                ..
-            } => FailureKind::Refused,
-            Error::Status { .. } | Error::NoResponse { .. } => FailureKind::Unknown,
-        };
-        let mut message = sanitize(&Chain(&error).to_string());
-        let is_about_a_server =
-            matches!(&error, Error::Status { url, .. } if url.contains("/servers/"));
-        if is_not_found(&error) && is_about_a_server {
-            message += " (if it exists, the user lacks the policy rule context_is_admin)";
-        }
-        Failure { kind, message }
-    }
-}
-
-impl From<RecordError> for Failure {
-    fn from(error: RecordError) -> Self {
-        let kind = match error {
-            RecordError::Malformed(..) => FailureKind::Unknown,
-            RecordError::MissingRight(..) => FailureKind::Refused,
-        };
-        let message = sanitize(&error.to_string());
-        Failure { kind, message }
-    }
 }

@@ -3,17 +3,18 @@
 
 use std::collections::BTreeSet;
 
+use ha_decider_core::coverage::{Cloud, Workload};
+use ha_decider_core::{Failure, Migration};
+use ha_openstack::client::Call;
+use ha_openstack::error::Error;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::compute::Nova;
+use super::failure::request_failure;
 use super::placement;
 use super::records::{self, RecordError, ServerFields};
-use crate::failover::core::coverage::{Cloud, Workload};
-use crate::failover::core::{Failure, Migration};
-use crate::openstack::client::Call;
-use crate::openstack::error::Error;
 
 /// The page sizes for listing instances. The first is Nova's default maximum. The second is the fallback after a page
 /// was too large or too slow.
@@ -71,7 +72,11 @@ impl Nova {
                 .iter()
                 .map(|(source, it)| (*source, it.message.clone()))
                 .collect(),
-            catalog: nova.client.service_types(nova.client.deadline()).await?,
+            catalog: nova
+                .client
+                .service_types(nova.client.deadline())
+                .await
+                .map_err(request_failure)?,
             workloads,
             migrations: nova.open_migrations().await?,
             free: placement::free(&self.client).await.map_err(|it| it.message),
@@ -91,7 +96,7 @@ impl Nova {
                     limit = smaller;
                     continue;
                 }
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(request_failure(error)),
             };
             for fields in page.servers {
                 all.push(workload(fields)?);

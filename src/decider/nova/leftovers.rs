@@ -7,14 +7,15 @@
 
 use std::time::Instant;
 
+use ha_decider_core::{Access, Failure, FailureKind, Outcome};
+use ha_openstack::Error;
+use ha_openstack::client::{Call, Client};
 use reqwest::Method;
 use serde_json::Value;
 
-use super::compute::{Nova, checked, is_not_found};
+use super::compute::{Nova, checked};
+use super::failure::{is_not_found, request_failure};
 use super::records::items;
-use crate::failover::core::{Access, Failure, FailureKind, Outcome};
-use crate::openstack::Error;
-use crate::openstack::client::{Call, Client};
 
 /// The microversion of Xena, the first release that names the attachment that Nova uses.
 const ATTACHMENT_ID_MICROVERSION: &str = "compute 2.89";
@@ -34,7 +35,11 @@ impl Nova {
         match volumes.and(ports) {
             Err(failure)
                 if failure.kind == FailureKind::Refused
-                    && !self.client.has_service_role(deadline).await? =>
+                    && !self
+                        .client
+                        .has_service_role(deadline)
+                        .await
+                        .map_err(request_failure)? =>
             {
                 Ok(Outcome::Skipped(format!(
                     "the clean-up of {instance} is skipped, since the credential lacks the role service"
@@ -66,15 +71,25 @@ impl Nova {
     }
 
     async fn remove_attachments(&self, instance: &str, deadline: Instant) -> Result<(), Failure> {
-        let used = self.used_attachments(instance, deadline).await?;
-        let cinder = self.cinder(deadline).await?.acting_as_service();
+        let used = self
+            .used_attachments(instance, deadline)
+            .await
+            .map_err(request_failure)?;
+        let cinder = self
+            .cinder(deadline)
+            .await
+            .map_err(request_failure)?
+            .acting_as_service();
         for used in items(&used, "volumeAttachments")? {
             let ids = text(used, "volumeId").zip(text(used, "attachment_id"));
             let Some((volume, current)) = ids else {
                 continue;
             };
             let path = ["volumes", checked(volume)?];
-            let shown = cinder.call(&Call::get(&path, &[]), deadline).await?;
+            let shown = cinder
+                .call(&Call::get(&path, &[]), deadline)
+                .await
+                .map_err(request_failure)?;
             let all = items(shown.get("volume").unwrap_or(&Value::Null), "attachments")?;
             for id in unused_attachments(all, instance, current) {
                 let path = ["attachments", checked(id)?];
@@ -87,13 +102,20 @@ impl Nova {
 
     async fn remove_bindings(&self, instance: &str, deadline: Instant) -> Result<(), Failure> {
         let path = ["servers", instance, "os-interface"];
-        let ports = self.client.call(&Call::get(&path, &[]), deadline).await?;
+        let ports = self
+            .client
+            .call(&Call::get(&path, &[]), deadline)
+            .await
+            .map_err(request_failure)?;
         let neutron = self.client.for_service("network", "v2.0");
         let neutron = neutron.acting_as_service();
         let ports = items(&ports, "interfaceAttachments")?.iter();
         for port in ports.filter_map(|it| text(it, "port_id")) {
             let path = ["ports", checked(port)?, "bindings"];
-            let bindings = neutron.call(&Call::get(&path, &[]), deadline).await?;
+            let bindings = neutron
+                .call(&Call::get(&path, &[]), deadline)
+                .await
+                .map_err(request_failure)?;
             for binding in items(&bindings, "bindings")? {
                 if let (Some("INACTIVE"), Some(host)) =
                     (text(binding, "status"), text(binding, "host"))
@@ -131,7 +153,7 @@ fn deletion<'a>(path: &'a [&'a str]) -> Call<'a> {
 
 async fn delete(client: &Client, call: &Call<'_>, deadline: Instant) -> Result<(), Failure> {
     match client.call(call, deadline).await {
-        Err(error) if !is_not_found(&error) => Err(error.into()),
+        Err(error) if !is_not_found(&error) => Err(request_failure(error)),
         _ => Ok(()),
     }
 }

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::try_join_all;
+use ha_decider_core::{Failure, FailureKind, MARK_KEY, MarkSource, Server, Service};
+use ha_openstack::client::{Call, Client};
+use ha_support::clock;
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::failure::request_failure;
 use super::records;
-use crate::failover::core::{Failure, FailureKind, MARK_KEY, MarkSource, Server, Service};
-use crate::openstack::client::{Call, Client};
-use crate::support::clock;
 
 /// Maximum age of the cached marks that a failover uses.
 const AGE_MAX: Duration = Duration::from_secs(600);
@@ -128,7 +129,8 @@ async fn of_aggregates(
 ) -> Result<(Values, Memberships), Failure> {
     let page = client
         .call(&Call::get(&["os-aggregates"], &[]), deadline)
-        .await?;
+        .await
+        .map_err(request_failure)?;
     let (mut values, mut memberships) = (Values::new(), Memberships::new());
     for aggregate in records::items(&page, "aggregates")? {
         let marks = aggregate
@@ -153,7 +155,12 @@ async fn of_aggregates(
 /// Reads the marks of images, from both the image tag that InstanceHA uses and the image property of the same name.
 async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure> {
     let mut values = Values::new();
-    if !client.service_types(deadline).await?.contains("image") {
+    if !client
+        .service_types(deadline)
+        .await
+        .map_err(request_failure)?
+        .contains("image")
+    {
         return Ok(values);
     }
     let glance = client.for_service("image", "v2");
@@ -176,7 +183,7 @@ async fn of_images(client: &Client, deadline: Instant) -> Result<Values, Failure
             .map(|it| Call::get(&["images"], it)),
     );
     let pages = Vec::from_iter(calls.iter().map(|it| glance.call(it, deadline)));
-    for page in try_join_all(pages).await? {
+    for page in try_join_all(pages).await.map_err(request_failure)? {
         if page.get("next").is_some() {
             let message = format!("more than {IMAGES_MAX} images have the mark");
             return Err(Failure {

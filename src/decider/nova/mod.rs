@@ -3,6 +3,7 @@
 
 mod aggregates;
 mod compute;
+mod failure;
 mod fleet;
 mod leftovers;
 mod marks;
@@ -11,5 +12,5 @@ mod queued;
 mod records;
 mod rights;
 
-pub(crate) use self::aggregates::Aggregate;
+pub use self::aggregates::Aggregate;
 pub use self::compute::Nova;

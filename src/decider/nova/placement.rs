@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider_core::coverage::Resources;
+use ha_decider_core::{Failure, FailureKind};
+use ha_openstack::client::{Call, Client};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::failover::core::coverage::Resources;
-use crate::failover::core::{Failure, FailureKind};
-use crate::openstack::client::{Call, Client};
+use super::failure::request_failure;
 
 /// The microversion of Rocky, the first release whose provider summaries list all resource classes.
 const MICROVERSION: &str = "placement 1.27";
@@ -78,7 +79,8 @@ async fn get<T: DeserializeOwned>(
 ) -> Result<T, Failure> {
     let body = client
         .call(&Call::get(&[path], query), client.deadline())
-        .await?;
+        .await
+        .map_err(request_failure)?;
     serde_json::from_value(body).map_err(|_| Failure {
         kind: FailureKind::Unknown,
         message: format!("unexpected response to Placement's {path}"),

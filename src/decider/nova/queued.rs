@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ha_decider_core::{Departure, Failure, FailureKind, Queued};
+use ha_model::UtcTime;
+
 use super::compute::{Nova, checked, concurrently};
+use super::failure::request_failure;
 use super::records::{self, ComputeEvent, InstanceAction};
-use crate::failover::core::{Departure, Failure, FailureKind, Queued};
-use crate::model::UtcTime;
 
 /// The actions for which nova-compute launches the guest, or deletes or disconnects a disk, before it checks the
 /// instance's state. `docs/reference/decider.md` explains each, and why the others are harmless.
@@ -138,7 +140,7 @@ impl History<'_> {
         let details = self
             .nova
             .action_details(self.instance, &action.request, self.deadline);
-        match details.await.map_err(Failure::from) {
+        match details.await.map_err(request_failure) {
             Ok(details) => Ok(records::compute_events(&details)?),
             // The policy of release 0.3 allows only the list. It shows a step that has ended in a later second.
             Err(failure) if failure.kind == FailureKind::Refused => {

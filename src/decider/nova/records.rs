@@ -6,14 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_decider_core::{Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service};
+use ha_model::UtcTime;
+use ha_openstack::error::one_line;
 use reqwest::Url;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::Value;
-
-use crate::failover::core::{Group, MARK_KEY, MarkSource, Migration, Resources, Server, Service};
-use crate::model::UtcTime;
-use crate::openstack::error::one_line;
 
 /// Why a 2xx response cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -11,15 +11,16 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::future::{join, join_all};
+use ha_decider_core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
+use ha_openstack::client::{Call, Client};
+use ha_openstack::error::Error;
+use ha_support::clock;
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::compute::{Nova, is_not_found};
+use super::compute::Nova;
+use super::failure::{is_not_found, request_failure};
 use super::records;
-use crate::failover::core::{Access, Failure, Group, Preflight, Right, Sample, Samples};
-use crate::openstack::client::{Call, Client};
-use crate::openstack::error::Error;
-use crate::support::clock;
 
 /// The timeout for the whole check. It keeps one hung service from delaying instances that do not depend on that
 /// service.
@@ -191,7 +192,11 @@ impl Nova {
             let offset = count.to_string();
             let query = [("all_projects", "1"), ("offset", &offset)];
             let call = Call::get(&["os-server-groups"], &query);
-            let page = self.client.call(&call, deadline).await?;
+            let page = self
+                .client
+                .call(&call, deadline)
+                .await
+                .map_err(request_failure)?;
             let items = records::items(&page, "server_groups")?;
             if items.is_empty() {
                 return Ok(groups);
@@ -236,12 +241,12 @@ fn refusal(error: Error) -> Access {
         Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN)
     );
     if is_forbidden || is_not_found(&error) {
-        Access::Denied(Failure::from(error).message)
+        Access::Denied(request_failure(error).message)
     } else {
         unverified(error)
     }
 }
 
 fn unverified(error: Error) -> Access {
-    Access::Unverified(Failure::from(error).message)
+    Access::Unverified(request_failure(error).message)
 }

@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::operator::doctor::Check;
-use crate::operator::doctor::code::{Code, Severity, catalogue};
+use crate::Check;
+use crate::code::{Code, Severity, catalogue};
 
 catalogue! { NODE:
     Agent "" {

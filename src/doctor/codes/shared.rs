@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::Check;
-use super::code::{Code, Severity, catalogue};
+use crate::Check;
+use crate::code::{Code, Severity, catalogue};
 
 catalogue! { SHARED:
     Broker "" {

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{Secret, is_host_name};
+
 use super::address::{self, Fault};
 use super::entry::{Entry, Setting, ignored};
-use crate::failover::fence::device::Device;
-use crate::failover::fence::options::{boolean, canonical_name, validate};
-use crate::model::{Secret, is_host_name};
+use crate::device::Device;
+use crate::options::{boolean, canonical_name, validate};
 
 /// Options that are dropped. They are Pacemaker's own, or choose an action or a delay, which the decider does.
 const DROPPED: [&str; 7] = [

@@ -12,7 +12,7 @@ use super::entry::Entry;
 use super::ledger::{IMPORTED_MAX, Ledger, OPTIONS_MAX, too_many_devices};
 use super::topology::Topology;
 use super::{bmc, pacemaker, xml};
-use crate::failover::fence::problem::Problem;
+use crate::problem::Problem;
 
 /// The parameters of Linux-HA's plug-in `external/ipmi`, with the options of `fence_ipmilan`.
 const PLUGIN_PARAMETERS: [(&str, &str); 5] = [

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use super::ledger::Ledger;
 use super::records::{Record, Records};
 use super::titles::{Rank, Title};
-use crate::failover::fence::problem::Problem;
+use crate::problem::Problem;
 
 /// Maximum number of lines before the header, such as a title. A later header is not found.
 const PREAMBLE_LINES_MAX: usize = 20;

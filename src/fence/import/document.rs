@@ -5,13 +5,13 @@
 use std::collections::BTreeMap;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ha_support::text::find_line;
 
 use super::ledger::Ledger;
 use super::tree::{child, children, items, scalar, text};
 use super::{fencing_config, inventory};
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{self, Node};
-use crate::support::text::find_line;
+use crate::problem::Problem;
+use crate::yaml::{self, Node};
 
 /// Keys that only a YAML or JSON source has.
 const MARKERS: [&str; 6] = [

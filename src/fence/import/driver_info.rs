@@ -8,9 +8,9 @@ use super::entry::{Entry, ignored};
 use super::ledger::Ledger;
 use super::titles::Title;
 use super::tree::{children, repeated, scalar};
-use crate::failover::fence::options::boolean;
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{self, Node, Value};
+use crate::options::boolean;
+use crate::problem::Problem;
+use crate::yaml::{self, Node, Value};
 
 /// The keys of one driver, the address first, with their settings.
 type Keys = &'static [(&'static str, &'static str)];

@@ -6,9 +6,9 @@ use super::entry::Entry;
 use super::ledger::Ledger;
 use super::tree::{child, children, items, scalar, single, text, unique};
 use super::{bmc, pacemaker};
-use crate::failover::fence::options::boolean;
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{self, Node, Value};
+use crate::options::boolean;
+use crate::problem::Problem;
+use crate::yaml::{self, Node, Value};
 
 /// The system that InstanceHA controls if an entry has no `uuid`.
 const DEFAULT_SYSTEM: &str = "System.Embedded.1";

@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::driver_info::Variables;
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::Node;
+use crate::problem::Problem;
+use crate::yaml::Node;
 
 /// The group that contains every host and group.
 const ALL: &str = "all";

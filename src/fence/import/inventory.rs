@@ -4,14 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::is_host_name;
+use ha_support::text::counted;
+
 use super::driver_info::{self, Variables, collect, is_wrapper};
 use super::groups::{Group, Groups};
 use super::ledger::Ledger;
 use super::tree::{child, children, items, scalar, text};
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{FOREIGN_ITEMS_MAX, Node};
-use crate::model::is_host_name;
-use crate::support::text::counted;
+use crate::problem::Problem;
+use crate::yaml::{FOREIGN_ITEMS_MAX, Node};
 
 /// Maximum number of hosts, and of groups, in an inventory. Not all hosts have a BMC. A larger inventory is refused.
 const MEMBERS_MAX: usize = FOREIGN_ITEMS_MAX;

@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_support::text::counted;
+
 use super::bmc::{self, Bmc, Rejection};
 use super::entry::{Entry, Setting};
-use crate::failover::fence::problem::Problem;
-use crate::support::text::counted;
+use crate::problem::Problem;
 
 /// Maximum number of devices in a source, including those that are left out. A larger source is refused.
 pub(super) const IMPORTED_MAX: usize = 20_000;

@@ -27,6 +27,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use ha_app::files::decode_text;
+use ha_decider_core::is_same_uuid;
+use ha_support::text::paste_hint;
 
 use self::bmc::Bmc;
 use self::columns::{Choices, Header};
@@ -34,9 +37,6 @@ use self::ledger::Ledger;
 use super::problem::Problem;
 use super::process::Deadline;
 use super::{options, system_uuid};
-use crate::app::files::decode_text;
-use crate::failover::core::is_same_uuid;
-use crate::support::text::paste_hint;
 
 /// Maximum number of BMCs that are queried at once. The others wait.
 const QUERIES_MAX: usize = 16;
@@ -106,7 +106,7 @@ impl Import {
     }
 
     /// Gives every host the blocklist of the login file's Ceph cluster as its last level.
-    pub(crate) fn add_ceph_level(&mut self) {
+    pub fn add_ceph_level(&mut self) {
         self.has_ceph_level = true;
     }
 

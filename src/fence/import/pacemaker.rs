@@ -2,10 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::is_same_host;
+
 use super::bmc::is_bmc;
 use super::entry::Entry;
-use crate::failover::fence::problem::Problem;
-use crate::model::is_same_host;
+use crate::problem::Problem;
 
 /// The hosts of a `pcmk_host_map`, each with its port, which is a BMC's address if the device has no `ip`.
 pub(super) fn host_map(map: &str) -> impl Iterator<Item = (&str, &str)> {

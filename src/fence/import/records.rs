@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use crate::failover::fence::problem::Problem;
+use crate::problem::Problem;
 
 /// One row of a table, which may span several lines.
 pub(super) struct Record<'a> {

@@ -8,11 +8,11 @@ use std::fmt::Write as _;
 use serde_json::json;
 
 use super::bmc::Bmc;
-use crate::failover::fence::ceph_login::CLUSTER_NAME;
-use crate::failover::fence::device::{Device, HostEntry, Level};
-use crate::failover::fence::parse::LIST_MAX;
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::{conflicts, secret_file};
+use crate::ceph_login::CLUSTER_NAME;
+use crate::device::{Device, HostEntry, Level};
+use crate::parse::LIST_MAX;
+use crate::problem::Problem;
+use crate::{conflicts, secret_file};
 
 /// The devices file, and one line for each device. Fails if the decider would not load the file.
 pub(super) fn file(

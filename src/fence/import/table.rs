@@ -2,12 +2,13 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_support::text::counted;
+
 use super::columns::{Choices, Column, Header};
 use super::entry::Entry;
 use super::ledger::Ledger;
 use super::records::Record;
-use crate::failover::fence::problem::Problem;
-use crate::support::text::counted;
+use crate::problem::Problem;
 
 /// What people and exports write in a cell that has no value.
 const NO_VALUE: [&str; 8] = [

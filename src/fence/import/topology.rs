@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use roxmltree::Node;
 
 use super::entry::Entry;
-use crate::failover::fence::problem::Problem;
+use crate::problem::Problem;
 
 /// Maximum number of devices in one level. A CIB with more is refused.
 const LEVEL_DEVICES_MAX: usize = 16;

@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
 
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{Entry, Node, Value};
+use crate::problem::Problem;
+use crate::yaml::{Entry, Node, Value};
 
 /// A mapping's entries, or none for any other value.
 pub(super) fn children(node: &Node) -> &[Entry] {

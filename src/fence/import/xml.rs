@@ -4,7 +4,7 @@
 
 use roxmltree::Document;
 
-use crate::failover::fence::problem::Problem;
+use crate::problem::Problem;
 
 /// Maximum number of attributes in a tag, and of namespaces. The parser's time grows with their square, so a document
 /// with more is refused.

@@ -6,14 +6,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ha_decider_core::StorageLevel;
+use ha_model::Secret;
+
 use super::{Parser, one_or_many, text};
-use crate::failover::core::StorageLevel;
-use crate::failover::fence::ceph::Cluster;
-use crate::failover::fence::ceph_login::{CLUSTER_NAME, FILE_NAME};
-use crate::failover::fence::device::StorageEntry;
-use crate::failover::fence::problem::Problem;
-use crate::failover::fence::yaml::{Entry, Node, Value};
-use crate::model::Secret;
+use crate::ceph::Cluster;
+use crate::ceph_login::{CLUSTER_NAME, FILE_NAME};
+use crate::device::StorageEntry;
+use crate::problem::Problem;
+use crate::yaml::{Entry, Node, Value};
 
 /// Maximum number of addresses in one list. Blocklisting starts one process per address.
 const ADDRESSES_MAX: usize = 16;

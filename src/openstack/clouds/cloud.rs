@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::config::nearest::nearest;
-use crate::model::Secret;
-use crate::openstack::auth::{Credentials, Named, Reference};
-use crate::openstack::catalog::Endpoint;
-use crate::openstack::client::Settings;
-use crate::openstack::http::parse_url;
-use crate::openstack::tls::{self, TlsFiles};
-use crate::support::log::Chain;
+use ha_config::nearest::nearest;
+use ha_model::Secret;
+use ha_support::log::Chain;
+
+use crate::auth::{Credentials, Named, Reference};
+use crate::catalog::Endpoint;
+use crate::client::Settings;
+use crate::http::parse_url;
+use crate::tls::{self, TlsFiles};
 
 /// The keys that the decider reads, either directly in a cloud's entry or in its `auth` section.
 const KEYS: &str = "auth_type auth_url username user_id password user_domain_id user_domain_name \

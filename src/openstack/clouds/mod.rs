@@ -12,10 +12,11 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
+use ha_support::files::read_whole;
+use ha_support::text::paste_hint;
+
 use self::cloud::Cloud;
 use super::client::Settings;
-use crate::support::files::read_whole;
-use crate::support::text::paste_hint;
 
 /// Maximum file size. One cloud takes a few hundred bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -38,10 +39,7 @@ pub struct CloudsError {
 type Clouds = BTreeMap<String, Cloud>;
 
 /// Returns the settings, and warnings about keys that are ignored.
-pub(crate) fn load(
-    path: &Path,
-    name: Option<&str>,
-) -> Result<(Settings, Vec<String>), CloudsError> {
+pub fn load(path: &Path, name: Option<&str>) -> Result<(Settings, Vec<String>), CloudsError> {
     let error = |problem| CloudsError {
         path: path.to_owned(),
         problem,

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, ValueEnum};
+use ha_app::format::print_result;
+use ha_app::{ConfigArgs, DaemonError, Format, check_config, signals};
+use ha_config::Scope;
+use ha_decider::nova::{Aggregate, Nova};
+use ha_support::text::printable;
 use serde::Serialize;
-
-use crate::app::format::print_result;
-use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
-use crate::config::Scope;
-use crate::failover::nova::{Aggregate, Nova};
-use crate::support::text::printable;
 
 /// The arguments of `compute-ha clusters`.
 #[derive(Debug, Args)]

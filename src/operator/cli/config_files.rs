@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::app::{DaemonError, key_files, output};
+use ha_app::{DaemonError, key_files, output};
 
 pub(super) const CONFIGURATION: &str = "ceilometer_ha.conf";
 pub(super) const PIPELINE: &str = "pipeline_ha.yaml";

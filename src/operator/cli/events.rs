@@ -1,13 +1,14 @@
 //! `compute-ha events`: lists state changes and Nova notifications in a time range.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::{Database, StoreError};
+use ha_model::{Resolved, parse_time_range};
+use ha_status::DetailedEvent;
+use ha_status::i18n::Language;
+use ha_support::clock;
+
 use super::with_database;
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::{Database, StoreError};
-use crate::model::{Resolved, parse_time_range};
-use crate::status::i18n::Language;
-use crate::status::{self, DetailedEvent};
-use crate::support::clock;
 
 /// The arguments of `compute-ha events`.
 #[derive(Debug, clap::Args)]
@@ -46,7 +47,7 @@ pub fn run(config: &ConfigArgs, args: &EventsArgs) -> Result<(), DaemonError> {
         let events = read.await?.map_err(|why| DaemonError::failed(doing, why))?;
         output::write(&format::text(args.format, &events, |options| {
             let events = Vec::from_iter(events.iter().map(|one| one.event.clone()));
-            status::render_events(&events, options)
+            ha_status::render_events(&events, options)
         })?)
     })
 }
@@ -70,8 +71,8 @@ async fn read(
     };
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;
-    let events = status::events(&status, range, host, &changes, &notifications);
-    let events = status::with_details(Language::English, &status, events, &changes, range.1);
+    let events = ha_status::events(&status, range, host, &changes, &notifications);
+    let events = ha_status::with_details(Language::English, &status, events, &changes, range.1);
     let unknown = host.filter(|host| status.resolve(host) == Resolved::Unknown);
     Ok(match unknown {
         Some(host) if events.is_empty() => Err(format!("unknown host {host}")),

@@ -1,9 +1,10 @@
 //! `compute-ha forget`: removes a decommissioned host's current state.
 
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::{Database, ForgetOptions, Forgetting};
+use ha_support::text::{age, printable};
+
 use super::{log, unknown_host, with_database};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::{Database, ForgetOptions, Forgetting};
-use crate::support::text::{age, printable};
 
 /// The arguments of `compute-ha forget`.
 #[derive(Debug, clap::Args)]

@@ -3,13 +3,12 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::{Database, Resources, Samples, StoreError};
+use ha_status::query::{self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row};
+use ha_support::clock;
+
 use super::with_database;
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::{Database, Resources, Samples, StoreError};
-use crate::status::query::{
-    self, Answer, Column, Comparison, Condition, Field, Filter, Format, Row,
-};
-use crate::support::clock;
 
 /// The arguments common to all history queries.
 #[derive(Debug, clap::Args)]

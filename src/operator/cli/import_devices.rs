@@ -4,13 +4,12 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-
-use crate::app::output::print_line;
-use crate::app::{ConfigArgs, DaemonError, check_config, signals};
-use crate::config::Scope;
-use crate::db::Database;
-use crate::failover::fence::{DevicesFile, Import, Imported, LoadError, ceph_login, secret_file};
-use crate::support::text::{counted, printable, sanitize};
+use ha_app::output::print_line;
+use ha_app::{ConfigArgs, DaemonError, check_config, signals};
+use ha_config::Scope;
+use ha_db::Database;
+use ha_fence::{DevicesFile, Import, Imported, LoadError, ceph_login, secret_file};
+use ha_support::text::{counted, printable, sanitize};
 
 /// The arguments of `compute-ha import-devices`.
 #[derive(Debug, Args)]

@@ -2,10 +2,11 @@
 
 use std::path::PathBuf;
 
-use super::config_files::{self, CONFIGURATION, PIPELINE};
-use crate::app::{ConfigArgs, DaemonError, defaults, output, secret};
+use ha_app::{ConfigArgs, DaemonError, defaults, output, secret};
 
-const SAMPLE: &str = include_str!("../../../ceilometer_ha.conf");
+use super::config_files::{self, CONFIGURATION, PIPELINE};
+
+const SAMPLE: &str = include_str!("ceilometer_ha.conf");
 
 /// Arguments of `init`.
 #[derive(Debug, clap::Args)]

@@ -4,16 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ha_app::format::{Format, print_result};
+use ha_app::{ConfigArgs, DaemonError, key_files, keys, output, secret};
+use ha_config::Settings;
+use ha_db::{Database, HostKeyUse, key_users};
+use ha_model::is_host_name;
+use ha_support::text::{age, printable};
+use ha_wire::keys::{KeyRing, master_line, retired_line};
 use serde::Serialize;
 
 use super::{log, with_database};
-use crate::app::format::{Format, print_result};
-use crate::app::{ConfigArgs, DaemonError, key_files, keys, output, secret};
-use crate::config::Settings;
-use crate::db::{Database, HostKeyUse, key_users};
-use crate::model::is_host_name;
-use crate::support::text::{age, printable};
-use crate::transport::wire::keys::{KeyRing, master_line, retired_line};
 
 /// The subcommands of `compute-ha key`.
 #[derive(Debug, clap::Subcommand)]

@@ -1,18 +1,18 @@
 //! `compute-ha maintenance`: starts, ends or lists the maintenance of hosts.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_config::Settings;
+use ha_db::{Database, MaintenanceChange};
+use ha_model::{Direction, Maintenance, UtcTime, parse_time};
+use ha_status::i18n::Language::English;
+use ha_status::identity::ambiguous_words;
+use ha_support::clock;
+use ha_support::text::printable;
 use nix::unistd::{User, getuid};
 use serde::Serialize;
 
 use super::{log, unknown_host, with_database};
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::config::Settings;
-use crate::db::{Database, MaintenanceChange};
-use crate::model::{Direction, Maintenance, UtcTime, parse_time};
-use crate::status::i18n::Language::English;
-use crate::status::identity::ambiguous_words;
-use crate::support::clock;
-use crate::support::text::printable;
 
 /// Maximum length of a reason, in characters. This is the size of the database column that stores it.
 const REASON_CHARS_MAX: usize = 255;

@@ -4,16 +4,15 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use ha_app::{ConfigArgs, DaemonError, files, output, signals};
+use ha_config::pipeline::{self, Against, DEFAULT_UDP_PORT, KnownMeters, Pipeline, Publisher};
+use ha_config::{ConfigText, DatabaseSettings, Loaded, Problem, Scope, SetOption, Settings};
+use ha_db::{Database, StoreError};
+use ha_model::Secret;
+use ha_support::log::Chain;
+
 use super::config_files::{self, CONFIGURATION, PIPELINE};
 use super::upstart_job::{Job, Source};
-use crate::app::{ConfigArgs, DaemonError, files, output, signals};
-use crate::config::pipeline::{self, Against, DEFAULT_UDP_PORT, KnownMeters, Pipeline, Publisher};
-use crate::config::{
-    self, ConfigText, DatabaseSettings, Loaded, Problem, Scope, SetOption, Settings,
-};
-use crate::db::{Database, StoreError};
-use crate::model::Secret;
-use crate::support::log::Chain;
 
 const AGENT: &str = "ceilometer-polling-ha";
 const COLLECTOR: &str = "ceilometer-collector-ha";
@@ -118,7 +117,7 @@ pub fn run(config: &ConfigArgs, args: &MigrateArgs) -> Result<(), DaemonError> {
     let kept = kept(&old.options);
     let (path, text) = (PathBuf::from(CONFIGURATION), configuration(&kept));
     let mut written = vec![(CONFIGURATION, text.clone())];
-    let new = config::load(scope, &[ConfigText { path, text }], &[], "", false)
+    let new = ha_config::load(scope, &[ConfigText { path, text }], &[], "", false)
         .map_err(DaemonError::Config)?;
     print_options(&kept, &old, &new)?;
 
@@ -294,7 +293,7 @@ fn load(
         let path = texts.first().map(|first| first.path.clone());
         let path = path.unwrap_or_default();
         let files = [&[ConfigText { path, text }], texts].concat();
-        config::load(scope, &files, &[], "", strict)
+        ha_config::load(scope, &files, &[], "", strict)
     };
     let meaning = format!("{ORIGINAL_RATIO_MEANING}{defaults}");
     load_over(meaning.clone())

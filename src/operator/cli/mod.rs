@@ -3,7 +3,6 @@
 pub mod clusters;
 mod config_files;
 pub mod events;
-#[doc(hidden)]
 pub mod failover;
 pub mod forget;
 pub mod history;
@@ -24,15 +23,15 @@ mod upstart_job;
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use crate::app::sender::{CommandPublishers, Sent};
-use crate::app::{
+use ha_app::sender::{CommandPublishers, Sent};
+use ha_app::{
     ConfigArgs, DaemonError, Stop, check_config, files, logging, output, secret, signals,
 };
-use crate::config::pipeline::Publisher;
-use crate::config::{AllSettings, Loaded, Scope, Settings};
-use crate::db::{Database, StoreError};
-use crate::support::text::printable;
-use crate::transport::wire::Signing;
+use ha_config::pipeline::Publisher;
+use ha_config::{AllSettings, Loaded, Scope, Settings};
+use ha_db::{Database, StoreError};
+use ha_support::text::printable;
+use ha_wire::Signing;
 
 /// Loads the configuration and runs a database command. With `--check-config`, prints the configuration instead.
 fn run(

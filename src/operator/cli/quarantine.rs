@@ -1,11 +1,12 @@
 //! `compute-ha quarantine`: lists, shows and deletes messages that could not be stored.
 
+use ha_app::format::{Format, print_result};
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::Database;
+use ha_status::quarantine::{list_table, message_text};
+use ha_support::text::counted;
+
 use super::{log, with_database};
-use crate::app::format::{Format, print_result};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::Database;
-use crate::status::quarantine::{list_table, message_text};
-use crate::support::text::counted;
 
 /// The operation named in error messages.
 const OPERATION: &str = "accessing quarantined messages";

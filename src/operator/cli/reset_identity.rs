@@ -1,9 +1,10 @@
 //! `compute-ha reset-identity`: accepts the new, lower epoch of a host that lost its state directory.
 
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::{Database, Resetting};
+use ha_support::text::{age, printable};
+
 use super::{log, unknown_host, with_database};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::{Database, Resetting};
-use crate::support::text::{age, printable};
 
 /// The arguments of `compute-ha reset-identity`.
 #[derive(Debug, clap::Args)]

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::app::sender::{CommandPublishers, Sent};
-use crate::app::{ConfigArgs, DaemonError, Stop, output};
-use crate::config::Settings;
-use crate::config::pipeline::Emitter;
-use crate::model::{Metadata, Meter, MeterType, Sample, Volume};
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
+use ha_app::sender::{CommandPublishers, Sent};
+use ha_app::{ConfigArgs, DaemonError, Stop, output};
+use ha_config::Settings;
+use ha_config::pipeline::Emitter;
+use ha_model::{Metadata, Meter, MeterType, Sample, Volume};
+use ha_support::clock;
+use ha_transport::publisher::queue::Batch;
 
 /// Prefix of the observer name. Host names cannot contain `@`, so a test reading is never mistaken for a reading from a
 /// real node.

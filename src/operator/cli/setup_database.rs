@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use ha_app::format::print_result;
+use ha_app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
+use ha_config::{Account, Connection, MysqlConnection, SECRET_BYTES_MAX, Scope};
+use ha_db::accounts;
+use ha_model::Secret;
 use serde::Serialize;
-
-use crate::app::format::print_result;
-use crate::app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
-use crate::config::{Account, Connection, MysqlConnection, SECRET_BYTES_MAX, Scope};
-use crate::db::accounts;
-use crate::model::Secret;
 
 /// The arguments of `compute-ha setup-database`.
 #[derive(Debug, Args)]

@@ -3,20 +3,20 @@
 use std::io::{self, IsTerminal};
 use std::time::Duration;
 
+use ha_app::format::{self, Format};
+use ha_app::signals::ShutdownSignals;
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_db::Database;
+use ha_decider::journal::Journal;
+use ha_decider_core::Incident;
+use ha_model::Secret;
+use ha_status::FleetStatus;
+use ha_status::table::{render_problems_with, render_status};
+use ha_support::log::Chain;
 use serde_json::json;
 
 use super::with_database;
-use crate::app::format::{self, Format};
-use crate::app::signals::ShutdownSignals;
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::db::Database;
-use crate::failover::core::Incident;
-use crate::failover::journal::Journal;
-use crate::model::Secret;
-use crate::operator::incident_summary::{FleetWithIncidents, summarize};
-use crate::status::FleetStatus;
-use crate::status::table::{render_problems_with, render_status};
-use crate::support::log::Chain;
+use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// The arguments of `compute-ha status`.
 #[derive(Debug, clap::Args)]
@@ -75,7 +75,7 @@ async fn watch(connection: &Secret, args: &StatusArgs, seconds: u32) -> Result<(
 }
 
 /// Reads the fleet's current status from the database.
-pub(crate) async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
+pub async fn fleet(connection: &Secret) -> Result<FleetStatus, DaemonError> {
     let database = Database::open_read_only(connection);
     let what = "reading host status";
     with_database(what, database, async |database| database.status().await).await
@@ -118,6 +118,6 @@ fn text(fleet: &FleetStatus, open: &[Incident], args: &StatusArgs) -> Result<Str
 }
 
 /// Prefixes the text with the escape sequence that clears the terminal.
-pub(crate) fn on_clear_screen(text: &str) -> String {
+pub fn on_clear_screen(text: &str) -> String {
     format!("\x1b[H\x1b[2J{text}")
 }

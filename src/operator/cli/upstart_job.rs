@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::config::Scope;
-use crate::config::lookup::find_by_any_name;
-use crate::config::spec::{DEFAULT, Form};
+use ha_config::Scope;
+use ha_config::lookup::find_by_any_name;
+use ha_config::spec::{DEFAULT, Form};
 
 /// Maximum length of a variable's value, in bytes. A longer variable is not expanded, so that repeated self-references
 /// cannot exhaust memory.

@@ -11,10 +11,9 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use ha_config::DashboardSettings;
+use ha_model::Secret;
 use sha2::{Digest, Sha256};
-
-use crate::config::DashboardSettings;
-use crate::model::Secret;
 
 /// The Content Security Policy: no third-party resources, no inline scripts or styles, and no framing.
 const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; img-src data:; \

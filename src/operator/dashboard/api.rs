@@ -10,6 +10,9 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, IF_NONE_MATCH};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response, Sse, sse};
 use futures_util::Stream;
+use ha_model::{UtcTime, parse_time_range};
+use ha_status::i18n::Language;
+use ha_status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView};
 use serde::{Deserialize, Serialize};
 use tokio::task::block_in_place;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
@@ -21,10 +24,7 @@ use super::failover::open_incidents;
 use super::fleet::Filter;
 use super::live;
 use super::snapshot::{FleetSnapshot, SnapshotCache};
-use crate::model::{UtcTime, parse_time_range};
-use crate::operator::incident_summary::{FleetWithIncidents, summarize};
-use crate::status::i18n::Language;
-use crate::status::{DetailedEvent, FleetStatus, HostDetails, HostView, PlacedInstanceView};
+use crate::incident_summary::{FleetWithIncidents, summarize};
 
 /// Read-only API for the data shown by `compute-ha status`, `events`, `incidents` and `coverage`.
 #[derive(OpenApi)]

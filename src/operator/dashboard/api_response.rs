@@ -5,10 +5,9 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use ha_support::text;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::support::text;
 
 /// An error response (RFC 9457 problem details).
 #[derive(Debug, Serialize, ToSchema)]

@@ -2,11 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::UtcTime;
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::layout::iso;
-use crate::model::UtcTime;
 
 /// Minimum width of a period, in percent, so that a short outage stays visible in a long range.
 const PERIOD_WIDTH_MIN: f64 = 1.0;

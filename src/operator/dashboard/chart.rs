@@ -2,14 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::storage_probe::is_ping;
+use ha_status::i18n::{Language, tr};
+use ha_status::{gateway_status, probes};
+use ha_support::text::{age, printable};
 use maud::{Markup, html};
 
 use super::axis::{Period, TimeAxis, percent, tooltip};
 use super::series::{DEFAULT_THRESHOLD, GatewaySeries, Segment, segments};
-use crate::model::storage_probe::is_ping;
-use crate::status::i18n::{Language, tr};
-use crate::status::{gateway_status, probes};
-use crate::support::text::{age, printable};
 
 /// The loss and round-trip time charts of one gateway. A probed service or file path has only a response time chart.
 pub(super) struct GatewayCharts<'a> {

@@ -7,9 +7,8 @@ use std::convert::Infallible;
 use axum::extract::FromRequestParts;
 use axum::http::header::ACCEPT_LANGUAGE;
 use axum::http::request::Parts;
+use ha_status::i18n::Language;
 use maud::Markup;
-
-use crate::status::i18n::Language;
 
 /// Renders an element above every page, given the URL of the dashboard's root.
 pub(crate) type Banner = fn(Language, &str) -> Markup;

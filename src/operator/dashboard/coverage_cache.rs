@@ -4,14 +4,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::sync::Mutex;
-
-use crate::failover::core::coverage::{
+use ha_decider::journal::Journal;
+use ha_decider_core::coverage::{
     HOST_KIND, HostRow, LATEST_KIND, LATEST_NAME, Latest, Summary, add_incidents,
 };
-use crate::failover::journal::Journal;
-use crate::operator::dashboard::failover_cache::or_empty;
-use crate::support::clock;
+use ha_support::clock;
+use tokio::sync::Mutex;
+
+use crate::dashboard::failover_cache::or_empty;
 
 /// Interval between checks of the database for a newer report. Checks run only when a client requests the report.
 const CHECK_PERIOD: Duration = Duration::from_secs(1);

@@ -2,15 +2,15 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::UtcTime;
+use ha_status::i18n::{Language, tr};
+use ha_status::{DetailedEvent, Event};
 use maud::{Markup, html};
 use serde::Deserialize;
 
 use super::context::Context;
 use super::layout::{self, host_link, table, timestamp, with_code};
 use super::snapshot::FleetSnapshot;
-use crate::model::UtcTime;
-use crate::status::i18n::{Language, tr};
-use crate::status::{self, DetailedEvent, Event};
 
 /// Maximum number of host links per event.
 const LINKS_MAX: usize = 20;
@@ -38,7 +38,7 @@ impl EventQuery {
         language: Language,
         now: UtcTime,
     ) -> Result<(UtcTime, UtcTime), String> {
-        status::time_range(language, &self.since, &self.until, now)
+        ha_status::time_range(language, &self.since, &self.until, now)
     }
 
     /// Returns the host filter, if one is set.

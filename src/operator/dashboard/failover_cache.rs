@@ -8,16 +8,13 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_decider::daemon::live::{self, LivePreview};
+use ha_decider::journal::{DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider};
+use ha_decider_core::{Incident, Phase};
+use ha_model::{Secret, UtcTime};
+use ha_support::clock;
+use ha_support::log::Chain;
 use tokio::sync::{Notify, watch};
-
-use crate::failover::core::{Incident, Phase};
-use crate::failover::daemon::live::{self, LivePreview};
-use crate::failover::journal::{
-    DeciderStatus, Journal, JournalError, LEASE_DURATION, RunningDecider,
-};
-use crate::model::{Secret, UtcTime};
-use crate::support::clock;
-use crate::support::log::Chain;
 
 /// Minimum pause between two reads.
 const PAUSE_MIN: Duration = Duration::from_millis(500);

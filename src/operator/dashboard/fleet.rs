@@ -7,6 +7,11 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_status::i18n::{code_name, tr};
+use ha_status::open_incidents::unexplained;
+use ha_status::{
+    CodedGroup, FleetView, HostState, HostView, InstanceIndex, ProblemKind, problem_groups_in,
+};
 use maud::{Markup, html};
 use serde::Deserialize;
 
@@ -20,11 +25,6 @@ use super::layout::{
     natural_key, state_label, table, url_encode, with_code,
 };
 use super::snapshot::FleetSnapshot;
-use crate::status::i18n::{code_name, tr};
-use crate::status::open_incidents::unexplained;
-use crate::status::{
-    CodedGroup, FleetView, HostState, HostView, InstanceIndex, ProblemKind, problem_groups_in,
-};
 
 /// Maximum number of hosts in the table. The remaining hosts can be found with filters.
 const LISTED_MAX: usize = 200;

@@ -2,6 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::{Incident, InstanceState};
+use ha_model::{Place, StateRow};
+use ha_status::i18n::tr;
+use ha_status::open_incidents::unexplained;
+use ha_status::{
+    CodedProblem, FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView,
+};
+use ha_support::text::printable;
 use maud::{Markup, html};
 
 use super::context::Context;
@@ -12,14 +20,6 @@ use super::layout::{
 };
 use super::snapshot::FleetSnapshot;
 use super::timeline::History;
-use crate::failover::core::{Incident, InstanceState};
-use crate::model::{Place, StateRow};
-use crate::status::i18n::tr;
-use crate::status::open_incidents::unexplained;
-use crate::status::{
-    CodedProblem, FleetStatus, GatewayView, HostDetails, HostView, PlacedInstanceView,
-};
-use crate::support::text::printable;
 
 /// Maximum number of instances, and of readings, on the page. The API returns all of them.
 const LISTED_MAX: usize = 500;

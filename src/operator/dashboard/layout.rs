@@ -3,20 +3,19 @@
 //! Pure: no I/O and no clock.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
-use std::sync::LazyLock;
-
 use std::sync::Arc;
+use std::sync::LazyLock;
 
 use axum::http::StatusCode;
 use axum::http::header::VARY;
 use axum::response::{IntoResponse, Response};
+use ha_model::UtcTime;
+use ha_status::{HostDetails, HostState, HostView};
+use ha_support::text::age;
 use maud::{DOCTYPE, Markup, html};
 
 use super::context::Context;
 use super::snapshot::FleetSnapshot;
-use crate::model::UtcTime;
-use crate::status::{HostDetails, HostState, HostView};
-use crate::support::text::age;
 
 pub(super) const STYLE: &str = include_str!("assets/dashboard.css");
 pub(super) const SCRIPT: &str = include_str!("assets/live.js");

@@ -9,12 +9,11 @@ use axum::response::Sse;
 use axum::response::sse::{Event, KeepAlive};
 use futures_util::stream::{self, unfold};
 use futures_util::{Stream, StreamExt as _};
+use ha_model::UtcTime;
+use ha_status::i18n::Language;
 use tokio::sync::{Semaphore, TryAcquireError};
 
 use super::snapshot::{SnapshotCache, SnapshotResult};
-use crate::model::UtcTime;
-use crate::status;
-use crate::status::i18n::Language;
 
 /// Maximum number of concurrent event streams. The limit leaves connections free for other requests. A page that gets
 /// no stream polls every few seconds instead.
@@ -93,7 +92,7 @@ pub(super) async fn events(
 struct EventCursor {
     fingerprint: u64,
     since: Option<UtcTime>,
-    events: Vec<status::DetailedEvent>,
+    events: Vec<ha_status::DetailedEvent>,
 }
 
 impl EventCursor {
@@ -118,12 +117,13 @@ impl EventCursor {
         (self.fingerprint, self.since) = (snapshot.full_fingerprint, Some(now));
         let known = std::mem::replace(&mut self.events, events);
         // Times that are derived from ages vary slightly between reads.
-        let is_same = |one: &status::DetailedEvent, other: &status::DetailedEvent| {
+        let is_same = |one: &ha_status::DetailedEvent, other: &ha_status::DetailedEvent| {
             (one.kind, &one.hosts, &one.subject) == (other.kind, &other.hosts, &other.subject)
                 && one.at.seconds_since(other.at).abs() < 1.0
                 && one.until.is_some() == other.until.is_some()
         };
-        let is_known = |event: &status::DetailedEvent| known.iter().any(|one| is_same(one, event));
+        let is_known =
+            |event: &ha_status::DetailedEvent| known.iter().any(|one| is_same(one, event));
         let new = self.events.iter();
         let new = new.filter(|event| !is_first && !is_known(event));
         let id = now.unix_micros().to_string();

@@ -28,12 +28,12 @@ mod timeline;
 mod tls;
 mod tracker;
 
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::systemd::Service;
-use crate::app::{ConfigArgs, DaemonError, check_config, process, signals};
-use crate::config::{Loaded, Scope};
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::systemd::Service;
+use ha_app::{ConfigArgs, DaemonError, check_config, process, signals};
+use ha_config::{Loaded, Scope};
 
-pub(crate) use self::server::Dashboard;
+pub use self::server::Dashboard;
 
 /// Serves the dashboard until a termination signal arrives.
 pub fn run(config: &ConfigArgs) -> Result<(), DaemonError> {

@@ -5,6 +5,9 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use ha_model::{StateRow, UtcTime};
+use ha_status::HostView;
+use ha_status::identity::CLOCK_OFF_SECONDS;
 use serde::Deserialize;
 
 use super::axis::{Span, TimeAxis};
@@ -16,9 +19,6 @@ use super::series::{HostData, shifted};
 use super::snapshot::{FleetSnapshot, SnapshotCache};
 use super::timeline::History;
 use super::{events, fleet, host, pipeline};
-use crate::model::{StateRow, UtcTime};
-use crate::status::HostView;
-use crate::status::identity::CLOCK_OFF_SECONDS;
 
 /// Maximum time, in seconds, by which the cached snapshot can lag behind a fresh query.
 const SNAPSHOT_LAG_SECONDS: f64 = 10.0;

@@ -4,15 +4,15 @@
 
 use std::collections::BTreeMap;
 
+use ha_status::i18n::tr;
+use ha_status::identity::CLOCK_OFF_SECONDS;
+use ha_status::{CodedProblem, CollectorView, HostView, ProblemKind};
+use ha_support::text::age;
 use maud::{Markup, html};
 
 use super::context::Context;
 use super::layout::{self, host_link, live_duration, table, with_code};
 use super::snapshot::FleetSnapshot;
-use crate::status::i18n::tr;
-use crate::status::identity::CLOCK_OFF_SECONDS;
-use crate::status::{CodedProblem, CollectorView, HostView, ProblemKind};
-use crate::support::text::age;
 
 /// The problem kinds that concern the pipeline rather than a host or its storage.
 const PIPELINE_PROBLEMS: [ProblemKind; 6] = [

@@ -8,11 +8,12 @@
 
 use std::collections::BTreeMap;
 
-use super::axis::{Period, TimeAxis};
-use crate::model::{
+use ha_model::{
     ChangeRow, FigureRow, INTERVAL, StateRow, UtcTime, believed_for, declared_interval, meters,
 };
-use crate::status::identity::CLOCK_OFF_SECONDS;
+use ha_status::identity::CLOCK_OFF_SECONDS;
+
+use super::axis::{Period, TimeAxis};
 
 /// The default of `[compute] ping_loss_ratio`, assumed for agents that don't report their threshold.
 pub(super) const DEFAULT_THRESHOLD: f64 = 0.5;
@@ -251,9 +252,10 @@ fn median_spacing(points: &[Point]) -> f64 {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Meter, ReadingStatus, metadata};
+
     use super::super::axis::Span;
     use super::*;
-    use crate::model::{Meter, ReadingStatus, metadata};
 
     fn at(seconds: f64) -> UtcTime {
         shifted(UtcTime::from_unix_micros(0), seconds)

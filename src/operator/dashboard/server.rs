@@ -11,6 +11,9 @@ use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Router, middleware};
+use ha_app::DaemonError;
+use ha_config::Settings;
+use ha_model::Secret;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -28,9 +31,6 @@ use super::access::{self, Access, Peer};
 use super::context::Banner;
 use super::snapshot::SnapshotCache;
 use super::{api, coverage, failover, layout, live, pages, tls};
-use crate::app::DaemonError;
-use crate::config::Settings;
-use crate::model::Secret;
 
 /// Maximum number of concurrent connections. Each open page may hold one connection, and additional clients must wait.
 /// The value stays well below the usual limit of 1,024 file descriptors.
@@ -43,7 +43,7 @@ const CONNECTION_LIMIT: Duration = Duration::from_secs(600);
 const ACCEPT_RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 /// A dashboard server with a bound listening socket.
-pub(crate) struct Dashboard {
+pub struct Dashboard {
     listener: TcpListener,
     tls: Option<TlsAcceptor>,
     access: Arc<Access>,
@@ -54,10 +54,7 @@ pub(crate) struct Dashboard {
 
 impl Dashboard {
     /// Binds the listening socket and loads the TLS certificate, if one is configured.
-    pub(crate) async fn bind(
-        settings: &Settings,
-        address: SocketAddr,
-    ) -> Result<Self, DaemonError> {
+    pub async fn bind(settings: &Settings, address: SocketAddr) -> Result<Self, DaemonError> {
         let listener = TcpListener::bind(address).await.map_err(|error| {
             DaemonError::failed(format!("listening at {address} for the dashboard"), error)
         })?;
@@ -75,7 +72,7 @@ impl Dashboard {
     }
 
     /// Adds extra routes and a banner. The extra routes get the same access checks as the built-in routes.
-    pub(crate) fn extended(self, extra_routes: Router, banner: Banner) -> Self {
+    pub fn extended(self, extra_routes: Router, banner: Banner) -> Self {
         Dashboard {
             extra_routes,
             banner: Some(banner),
@@ -84,7 +81,7 @@ impl Dashboard {
     }
 
     /// Serves until the runtime ends.
-    pub(crate) async fn serve(self) -> Infallible {
+    pub async fn serve(self) -> Infallible {
         let cache = Arc::new(SnapshotCache::new(&self.connection));
         let routes = routes(&cache, self.access, self.extra_routes).layer(Extension(self.banner));
         tokio::select! {

@@ -9,6 +9,15 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ha_db::{Database, StoreError, key_users};
+use ha_model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
+use ha_status::i18n::Language;
+use ha_status::{
+    CodedGroup, CodedProblem, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails,
+    HostView, InstanceIndex, Selection,
+};
+use ha_support::clock;
+use ha_support::log::Chain;
 use tokio::sync::{Mutex, Notify, OnceCell, watch};
 use tokio::task::block_in_place;
 use tokio::time::timeout;
@@ -16,15 +25,6 @@ use tokio::time::timeout;
 use super::coverage_cache::CoverageCache;
 use super::failover_cache::FailoverCache;
 use super::tracker::{CHUNK_HOSTS, Overview, Tracker};
-use crate::db::{Database, StoreError, key_users};
-use crate::model::{ChangeRow, FigureRow, LivenessRows, Resolved, Secret, StateRow, UtcTime};
-use crate::status::i18n::Language;
-use crate::status::{
-    self, CodedGroup, CodedProblem, Contested, DetailedEvent, EventKind, FleetStatus, HostDetails,
-    HostView, InstanceIndex, Selection,
-};
-use crate::support::clock;
-use crate::support::log::Chain;
 
 /// The pause between two polls for changes.
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -268,7 +268,7 @@ impl SnapshotCache {
         let notifications = notifications
             .await
             .map_err(|error| Chain(&error).to_string())?;
-        let events = status::events_in(
+        let events = ha_status::events_in(
             language,
             &snapshot.view,
             snapshot.problems(language).iter().map(|it| &it.problem),
@@ -285,7 +285,7 @@ impl SnapshotCache {
             Some(self.hosts(snapshot, &lost).await?)
         };
         let hosts = read.as_ref().unwrap_or(&snapshot.view);
-        Ok(status::with_details(
+        Ok(ha_status::with_details(
             language, hosts, events, changes, range.1,
         ))
     }
@@ -370,7 +370,7 @@ impl FleetSnapshot {
         index.states_digest().hash(&mut hasher);
         FleetSnapshot {
             is_partial: false,
-            problem_groups: status::problem_groups_in(
+            problem_groups: ha_status::problem_groups_in(
                 Language::English,
                 &view,
                 &view.problems,
@@ -409,9 +409,13 @@ impl FleetSnapshot {
             Language::Chinese => &self.chinese,
         };
         let (problems, problem_groups) = cached.get_or_init(|| {
-            let problems = status::problems_in(language, &self.view);
-            let problem_groups =
-                status::problem_groups_in(language, &self.view, &problems, &self.view.host_details);
+            let problems = ha_status::problems_in(language, &self.view);
+            let problem_groups = ha_status::problem_groups_in(
+                language,
+                &self.view,
+                &problems,
+                &self.view.host_details,
+            );
             (problems, problem_groups)
         });
         (problems, problem_groups)

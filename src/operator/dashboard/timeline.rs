@@ -2,6 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::meters;
+use ha_status::i18n::tr;
+use ha_status::{DetailedEvent, Event, EventKind, HostView, StorageState};
 use maud::{Markup, html};
 
 use super::axis::{Period, Span, TimeAxis};
@@ -9,9 +12,6 @@ use super::chart::GatewayCharts;
 use super::context::Context;
 use super::layout::{natural_key, timestamp};
 use super::series::HostData;
-use crate::model::meters;
-use crate::status::i18n::tr;
-use crate::status::{DetailedEvent, Event, EventKind, HostView, StorageState};
 
 /// Maximum number of gateways that get charts on a host page. Gateways with outages take priority. The gateway table
 /// still lists all of them.

@@ -4,14 +4,13 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
+use ha_app::{DaemonError, files};
+use ha_config::DashboardSettings;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
-
-use crate::app::{DaemonError, files};
-use crate::config::DashboardSettings;
 
 /// Builds the TLS acceptor, if a certificate is configured.
 pub(super) fn acceptor(settings: &DashboardSettings) -> Result<Option<TlsAcceptor>, DaemonError> {

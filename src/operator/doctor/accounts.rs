@@ -1,12 +1,13 @@
 //! Checks that neither the dashboard's nor the collector's database account can command the decider.
 
+use ha_app::files;
+use ha_config::{Account, Connection};
+use ha_db::accounts::writable_journal;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_support::log::Chain;
+
 use super::Controller;
-use crate::app::files;
-use crate::config::{Account, Connection};
-use crate::db::accounts::writable_journal;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::support::log::Chain;
 
 /// An installation whose decider has no credential gets no finding.
 pub(super) fn check(controller: &Controller, findings: &Findings) {

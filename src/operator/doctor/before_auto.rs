@@ -3,8 +3,9 @@
 //! A step that a fault kept from being checked is not listed, because it may well be done. The list then asks for
 //! another run instead.
 
+use ha_doctor::{CheckResult, Code, Diagnosis};
+
 use super::Controller;
-use crate::operator::doctor::{CheckResult, Code, Diagnosis};
 
 /// The findings that show that some host lacks a verified fence device.
 const DEVICES_LACKING: [Code; 7] = [

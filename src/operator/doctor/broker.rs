@@ -1,10 +1,11 @@
 //! Checks the collector's RabbitMQ nodes, sample queues and quarantine queues.
 
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis, broker};
+use ha_support::text::counted;
+use ha_transport::broker::Link;
+
 use super::Controller;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis, broker};
-use crate::support::text::counted;
-use crate::transport::broker::Link;
 
 /// Runs the broker checks, if the collector consumes from RabbitMQ.
 pub(super) fn check(controller: &Controller, findings: &Findings) {

@@ -3,14 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ha_config::Subnet;
+use ha_db::Database;
+use ha_decider::evidence::{Evidence, Topology};
+use ha_decider_core::Host;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_fence::{CephClient, DevicesFile};
+
 use super::Controller;
-use crate::config::Subnet;
-use crate::db::Database;
-use crate::failover::core::Host;
-use crate::failover::evidence::{Evidence, Topology};
-use crate::failover::fence::{CephClient, DevicesFile};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
 
 pub(super) fn check(controller: &Controller, findings: &Findings) {
     // Other checks report a devices file that cannot be read.

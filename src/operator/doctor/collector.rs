@@ -2,10 +2,11 @@
 
 use std::io::ErrorKind;
 
+use ha_config::RECEIVE_BUFFER;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis, ready};
+
 use super::Controller;
-use crate::config::RECEIVE_BUFFER;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis, ready};
 
 /// The metric for the receive buffer size that the kernel granted.
 const BUFFER: &str = "ceilometer_ha_receive_buffer_bytes";

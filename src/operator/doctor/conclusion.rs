@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::operator::doctor::{Code, Diagnosis};
+use ha_doctor::{Code, Diagnosis};
 
 /// The services that the decider needs only through Nova, and only for some instances. This host may have no route to
 /// them.
@@ -32,8 +32,9 @@ pub(super) fn weigh(diagnoses: Vec<Diagnosis>, is_failover_enabled: bool) -> Vec
 
 #[cfg(test)]
 mod tests {
+    use ha_doctor::CheckResult::{Fail, Warn};
+
     use super::*;
-    use crate::operator::doctor::CheckResult::{Fail, Warn};
 
     #[test]
     fn a_finding_is_tolerated_only_if_another_confirms_what_it_leaves_open() {

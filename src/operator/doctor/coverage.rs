@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use crate::failover::core::Access;
-use crate::failover::core::coverage::{
+use ha_decider_core::Access;
+use ha_decider_core::coverage::{
     Blocker, HostRow, Latest, Protection, Reason, Summary, blockers, outcomes,
 };
-use crate::model::UtcTime;
-use crate::operator::coverage_text::failure_name;
-use crate::operator::doctor::code::Severity;
-use crate::operator::doctor::{Check, Code, Diagnosis, some_of};
-use crate::support::text::counted;
+use ha_doctor::code::Severity;
+use ha_doctor::{Check, Code, Diagnosis, some_of};
+use ha_model::UtcTime;
+use ha_support::text::counted;
+
+use crate::coverage_text::failure_name;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use ha_app::keys;
+use ha_config::{HistorySettings, RETENTION_CALM};
+use ha_db::{Database, StoreError, SwitchState};
+use ha_doctor::fleet::diagnose;
+use ha_doctor::runner::Findings;
+use ha_doctor::skew::offset;
+use ha_doctor::{Code, Diagnosis, FleetContext};
+use ha_status::FleetStatus;
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::text::{age, counted};
+
 use super::Controller;
-use crate::app::keys;
-use crate::config::{HistorySettings, RETENTION_CALM};
-use crate::db::{Database, StoreError, SwitchState};
-use crate::operator::doctor::fleet::diagnose;
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::skew::offset;
-use crate::operator::doctor::{Code, Diagnosis, FleetContext};
-use crate::status::FleetStatus;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::text::{age, counted};
 
 /// Warning threshold for the total duration of the five short status queries. A slower database delays every batch that
 /// the collector writes.

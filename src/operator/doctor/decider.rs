@@ -5,17 +5,19 @@
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use ha_app::files;
+use ha_config::Account;
+use ha_db::Database;
+use ha_decider::evidence;
+use ha_decider::journal::{Journal, JournalError, RunningDecider};
+use ha_decider_core::{Guest, Incident, Mode};
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis, some_of};
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::text::counted;
+
 use super::{Controller, fence_checks, refresh};
-use crate::app::files;
-use crate::config::Account;
-use crate::db::Database;
-use crate::failover::core::{Guest, Incident, Mode};
-use crate::failover::journal::{Journal, JournalError, RunningDecider};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis, some_of};
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::text::counted;
 
 /// Maximum number of hosts or incidents named in one finding.
 const NAMED: usize = 5;
@@ -110,7 +112,7 @@ fn may_act(decider: &RunningDecider) -> bool {
 
 async fn guests(controller: &Controller) -> Result<Vec<Guest>, JournalError> {
     let database = Database::new(&controller.settings.database.connection, false)?;
-    let guests = database.all_guests().await;
+    let guests = evidence::all_guests(&database).await;
     database.close().await;
     Ok(guests?)
 }

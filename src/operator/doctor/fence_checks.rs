@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::failover::core::HostRecord;
-use crate::model::UtcTime;
-use crate::operator::doctor::{Code, Diagnosis, some_of};
-use crate::support::text::counted;
+use ha_decider_core::HostRecord;
+use ha_doctor::{Code, Diagnosis, some_of};
+use ha_model::UtcTime;
+use ha_support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;

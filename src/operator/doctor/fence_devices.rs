@@ -6,16 +6,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
+use ha_decider::journal::Journal;
+use ha_decider_core::HostRecord;
+use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
+use ha_doctor::{Code, Diagnosis};
+use ha_fence::{DevicesFile, Fencer};
+use ha_model::Resolved;
+use ha_status::FleetStatus;
+use ha_support::text::counted;
 
 use super::Controller;
-use crate::failover::core::HostRecord;
-use crate::failover::fence::{DevicesFile, Fencer};
-use crate::failover::journal::Journal;
-use crate::model::Resolved;
-use crate::operator::doctor::runner::{Findings, OVERALL_TIMEOUT};
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::status::FleetStatus;
-use crate::support::text::counted;
 
 /// Timeout for one level's power state.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(12);
@@ -151,11 +151,11 @@ fn identify<'a>(name: &'a str, fleet: Option<&'a FleetStatus>) -> (&'a str, bool
 
 #[cfg(test)]
 mod tests {
+    use ha_doctor::CheckResult::{Fail, Pass, Warn};
+    use ha_model::UtcTime;
     use serde_json::json;
 
     use super::*;
-    use crate::model::UtcTime;
-    use crate::operator::doctor::CheckResult::{Fail, Pass, Warn};
 
     #[test]
     fn only_a_verified_level_that_answers_is_a_fallback_and_unasked_levels_do_not_pass() {

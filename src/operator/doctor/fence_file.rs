@@ -5,16 +5,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
+use ha_config::DeciderSettings;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis, some_of};
+use ha_fence::{DECIDER, DevicesFile, Fencer, LoadError};
+use ha_status::FleetStatus;
+use ha_support::text::counted;
 use nix::unistd::User;
 
 use super::Controller;
-use crate::config::DeciderSettings;
-
-use crate::failover::fence::{DECIDER, DevicesFile, Fencer, LoadError};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis, some_of};
-use crate::status::FleetStatus;
-use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use ha_app::keys;
+use ha_db::{Database, key_users};
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis, secrets, some_of};
+use ha_support::log::Chain;
+use ha_support::text::counted;
+
 use super::Controller;
-use crate::app::keys;
-use crate::db::{Database, key_users};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis, secrets, some_of};
-use crate::support::log::Chain;
-use crate::support::text::counted;
 
 /// Maximum number of hosts named in one finding.
 const NAMED: usize = 5;

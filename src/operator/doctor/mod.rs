@@ -6,7 +6,6 @@ mod accounts;
 mod before_auto;
 mod broker;
 mod ceph_locks;
-mod codes;
 mod collector;
 mod conclusion;
 mod coverage;
@@ -25,18 +24,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
+use ha_app::{ConfigArgs, DaemonError, Format, check_config, signals};
+use ha_config::AllSettings;
+use ha_config::{Draft, Scope, SetOption};
+use ha_db::Database;
+use ha_doctor::ntp::check_ntp;
+use ha_doctor::runner::{Group, examine};
+use ha_doctor::{Code, Subject, report};
+use ha_status::FleetStatus;
+use ha_support::clock;
 use tokio::runtime::Handle;
 use tokio::sync::OnceCell;
-
-use super::ntp::check_ntp;
-use super::runner::{Group, examine};
-use super::{Code, Subject, report};
-use crate::app::{ConfigArgs, DaemonError, Format, check_config, signals};
-use crate::config::AllSettings;
-use crate::config::{Draft, Scope, SetOption};
-use crate::db::Database;
-use crate::status::FleetStatus;
-use crate::support::clock;
 
 /// The groups of checks, which run in parallel. Findings with the same verdict are shown in this order, so the parts
 /// that others depend on come first.

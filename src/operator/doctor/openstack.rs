@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_openstack::{Call, Client, Error, clouds};
+use ha_support::log::Chain;
 
 use super::Controller;
-use crate::openstack::{Call, Client, Error, clouds};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::support::log::Chain;
 
 /// Timeout for one request, of which its login may take half. A login and then a request fit into the overall timeout.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(12);

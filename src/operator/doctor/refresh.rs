@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
+use ha_decider::journal::{Journal, JournalError, Ticket};
+use ha_decider_core::coverage::{HOST_KIND, LATEST_KIND, LATEST_NAME, Latest};
+use ha_decider_core::{Cause, Order};
+use ha_doctor::runner::{Findings, OVERALL_TIMEOUT};
+use ha_doctor::{Code, Diagnosis};
+use ha_support::clock;
+use ha_support::log::Chain;
+
 use super::coverage::{self, Currency};
-use crate::failover::core::coverage::{HOST_KIND, LATEST_KIND, LATEST_NAME, Latest};
-use crate::failover::core::{Cause, Order};
-use crate::failover::journal::{Journal, JournalError, Ticket};
-use crate::operator::doctor::runner::{Findings, OVERALL_TIMEOUT};
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::support::clock;
-use crate::support::log::Chain;
 
 /// Timeout and polling interval for a new coverage report. The timeout counts from the start of the command, and leaves
 /// time to read the stored state.

@@ -1,14 +1,14 @@
 //! Checks each database server for a binary log that may fill its disk, and for commits that a crash can undo.
 
 use futures_util::future::join_all;
+use ha_config::{Connection, MysqlConnection};
+use ha_db::server_logs::{BinaryLog, examine};
+use ha_doctor::runner::Findings;
+use ha_doctor::{Code, Diagnosis};
+use ha_support::log::Chain;
+use ha_support::text::age;
 
 use super::Controller;
-use crate::config::{Connection, MysqlConnection};
-use crate::db::server_logs::{BinaryLog, examine};
-use crate::operator::doctor::runner::Findings;
-use crate::operator::doctor::{Code, Diagnosis};
-use crate::support::log::Chain;
-use crate::support::text::age;
 
 /// Warning threshold for the projected size. SQL does not show the free space, so this is a size that a controller's
 /// disk may not have to spare.

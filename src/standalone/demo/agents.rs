@@ -4,8 +4,9 @@
 
 use std::time::Duration;
 
+use ha_model::{GatewayStatus, Metadata, Meter, Sample, Value, Volume, metadata, meters};
+
 use super::cloud::{Cloud, Host, Instance, SHARED_DISK, stable_uuid};
-use crate::model::{GatewayStatus, Metadata, Meter, Sample, Value, Volume, metadata, meters};
 
 /// How often agents poll.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);

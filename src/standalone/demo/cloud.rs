@@ -4,9 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{UtcTime, uuid};
 use sha2::{Digest, Sha256};
-
-use crate::model::{UtcTime, uuid};
 
 /// The shared storage on which every host keeps its instances' disks.
 pub(super) const SHARED_DISK: &str = "rbd:vms";

@@ -7,13 +7,13 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::post;
+use ha_decider::journal::Journal;
+use ha_status::i18n::{Language, tr};
 use maud::{Markup, html};
 
 use super::SharedCloud;
 use super::directory::Switches;
 use super::scenario::{self, FAIL_AFTER, FAILING_HOST, HOSTS};
-use crate::failover::journal::Journal;
-use crate::status::i18n::{Language, tr};
 
 /// The form values and label keys of the buttons. The first four actions apply to the selected host.
 const ACTIONS: [(&str, &str); 6] = [

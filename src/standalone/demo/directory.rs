@@ -7,9 +7,10 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::{env, path};
 
+use ha_app::secret;
+
 use super::agents::OBSERVERS;
 use super::scenario::HOSTS;
-use crate::app::secret;
 
 /// The demo's fence agent. A host is powered off while the file `off/HOST` exists in the script's directory.
 const FENCE_AGENT: &str = r#"#!/bin/sh

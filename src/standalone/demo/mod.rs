@@ -21,26 +21,26 @@ use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
+use ha_app::reload::Reader;
+use ha_app::sender::CommandPublishers;
+use ha_app::signals::{Hangups, ShutdownSignals};
+use ha_app::workers::Workers;
+use ha_app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals};
+use ha_collector::Collector;
+use ha_config::pipeline::{Emitter, Publisher};
+use ha_config::{Scope, Settings};
+use ha_decider::daemon::Decider;
+use ha_decider::daemon::DeciderFiles;
+use ha_decider::journal::Journal;
+use ha_model::Secret;
+use ha_operator::dashboard::Dashboard;
+use ha_support::clock;
+use ha_wire::Signing;
 use parking_lot::{Mutex, MutexGuard};
 
 pub use self::cloud::{Cloud, Instance};
 use self::directory::{Directory, Switches};
 pub use self::nova::serve as serve_nova;
-use crate::app::reload::Reader;
-use crate::app::sender::CommandPublishers;
-use crate::app::signals::{Hangups, ShutdownSignals};
-use crate::app::workers::Workers;
-use crate::app::{Configuration, DRAIN_LIMIT, DaemonError, Stop, output, process, secret, signals};
-use crate::collector::Collector;
-use crate::config::pipeline::{Emitter, Publisher};
-use crate::config::{Scope, Settings};
-use crate::failover::daemon::Decider;
-use crate::failover::daemon::DeciderFiles;
-use crate::failover::journal::Journal;
-use crate::model::Secret;
-use crate::operator::dashboard::Dashboard;
-use crate::support::clock;
-use crate::transport::wire::Signing;
 
 /// The simulated cloud, shared by the simulated hosts, the simulated Nova and the dashboard's controls.
 #[derive(Clone)]

@@ -14,13 +14,13 @@ use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put};
+use ha_model::UtcTime;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::SharedCloud;
 use super::cloud::{Cloud, Host, Instance, Migration, Refusal};
-use crate::model::UtcTime;
 
 /// The size of each instance, and the number of instances that fit on a host.
 const VCPUS: usize = 4;

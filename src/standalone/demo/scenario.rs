@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_decider::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
+use ha_decider_core::{DrainOrder, Order, Response};
+use ha_model::UtcTime;
+
 use super::SharedCloud;
 use super::cloud::{Cloud, Instance};
-use crate::failover::core::{DrainOrder, Order, Response};
-use crate::failover::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
-use crate::model::UtcTime;
 
 pub(super) const HOSTS: [&str; 6] = [
     "compute-1",

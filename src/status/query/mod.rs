@@ -7,10 +7,9 @@ mod parse;
 mod render;
 
 pub use columns::{Column, METERS, RESOURCES, SAMPLES, STATISTICS};
+use ha_model::UtcTime;
 pub use parse::{CONDITIONS_MAX, QueryError};
 pub use render::{Answer, Format};
-
-use crate::model::UtcTime;
 
 /// A result row, with one value per column.
 pub type Row = Vec<serde_json::Value>;

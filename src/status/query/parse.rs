@@ -4,8 +4,9 @@
 
 use std::str::FromStr;
 
+use ha_model::{Direction, UtcTime, parse_absolute_time, parse_time};
+
 use super::{Comparison, Condition, Field, Filter, Literal};
-use crate::model::{Direction, UtcTime, parse_absolute_time, parse_time};
 
 /// Maximum number of conditions per query. All conditions go into one SQL statement. A query with more conditions is
 /// rejected; only a script is likely to generate that many.
@@ -50,7 +51,8 @@ impl FromStr for Filter {
 
 impl Filter {
     /// Parses a query. Relative times such as `timestamp>-2h` need `now`.
-    pub(crate) fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
+    #[doc(hidden)]
+    pub fn parse_at(text: &str, now: Option<UtcTime>) -> Result<Self, QueryError> {
         let mut conditions = Vec::new();
         let mut at = 1;
         for part in text.split(';') {
@@ -243,8 +245,9 @@ fn is_number(value: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn only(text: &str) -> Condition {
         let filter: Filter = text.parse().unwrap();

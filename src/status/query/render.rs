@@ -4,10 +4,10 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_support::text::{columns as width_of, escaped, pad_right, printable, sanitize};
 use serde_json::Value;
 
 use super::{Column, Row};
-use crate::support::text::{columns as width_of, escaped, pad_right, printable, sanitize};
 
 /// The output format of a history query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -166,11 +166,12 @@ fn quoted(text: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{METERS, STATISTICS};
-    use super::*;
-    use crate::model::UtcTime;
+    use ha_model::UtcTime;
     use proptest::prelude::*;
     use serde_json::json;
+
+    use super::super::{METERS, STATISTICS};
+    use super::*;
 
     fn meter(name: &str, resource: &str) -> Row {
         let text = |text: &str| Value::from(text);

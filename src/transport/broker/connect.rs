@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use ha_config::{BrokerMember, BrokerSettings};
+use ha_support::clock;
 use lapin::options::{
     BasicConsumeOptions, BasicQosOptions, ConfirmSelectOptions, QueuePurgeOptions,
 };
@@ -19,8 +21,6 @@ use tokio::time::timeout;
 use super::error::{ACCESS_REFUSED, NOT_ALLOWED, reply_code};
 use super::socket::{self, ShutdownGuard, Stream};
 use super::{BrokerError, reactor, tls};
-use crate::config::{BrokerMember, BrokerSettings};
-use crate::support::clock;
 
 /// Timeout for connecting and logging in to one cluster node. The next attempt uses the next node.
 pub const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -222,7 +222,8 @@ impl Link {
     }
 
     /// Like [`Link::consume`], with consumer arguments.
-    pub(crate) async fn consume_with(
+    #[doc(hidden)]
+    pub async fn consume_with(
         &self,
         queue: &str,
         prefetch: u16,

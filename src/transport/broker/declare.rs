@@ -7,13 +7,13 @@
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
 
+use ha_config::Declared;
 use lapin::options::{QueueBindOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use parking_lot::Mutex;
 
 use super::connect::{Broker, Link, REPLY_LIMIT, in_time};
 use super::error::{BrokerError, PRECONDITION_FAILED, unless_refused};
-use crate::config::Declared;
 
 /// The delivery limit for quorum queues that only this project declares. By default, RabbitMQ 4 drops a message after
 /// 20 redeliveries. RabbitMQ 4 accepts -1 for "unlimited", but with that value RabbitMQ 3 would drop a message at its
@@ -59,7 +59,8 @@ enum Outcome {
 impl Broker {
     /// Connects, then declares and binds the queues. If the exchange belongs to another service, such as Nova, it must
     /// already exist.
-    pub(crate) async fn connect_and_declare(
+    #[doc(hidden)]
+    pub async fn connect_and_declare(
         &self,
         declared: &Declared,
         queues: &[Queue],

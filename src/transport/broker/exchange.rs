@@ -18,13 +18,13 @@
 
 use std::sync::atomic::Ordering;
 
+use ha_config::Declared;
 use lapin::ExchangeKind;
 use lapin::options::{ExchangeBindOptions, ExchangeDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 
 use super::connect::{Link, REPLY_LIMIT, in_time};
 use super::error::{ACCESS_REFUSED, BrokerError, NOT_FOUND, PRECONDITION_FAILED, unless_refused};
-use crate::config::Declared;
 
 /// Ceilometer's exchange.
 const SHARED: &str = "ceilometer";
@@ -35,7 +35,8 @@ const FORWARD: &str = "ceilometer_ha.forward";
 
 impl Link {
     /// The exchange that the last [`Self::declare`] selected for publishing and binding.
-    pub(crate) fn exchange<'a>(&self, declared: &'a Declared) -> &'a str {
+    #[doc(hidden)]
+    pub fn exchange<'a>(&self, declared: &'a Declared) -> &'a str {
         if self.uses_fallback.load(Ordering::Relaxed) {
             FALLBACK
         } else {

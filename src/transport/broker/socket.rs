@@ -6,13 +6,13 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use async_compat::Compat;
+use ha_config::{BrokerMember, BrokerTls};
 use lapin::AsyncTcpStream;
 use rustls_connector::RustlsConnector;
 use tokio::net::{TcpStream, lookup_host};
 
 use super::reactor::Socket;
 use super::{BrokerError, tls};
-use crate::config::{BrokerMember, BrokerTls};
 
 /// The stream type that lapin expects.
 pub(super) type Stream = AsyncTcpStream<Box<dyn Socket>>;

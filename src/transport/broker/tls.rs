@@ -6,14 +6,14 @@ use std::io;
 use std::iter;
 use std::path::Path;
 
+use ha_config::BrokerTls;
+use ha_support::files::read_whole;
 use rustls_connector::rustls::{AlertDescription, CertificateError, Error as TlsError};
 use rustls_connector::rustls_pki_types::pem::PemObject;
 use rustls_connector::rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use rustls_connector::{RustlsConnector, RustlsConnectorConfig};
 
 use super::BrokerError;
-use crate::config::BrokerTls;
-use crate::support::files::read_whole;
 
 /// Maximum size of a certificate or key file. A complete system CA bundle has about 250 KB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;

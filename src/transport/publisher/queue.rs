@@ -6,11 +6,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_model::Reading;
+use ha_support::clock;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::Notify;
-
-use crate::model::Reading;
-use crate::support::clock;
 
 /// Maximum number of rounds queued for one publisher. At four rounds per second this covers over four minutes, and it
 /// needs a few megabytes at most. When the queue is full, the oldest rounds are dropped for this publisher and the loss
@@ -65,8 +64,8 @@ impl Queue {
     }
 
     /// Waits for the next round. Returns that round together with any rounds that arrive within `linger` after it.
-    #[cfg(feature = "agent")]
-    pub(crate) fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
+    #[doc(hidden)]
+    pub fn pop_together(&self, linger: std::time::Duration) -> Option<Vec<Batch>> {
         let mut inner = self.inner.lock();
         self.arrived
             .wait_while(&mut inner, |it| it.batches.is_empty() && !it.closed);
@@ -133,8 +132,9 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Identity, Metadata, Sample, UtcTime, Volume, meters};
+
     use super::*;
-    use crate::model::{Identity, Metadata, Sample, UtcTime, Volume, meters};
 
     fn batch(seq: u64) -> Batch {
         let sample = Sample {

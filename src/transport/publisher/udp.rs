@@ -5,16 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+use ha_config::pipeline::UdpTarget;
+use ha_model::{INTERVAL, Reading, Shared, meters};
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
+use ha_wire::{Datagram, Signing};
 use nix::sys::socket::{
     ControlMessage, MsgFlags, SockaddrStorage, getsockopt, sendmsg, setsockopt, sockopt,
 };
 
 use super::{PUBLISHED, SENT_AGE, SENT_BYTES};
-use crate::config::pipeline::UdpTarget;
-use crate::model::{INTERVAL, Reading, Shared, meters};
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
-use crate::transport::wire::{self, Datagram, Signing};
 
 /// Maximum payload of one datagram, in bytes. It fits IPv6's minimum MTU, so readings still arrive when a switch or
 /// tunnel silently drops packets that the local MTU allows.
@@ -109,7 +109,8 @@ impl UdpPublisher {
     }
 
     /// Creates a publisher that uses the wire format configured for this target.
-    pub(crate) fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
+    #[doc(hidden)]
+    pub fn to(target: &UdpTarget, signing: &Shared<Signing>) -> Self {
         let path = target.without_options();
         UdpPublisher {
             is_compact: target.is_compact(),
@@ -118,7 +119,8 @@ impl UdpPublisher {
     }
 
     /// How long to wait after a poll for other polls that can be sent in the same datagram.
-    pub(crate) fn linger(&self) -> Duration {
+    #[doc(hidden)]
+    pub fn linger(&self) -> Duration {
         if self.is_compact {
             LINGER
         } else {
@@ -133,8 +135,8 @@ impl UdpPublisher {
     }
 
     /// The source and destination addresses of this publisher's datagrams, or `None` while no socket is open.
-    #[cfg(feature = "agent")]
-    pub(crate) fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
+    #[doc(hidden)]
+    pub fn endpoints(&self) -> Option<(IpAddr, IpAddr)> {
         let socket = &self.connection.as_ref()?.socket;
         let ip = |address: io::Result<SocketAddr>| Some(address.ok()?.ip().to_canonical());
         ip(socket.local_addr()).zip(ip(socket.peer_addr()))
@@ -167,7 +169,8 @@ impl UdpPublisher {
     }
 
     /// Like [`UdpPublisher::publish`], for several polls that may share compact frames.
-    pub(crate) fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
+    #[doc(hidden)]
+    pub fn publish_polls(&mut self, polls: &[impl AsRef<[Reading]>]) -> Outcome {
         let polls: Vec<&[Reading]> = polls.iter().map(AsRef::as_ref).collect();
         let payload_max = match self.connection() {
             Ok(connection) => connection.payload_max,
@@ -183,7 +186,8 @@ impl UdpPublisher {
     }
 
     /// Encodes these polls as compact frames. Returns `None` for Ceilometer's format, and while no socket is open.
-    pub(crate) fn frames(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Vec<Datagram>> {
+    #[doc(hidden)]
+    pub fn frames(&self, polls: &[impl AsRef<[Reading]>]) -> Option<Vec<Datagram>> {
         let limit = self
             .connection
             .as_ref()
@@ -193,7 +197,8 @@ impl UdpPublisher {
         Some(self.datagrams(&polls, limit))
     }
 
-    pub(crate) fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
+    #[doc(hidden)]
+    pub fn send_all(&mut self, datagrams: Vec<Datagram>) -> Outcome {
         let mut outcome = Outcome::default();
         for Datagram { bytes, messages } in datagrams {
             match self.send(&bytes) {
@@ -216,8 +221,8 @@ impl UdpPublisher {
         let (path, signing) = (&self.path, self.signing.get());
         if !self.is_compact {
             let pack = |poll: &&[Reading]| {
-                let messages = poll.iter().map(|it| wire::encode(it, path, &signing));
-                wire::pack(messages.collect(), limit)
+                let messages = poll.iter().map(|it| ha_wire::encode(it, path, &signing));
+                ha_wire::pack(messages.collect(), limit)
             };
             return polls.iter().flat_map(pack).collect();
         }
@@ -235,7 +240,7 @@ impl UdpPublisher {
                     .position(|it| poll.first().is_some_and(|first| first.sample.meter == *it))
             };
             group.sort_by_key(|poll| rank(poll));
-            wire::frames(group.into_iter().flatten(), path, &signing, limit)
+            ha_wire::frames(group.into_iter().flatten(), path, &signing, limit)
         };
         groups.flat_map(pack).collect()
     }

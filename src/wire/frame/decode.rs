@@ -4,20 +4,20 @@
 
 use std::hash::BuildHasher;
 
+use ha_model::{Evidence, Identity, Proof, Received, UtcTime, is_host_name};
 use hmac::Mac;
 
 use super::input::Input;
 use super::layout::LayoutReader;
 use super::{MAC_BYTES, MALFORMED, MARKER, READINGS_MAX, VERSION, mac, step, time_base};
-use crate::model::{Evidence, Identity, Proof, Received, UtcTime, is_host_name};
-use crate::transport::wire::msgpack::DATAGRAM_BYTES_MAX;
-use crate::transport::wire::{Refusal, Verifier, Via};
+use crate::msgpack::DATAGRAM_BYTES_MAX;
+use crate::{Refusal, Verifier, Via};
 
 /// A frame split into its parts. The contents are untrusted until the frame is authenticated.
-pub(crate) struct Frame<'a> {
-    pub(crate) observer: &'a str,
-    pub(crate) epoch: u64,
-    pub(crate) path: &'a str,
+pub struct Frame<'a> {
+    pub observer: &'a str,
+    pub epoch: u64,
+    pub path: &'a str,
     key_number: u32,
     layout: &'a [u8],
     measurements: &'a [u8],
@@ -28,15 +28,15 @@ pub(crate) struct Frame<'a> {
 
 /// The part of a reading that changes from poll to poll.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Measurement {
-    pub(crate) seq: u64,
-    pub(crate) observed_at: UtcTime,
-    pub(crate) volume: f64,
+pub struct Measurement {
+    pub seq: u64,
+    pub observed_at: UtcTime,
+    pub volume: f64,
 }
 
 impl<'a> Frame<'a> {
     /// Reads the header.
-    pub(crate) fn open(datagram: &'a [u8]) -> Result<Self, Refusal> {
+    pub fn open(datagram: &'a [u8]) -> Result<Self, Refusal> {
         if datagram.len() > DATAGRAM_BYTES_MAX {
             return Err(Refusal::TooLarge);
         }
@@ -61,14 +61,13 @@ impl<'a> Frame<'a> {
     }
 
     /// Returns the bytes of the header and the layout.
-    #[cfg(feature = "decider")]
     pub(super) fn before_measurements(&self) -> &'a [u8] {
         let length = self.covered.len() - self.measurements.len();
         self.covered.get(..length).unwrap_or_default()
     }
 
     /// Checks the MAC.
-    pub(crate) fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
+    pub fn authenticate(&self, verifier: &Verifier) -> Result<Proof, Refusal> {
         verifier.check_frame(self.observer, self.key_number, |key| {
             // Constant-time comparison.
             let sum = mac(key, self.covered);
@@ -78,11 +77,7 @@ impl<'a> Frame<'a> {
 
     /// Authenticates the frame, then decodes it. A reading that the sender is not authorised to report is rejected
     /// individually; any other error rejects the whole frame.
-    pub(crate) fn receive(
-        &self,
-        verifier: &Verifier,
-        via: Via<'_>,
-    ) -> (Vec<Received>, Vec<Refusal>) {
+    pub fn receive(&self, verifier: &Verifier, via: Via<'_>) -> (Vec<Received>, Vec<Refusal>) {
         let proof = self.authenticate(verifier);
         let mut readings = match proof.and_then(|proof| self.readings(proof)) {
             Ok(readings) => readings,
@@ -98,12 +93,12 @@ impl<'a> Frame<'a> {
     }
 
     /// A hash that is equal for frames whose readings differ only in their measurements and path.
-    pub(crate) fn layout_id(&self, hasher: &impl BuildHasher) -> u64 {
+    pub fn layout_id(&self, hasher: &impl BuildHasher) -> u64 {
         hasher.hash_one((self.observer, self.epoch, self.key_number, self.layout))
     }
 
     /// Decodes the changing part of each reading.
-    pub(crate) fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
+    pub fn measurements(&self) -> Result<Vec<Measurement>, Refusal> {
         let mut input = Input(self.measurements);
         let (mut seq, mut micros) = (0_u64, time_base(self.epoch));
         let mut all = Vec::with_capacity(16);
@@ -139,7 +134,7 @@ impl<'a> Frame<'a> {
     }
 
     /// Decodes the readings without checking the MAC.
-    pub(crate) fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
+    pub fn readings(&self, proof: Proof) -> Result<Vec<Received>, Refusal> {
         if !is_host_name(self.observer) {
             return Err(Refusal::NotAHost);
         }

@@ -4,14 +4,14 @@
 
 use std::ops::RangeInclusive;
 
+use ha_model::{Identity, Reading, Sample, Value};
 use hmac::Mac;
 
 use super::output::Output;
 use super::tags::{self, WORDS, special};
 use super::{MAC_BYTES, MARKER, READINGS_MAX, VERSION, field, mac};
-use crate::model::{Identity, Reading, Sample, Value};
-use crate::transport::wire::keys::{HostKey, SHARED};
-use crate::transport::wire::message::{Datagram, Signing};
+use crate::keys::{HostKey, SHARED};
+use crate::message::{Datagram, Signing};
 
 const FITS_64_BITS: RangeInclusive<i128> = i64::MIN as i128..=u64::MAX as i128;
 
@@ -26,7 +26,6 @@ const FIRST_STEP_BYTES_MAX: usize = 30;
 /// itself. Floats are rounded as in Ceilometer's format, so both formats store the same values.
 ///
 /// Without a secret or host key the MAC is zero, which receivers refuse.
-#[doc(hidden)]
 pub fn frames<'r>(
     readings: impl IntoIterator<Item = &'r Reading>,
     path: &str,
@@ -50,10 +49,9 @@ pub fn frames<'r>(
 }
 
 /// Returns a copy of a frame with different measurements, as if the same readings had been encoded with them.
-#[cfg(feature = "decider")]
-pub(crate) fn with_measurements(
+pub fn with_measurements(
     frame: &super::Frame<'_>,
-    measurements: impl Iterator<Item = (super::output::Position, crate::model::Volume)>,
+    measurements: impl Iterator<Item = (super::output::Position, ha_model::Volume)>,
     signing: &Signing,
 ) -> Datagram {
     let (mut out, mut previous, mut messages) = (Output(Vec::with_capacity(512)), None, 0);

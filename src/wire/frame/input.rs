@@ -2,10 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Value, leb128};
+
 use super::MALFORMED;
 use super::tags::{self, TAG_BITS, special};
-use crate::model::{Value, leb128};
-use crate::transport::wire::Refusal;
+use crate::Refusal;
 
 /// The unread bytes of a frame.
 pub(super) struct Input<'a>(pub(super) &'a [u8]);

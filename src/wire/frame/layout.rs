@@ -8,12 +8,13 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
+use ha_model::{ReceivedMeter, Value, hyphenated};
+
 use super::input::Input;
 use super::tags::{self, WORDS, special};
 use super::{MALFORMED, field};
-use crate::model::{ReceivedMeter, Value, hyphenated};
-use crate::transport::wire::Refusal;
-use crate::transport::wire::msgpack::{DEPTH_MAX, ENTRIES_MAX};
+use crate::Refusal;
+use crate::msgpack::{DEPTH_MAX, ENTRIES_MAX};
 
 /// Maximum memory for one frame's decoded strings and values, the same as for a msgpack datagram. A frame that needs
 /// more is rejected entirely.

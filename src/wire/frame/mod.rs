@@ -21,11 +21,9 @@ mod tags;
 
 use hmac::Mac;
 
-pub(crate) use self::decode::{Frame, Measurement};
-pub use self::encode::frames;
-#[cfg(feature = "decider")]
-pub(crate) use self::encode::with_measurements;
-pub(crate) use self::repeated::RepeatedFrame;
+pub use self::decode::{Frame, Measurement};
+pub use self::encode::{frames, with_measurements};
+pub use self::repeated::RepeatedFrame;
 use super::Refusal;
 use super::keys::HostKey;
 use super::signature::HmacSha256;
@@ -69,7 +67,7 @@ mod step {
 
 /// Whether a datagram starts like a compact frame. A frame of another version is rejected as invalid msgpack, as in
 /// releases without frame support.
-pub(crate) fn is_frame(datagram: &[u8]) -> bool {
+pub fn is_frame(datagram: &[u8]) -> bool {
     datagram.starts_with(&[MARKER, VERSION])
 }
 

@@ -2,10 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{UtcTime, Value, Volume, as_count, leb128};
+
 use super::tags::{self, TAG_BITS, special};
 use super::{step, time_base};
-use crate::model::{UtcTime, Value, Volume, as_count, leb128};
-use crate::transport::wire::message::portable_float;
+use crate::message::portable_float;
 
 /// The bytes written so far.
 pub(super) struct Output(pub(super) Vec<u8>);

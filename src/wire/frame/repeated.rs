@@ -2,26 +2,27 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{Proof, Received, UtcTime};
+
 use super::{Frame, Measurement};
-use crate::model::{Proof, Received, UtcTime};
 
 /// An authenticated, live frame whose readings were all accepted in an earlier frame with the same layout.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct RepeatedFrame {
-    pub(crate) datagram: Box<[u8]>,
-    pub(crate) observer: String,
-    pub(crate) epoch: u64,
-    pub(crate) path: String,
-    pub(crate) proof: Proof,
+pub struct RepeatedFrame {
+    pub datagram: Box<[u8]>,
+    pub observer: String,
+    pub epoch: u64,
+    pub path: String,
+    pub proof: Proof,
     /// See [`Frame::layout_id`].
-    pub(crate) layout: u64,
+    pub layout: u64,
     /// Each reading's measurement and its [`Received::arrived_at`].
-    pub(crate) measurements: Vec<(Measurement, UtcTime)>,
+    pub measurements: Vec<(Measurement, UtcTime)>,
 }
 
 impl RepeatedFrame {
     /// Decodes all readings. This cannot fail, because the layout and the measurements have been decoded before.
-    pub(crate) fn readings(&self) -> Vec<Received> {
+    pub fn readings(&self) -> Vec<Received> {
         let frame = Frame::open(&self.datagram);
         let readings = frame.and_then(|frame| frame.readings(self.proof));
         let mut readings = readings.unwrap_or_default();

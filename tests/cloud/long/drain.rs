@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use crate::lab::{Lab, items, wait_for};

@@ -3,18 +3,18 @@
 use std::io;
 use std::time::Duration;
 
-use ceilometer_ha::agent::readiness::{Readiness, makes_unready};
-use ceilometer_ha::collector::readiness::Readiness as CollectorReadiness;
-use ceilometer_ha::model::{
+use ha_agent::readiness::{Readiness, makes_unready};
+use ha_collector::readiness::Readiness as CollectorReadiness;
+use ha_collector::receiver::health::ReceiverHealth;
+use ha_doctor::{Check, Subject};
+use ha_model::{
     Evidence, FailReason, GatewayStatus, Identity, Received, ReceivedMeter, Standing, UtcTime,
     Value,
 };
-use ceilometer_ha::operator::doctor::{Check, Subject};
-use ceilometer_ha::status::ProblemKind;
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::publisher::amqp::delivery::Delivery;
-use ceilometer_ha::transport::publisher::udp::Outcome;
-use ceilometer_ha::transport::receiver::health::ReceiverHealth;
+use ha_status::ProblemKind;
+use ha_support::clock;
+use ha_transport::publisher::amqp::delivery::Delivery;
+use ha_transport::publisher::udp::Outcome;
 
 use super::{assert_generated, code, read, table};
 

@@ -1,7 +1,7 @@
 //! Checks the table of meters against the pollsters.
 
-use ceilometer_ha::agent::pollsters;
-use ceilometer_ha::model::meters;
+use ha_agent::pollsters;
+use ha_model::meters;
 
 use super::{code_spans, read, table_rows};
 

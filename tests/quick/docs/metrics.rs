@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::db::RowRefusal;
-use ceilometer_ha::failover::daemon;
-use ceilometer_ha::model::FailReason;
-use ceilometer_ha::support::clock;
-use ceilometer_ha::support::metrics::{Declaration, Metrics};
-use ceilometer_ha::transport::wire::Refusal;
-use ceilometer_ha::{agent, collector};
+use ha_db::RowRefusal;
+use ha_decider::daemon;
+use ha_model::FailReason;
+use ha_support::clock;
+use ha_support::metrics::{Declaration, Metrics};
+use ha_wire::Refusal;
 
 use super::{assert_generated, code, read, sentence};
 
@@ -25,8 +24,8 @@ fn declared(lists: &[Metrics]) -> BTreeMap<&'static str, Declaration> {
 
 /// The metric declarations of all daemons, by name.
 fn all_declared() -> BTreeMap<&'static str, Declaration> {
-    let mut all = declared(agent::METRICS);
-    all.extend(declared(collector::METRICS));
+    let mut all = declared(ha_agent::METRICS);
+    all.extend(declared(ha_collector::METRICS));
     all.extend(declared(daemon::METRICS));
     all
 }
@@ -62,11 +61,11 @@ fn metrics_list(metrics: &BTreeMap<&str, Declaration>, selects: impl Fn(&str) ->
 
 #[test]
 fn documented_metrics_match_the_daemons() {
-    let (agent, collector) = (declared(agent::METRICS), declared(collector::METRICS));
-    for lists in [agent::METRICS, collector::METRICS, daemon::METRICS] {
+    let (agent, collector) = (declared(ha_agent::METRICS), declared(ha_collector::METRICS));
+    for lists in [ha_agent::METRICS, ha_collector::METRICS, daemon::METRICS] {
         // These calls panic if a name is not valid in Prometheus.
-        ceilometer_ha::support::metrics::begin(lists, &[]);
-        ceilometer_ha::support::metrics::render(lists, clock::now(), || {});
+        ha_support::metrics::begin(lists, &[]);
+        ha_support::metrics::render(lists, clock::now(), || {});
     }
     let is_shared = |name: &str| agent.contains_key(name) && collector.contains_key(name);
     let own = |name: &str| !is_shared(name);

@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use ceilometer_ha::config::options::OPTIONS;
-use ceilometer_ha::config::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
-use ceilometer_ha::config::spec::{OptionSpec, Reload};
+use ha_config::options::OPTIONS;
+use ha_config::pipeline::{KEYS, SINK_KEYS, SOURCE_KEYS};
+use ha_config::spec::{OptionSpec, Reload};
 
 use super::{assert_generated, code, code_list, markdown, read};
 

@@ -1,7 +1,7 @@
 //! Generates the lists of reasons for which a message or a row is rejected.
 
-use ceilometer_ha::db::RowRefusal;
-use ceilometer_ha::transport::wire::Refusal;
+use ha_db::RowRefusal;
+use ha_wire::Refusal;
 
 use super::{assert_generated, code, code_list, table};
 

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use ceilometer_ha::model::UtcTime;
-use ceilometer_ha::transport::publisher::spool::disk::{DiskFolder, folder_of, used};
-use ceilometer_ha::transport::publisher::spool::record::Record;
-use ceilometer_ha::transport::publisher::spool::store::{Store, Stored};
+use ha_model::UtcTime;
+use ha_transport::publisher::spool::disk::{DiskFolder, folder_of, used};
+use ha_transport::publisher::spool::record::Record;
+use ha_transport::publisher::spool::store::{Store, Stored};
 use tempfile::TempDir;
 
 use crate::releases::{fixture_path, releases_with};

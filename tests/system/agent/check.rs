@@ -5,14 +5,15 @@ use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::Path;
 use std::process::Command;
 
+use ha_transport::publisher::spool::disk::folder_of;
+use ha_wire::keys::HostKey;
+
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::disk::Disk;
 use crate::support::hypervisor::Hypervisor;
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::{program, run, run_unchecked, wait_for};
-use ceilometer_ha::transport::publisher::spool::disk::folder_of;
-use ceilometer_ha::transport::wire::keys::HostKey;
 
 /// The uid of the unprivileged user `nobody`.
 const NOBODY: u32 = 65534;

@@ -6,14 +6,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::bmc::Bmc;
-use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
-use ceilometer_ha::agent::pollsters::{Context, Pollster, listed};
-use ceilometer_ha::config::{self, ConfigText, Purpose, Settings};
-use ceilometer_ha::model::{FailReason, Sample, Volume, meters};
-use ceilometer_ha::support::clock;
+use ha_agent::pollsters::storage_memory::SharedMemory;
+use ha_agent::pollsters::{Context, Pollster, listed};
+use ha_config::{ConfigText, Purpose, Settings};
+use ha_model::{FailReason, Sample, Volume, meters};
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
+
+use crate::support::bmc::Bmc;
 
 const INTERVAL: Duration = Duration::from_secs(60);
 /// How far a round may overrun its deadline on a busy machine.
@@ -24,7 +25,7 @@ fn settings(lines: &str) -> Settings {
         path: "test.conf".into(),
         text: format!("[DEFAULT]\npolling_namespaces = ipmi\n[ipmi]\n{lines}\n"),
     };
-    config::load(Purpose::Agent, &[file], &[], "n", true)
+    ha_config::load(Purpose::Agent, &[file], &[], "n", true)
         .unwrap_or_else(|problems| panic!("{problems}"))
         .settings
 }

@@ -11,24 +11,22 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use crate::support::process::Process;
-use crate::support::site::{Daemon, HOST, SECRET, Site};
-use crate::support::{program, query, run, wait_for, wait_until};
-use ceilometer_ha::agent;
-use ceilometer_ha::agent::pollsters::exec::{
-    self, CommandEnd, CommandLimits, CommandOrder, CommandReport,
-};
-use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
-use ceilometer_ha::agent::pollsters::{Context, Pollster, PollsterEntry, listed};
-use ceilometer_ha::config::{self, CommandLine, ConfigText, Purpose, Settings};
-use ceilometer_ha::model::{FailReason, Sample, Secret, Value, Volume, meters};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::support::metrics;
+use ha_agent::pollsters::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport};
+use ha_agent::pollsters::storage_memory::SharedMemory;
+use ha_agent::pollsters::{Context, Pollster, PollsterEntry, listed};
+use ha_config::{CommandLine, ConfigText, Purpose, Settings};
+use ha_model::{FailReason, Sample, Secret, Value, Volume, meters};
+use ha_support::clock;
+use ha_support::metrics;
 use nix::fcntl::OFlag;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
 use tempfile::TempDir;
+
+use crate::support::process::Process;
+use crate::support::site::{Daemon, HOST, SECRET, Site};
+use crate::support::{program, query, run, wait_for, wait_until};
 
 /// Plug-in timeout: long enough for a shell to start on a busy machine, but short enough to keep the tests fast.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,7 +67,7 @@ fn settings(lines: &str) -> Settings {
         path: "test.conf".into(),
         text: format!("[DEFAULT]\nhost = n\n[plugins]\n{lines}\n"),
     };
-    config::load(Purpose::Agent, &[file], &[], "n", true)
+    ha_config::load(Purpose::Agent, &[file], &[], "n", true)
         .unwrap_or_else(|problems| panic!("{problems}"))
         .settings
 }
@@ -586,7 +584,7 @@ fn invalid_sample_is_rejected_and_counted() {
     assert_eq!(samples[0].metadata["node"], Value::from("n"));
     plugin.record(["s", "p"]);
     plugin.record(["s", "p"]);
-    let shown = metrics::render(agent::METRICS, clock::now(), || {});
+    let shown = metrics::render(ha_agent::METRICS, clock::now(), || {});
     let counted = "plugin_samples_refused_total{pollster=\"p\",source=\"s\"} 2\n";
     assert!(shown.contains(counted), "{shown}");
 }

@@ -9,11 +9,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
+use ha_support::clock;
+
 use crate::support::process::Process;
 use crate::support::publishing::accepted;
 use crate::support::site::{HOST, Site};
 use crate::support::{mariadb, program, rabbitmq, run, wait_until};
-use ceilometer_ha::support::clock;
 
 /// The default number of kills.
 const KILLS: u64 = 12;

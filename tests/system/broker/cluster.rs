@@ -1,6 +1,6 @@
 //! A three-node RabbitMQ cluster with quorum queues, as on typical OpenStack controllers.
 
-use ceilometer_ha::config::pipeline::DeliveryPolicy;
+use ha_config::pipeline::DeliveryPolicy;
 
 use crate::support::publishing::{Publishing, TOPIC};
 use crate::support::rabbitmq::{Server, url_of_cluster};

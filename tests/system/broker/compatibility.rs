@@ -4,8 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use ceilometer_ha::config::pipeline::DeliveryPolicy;
-use ceilometer_ha::transport::receiver::amqp::nova_events::NotificationListener;
+use ha_collector::receiver::amqp::nova_events::NotificationListener;
+use ha_config::pipeline::DeliveryPolicy;
 use lapin::options::QueueDeclareOptions;
 use tokio::runtime::Runtime;
 use tokio::sync::watch;

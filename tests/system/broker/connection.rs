@@ -7,16 +7,17 @@ use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::support::process::Process;
-use crate::support::rabbitmq::{PASSWORD, REQUIRE_CLIENT_CERTIFICATE, Server};
-use crate::support::{run, wait_for};
-use ceilometer_ha::config::{BrokerSettings, ConfigText, Purpose, load};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::support::log::Chain;
-use ceilometer_ha::transport::broker::{Broker, BrokerError, CONNECT_LIMIT, Queue};
+use ha_config::{BrokerSettings, ConfigText, Purpose, load};
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_transport::broker::{Broker, BrokerError, CONNECT_LIMIT, Queue};
 use lapin::options::{BasicPublishOptions, ConfirmSelectOptions};
 use lapin::{BasicProperties, Confirmation};
 use nix::sys::signal::Signal;
+
+use crate::support::process::Process;
+use crate::support::rabbitmq::{PASSWORD, REQUIRE_CLIENT_CERTIFICATE, Server};
+use crate::support::{run, wait_for};
 
 /// The extra time allowed beyond a timeout on a busy machine.
 const SLACK: Duration = Duration::from_secs(10);

@@ -4,14 +4,15 @@
 use std::collections::BTreeSet;
 use std::process::Command;
 
+use ha_model::Reading;
+use lapin::options::QueueDeclareOptions;
+use nix::sys::signal::Signal;
+
 use crate::support::broker::{Client, TOPIC, body, body_with};
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
 use crate::support::site::{Daemon, Lock, SECRET, Site, reading, signed};
 use crate::support::{program, query, run, wait_for, wait_until};
-use ceilometer_ha::model::Reading;
-use lapin::options::QueueDeclareOptions;
-use nix::sys::signal::Signal;
 
 /// Starts a collector that consumes from this broker.
 fn collector(site: &Site, server: &Server, lines: &str) -> Process {
@@ -500,7 +501,7 @@ fn messages_queued_before_startup_do_not_update_the_current_state() {
     assert_eq!(states("node-dead"), 0, "the reading's age is unknown");
 }
 
-/// Replays the notifications that Nova published while an instance moved across three hosts; see src/transport/wire/nova.rs.
+/// Replays the notifications that Nova published while an instance moved across three hosts; see src/wire/nova.rs.
 #[test]
 fn nova_notifications_become_events_and_still_reach_other_listeners() {
     let (server, site) = (Server::start(), Site::new());

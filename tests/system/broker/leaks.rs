@@ -7,10 +7,10 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
-use ceilometer_ha::config::{ConfigText, Purpose, load};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::broker::{Broker, CONNECT_LIMIT};
 use futures_util::future::join_all;
+use ha_config::{ConfigText, Purpose, load};
+use ha_support::clock;
+use ha_transport::broker::{Broker, CONNECT_LIMIT};
 
 /// The number of connection attempts for each kind of failure.
 const ATTEMPTS: usize = 200;

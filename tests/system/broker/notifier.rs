@@ -9,10 +9,10 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ceilometer_ha::config::pipeline::DeliveryPolicy;
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::publisher::amqp::DRAIN_LIMIT;
-use ceilometer_ha::transport::publisher::amqp::delivery::Undeliverable;
+use ha_config::pipeline::DeliveryPolicy;
+use ha_support::clock;
+use ha_transport::publisher::amqp::DRAIN_LIMIT;
+use ha_transport::publisher::amqp::delivery::Undeliverable;
 use lapin::options::{BasicGetOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 use nix::sys::signal::Signal;

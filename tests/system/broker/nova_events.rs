@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use lapin::options::QueueDeclareOptions;
 use serde_json::{Value, json};
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 
 use crate::support::process::Process;

@@ -8,16 +8,17 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use ha_support::clock;
+use ha_transport::publisher::spool::disk::{DiskFolder, folder_of};
+use ha_transport::publisher::spool::store::Store;
+use lapin::options::BasicGetOptions;
+use serde_json::Value as Json;
+
 use crate::support::disk::Disk;
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::site::{Daemon, Site};
 use crate::support::{run, wait_until};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::publisher::spool::disk::{DiskFolder, folder_of};
-use ceilometer_ha::transport::publisher::spool::store::Store;
-use lapin::options::BasicGetOptions;
-use serde_json::Value as Json;
 
 const QUEUE: &str = "metering_ha.sample";
 const PATH: &str = "notifier://?topic=metering_ha";

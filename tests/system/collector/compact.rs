@@ -5,8 +5,8 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::transport::wire::{self, Verifier, Via};
+use ha_model::Secret;
+use ha_wire::{Verifier, Via};
 use nix::sys::signal::Signal;
 
 use crate::support::mariadb::Server;
@@ -40,7 +40,7 @@ fn an_agent_sends_its_polls_in_one_frame() {
     let (verifier, mut buffer) = (Verifier::new(Secret::new(SECRET)), [0; 2000]);
     let (length, readings) = wait_for("a frame with the verdict and the heartbeat", || {
         let length = socket.recv(&mut buffer).unwrap();
-        let (readings, refusals) = wire::receive(&buffer[..length], &verifier, Via::Anywhere);
+        let (readings, refusals) = ha_wire::receive(&buffer[..length], &verifier, Via::Anywhere);
         assert_eq!(refusals, []);
         let has = |meter: &str| readings.iter().any(|it| it.meter.name == meter);
         (has("storage_connectivity") && has("compute.heartbeat")).then_some((length, readings))

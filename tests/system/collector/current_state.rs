@@ -5,14 +5,15 @@ use std::fs;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use ha_model::{Identity, Reading, UtcTime, Value, Volume, meters};
+use ha_support::clock;
+use nix::sys::signal::Signal;
+use serde_json::Value as Json;
+
 use crate::support::process::Process;
 use crate::support::site::{Daemon, EPOCH, HOST, Lock, Site, reading, signed};
 use crate::support::store::block;
 use crate::support::{program, query, run, run_unchecked, sqlite3, wait_for, wait_until};
-use ceilometer_ha::model::{Identity, Reading, UtcTime, Value, Volume, meters};
-use ceilometer_ha::support::clock;
-use nix::sys::signal::Signal;
-use serde_json::Value as Json;
 
 fn compute_ha(site: &Site, arguments: &[&str]) -> Output {
     let mut command = Command::new(program("compute-ha"));

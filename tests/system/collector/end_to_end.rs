@@ -6,9 +6,9 @@ mod intake {
 
     use std::collections::{BTreeMap, BTreeSet};
 
-    use ceilometer_ha::model::{Secret, Value};
-    use ceilometer_ha::support::clock;
-    use ceilometer_ha::transport::wire::{self, msgpack, signature};
+    use ha_model::{Secret, Value};
+    use ha_support::clock;
+    use ha_wire::{msgpack, signature};
     use nix::sys::signal::Signal;
     use proptest::prelude::*;
     use proptest::sample::Index;
@@ -298,7 +298,7 @@ mod intake {
         let _collector = site.collector();
         for seq in 1..=3 {
             let mut heartbeat = reading(HOST, 2 * seq);
-            heartbeat.sample.meter = ceilometer_ha::model::meters::HEARTBEAT;
+            heartbeat.sample.meter = ha_model::meters::HEARTBEAT;
             let metadata = &mut heartbeat.sample.metadata;
             metadata.insert("interval".into(), Value::Int(1));
             let storage = reading(HOST, 2 * seq - 1);
@@ -399,10 +399,10 @@ mod intake {
         let secret = Secret::new(SECRET);
         let (mut accepted, mut refused) = (1, 0);
         for datagram in &datagrams {
-            let (messages, refusals) = wire::receive(
+            let (messages, refusals) = ha_wire::receive(
                 datagram,
-                &wire::Verifier::new(secret.clone()),
-                wire::Via::Anywhere,
+                &ha_wire::Verifier::new(secret.clone()),
+                ha_wire::Via::Anywhere,
             );
             accepted += u64::try_from(messages.len()).unwrap();
             refused += u64::try_from(refusals.len()).unwrap();
@@ -495,8 +495,8 @@ mod lifecycle {
 
     use std::time::Duration;
 
-    use ceilometer_ha::app::DRAIN_LIMIT;
-    use ceilometer_ha::support::clock;
+    use ha_app::DRAIN_LIMIT;
+    use ha_support::clock;
     use nix::sys::signal::Signal;
 
     use crate::support::process::Process;

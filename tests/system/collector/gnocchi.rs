@@ -67,8 +67,8 @@ fn export_resumes_after_a_gnocchi_outage_and_token_expiry() {
 }
 
 mod long {
-    use ceilometer_ha::agent::pollsters::libvirt::conversion;
-    use ceilometer_ha::model::{Meter, meters};
+    use ha_agent::pollsters::libvirt::conversion;
+    use ha_model::{Meter, meters};
     use serde_json::{Value as Json, json};
 
     use super::*;

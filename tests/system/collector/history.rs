@@ -3,13 +3,14 @@
 use std::fs;
 use std::process::{Command, Output};
 
-use crate::support::site::{Daemon, Site};
-use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_model::{Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value as Json;
+
+use crate::support::site::{Daemon, Site};
+use crate::support::{program, run, run_unchecked, sqlite3, wait_for};
 
 const OLD: &str = "sample.recorded_at < datetime('now', '-10 minutes')";
 const DELETED: &str = "expired_rows_total{table=\"sample\"}";
@@ -52,7 +53,7 @@ fn reading(host: &str, seq: u64) -> Received {
             seq,
         }),
         path: None,
-        evidence: ceilometer_ha::model::Evidence::default(),
+        evidence: ha_model::Evidence::default(),
         arrived_at: None,
         message_id: format!("{host}-{seq}"),
         signature: "5".repeat(64),

@@ -4,15 +4,16 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::{Command, Output};
 
+use ha_model::{Secret, Value, Volume};
+use ha_support::clock;
+use ha_wire::Signing;
+use ha_wire::keys::HostKey;
+use nix::sys::signal::Signal;
+use serde_json::Value as Json;
+
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, SECRET, Site, reading, signed};
 use crate::support::{program, run_unchecked, wait_for};
-use ceilometer_ha::model::{Secret, Value, Volume};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::wire::keys::HostKey;
-use ceilometer_ha::transport::wire::{self, Signing};
-use nix::sys::signal::Signal;
-use serde_json::Value as Json;
 
 const BEAT: &str = "    - name: beat
       interval: 0.5
@@ -115,7 +116,7 @@ fn host_keys_can_be_issued_rotated_and_retired() {
     });
     let thief = HostKey::new(HOST, 1, [7; 32]);
     let signing = Signing::new("openstack", Secret::new(SECRET)).proving(Some(thief));
-    site.send(&wire::encode(&spoofed, "udp://test", &signing));
+    site.send(&ha_wire::encode(&spoofed, "udp://test", &signing));
     wait_for("a refusal", || {
         (site.messages("bad_proof") == 1).then_some(())
     });
@@ -199,7 +200,7 @@ fn rearranged_signed_sample_cannot_forge_a_hosts_reading() {
     forged.push(vm.last().unwrap().clone());
     for message in [&vm, &forged] {
         let mut datagram = rmp::encode::ByteBuf::new();
-        wire::msgpack::write_map(&mut datagram, message);
+        ha_wire::msgpack::write_map(&mut datagram, message);
         site.send(&datagram.into_vec());
     }
     site.wait_for_samples("uuid", 1);

@@ -7,8 +7,8 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::model::{Reading, UtcTime, Value, meters};
-use ceilometer_ha::support::clock;
+use ha_model::{Reading, UtcTime, Value, meters};
+use ha_support::clock;
 use nix::sys::signal::Signal;
 
 use crate::support::process::Process;
@@ -58,7 +58,7 @@ impl Fleet {
             .collect()
     }
 
-    fn reading(&self, host: &str, seq: u64, meter: ceilometer_ha::model::Meter) -> Reading {
+    fn reading(&self, host: &str, seq: u64, meter: ha_model::Meter) -> Reading {
         let mut reading = reading(host, seq);
         let sent = reading.sample.timestamp.unix_micros() - self.behind * 1_000_000;
         reading.sample.timestamp = UtcTime::from_unix_micros(sent);

@@ -4,8 +4,8 @@
 use std::fs;
 use std::process::Command;
 
-use ceilometer_ha::model::{Meter, Reading, Value, Volume, meters};
-use ceilometer_ha::support::clock;
+use ha_model::{Meter, Reading, Value, Volume, meters};
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use crate::support::cloud::{missing_hosts, problem, problems, since, words};

@@ -3,10 +3,10 @@
 
 use std::net::{Ipv4Addr, UdpSocket};
 
+use ha_model::{Reading, Secret, Value};
+
 use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
 use crate::support::{wait_for, wait_for_value, wait_until};
-use ceilometer_ha::model::{Reading, Secret, Value};
-use ceilometer_ha::transport::wire;
 
 /// The queue capacity available to a single sender address; see docs/reference/limits.md.
 const WAITING: u64 = 20_000 / 5 * 4;
@@ -20,13 +20,13 @@ fn send(site: &Site, readings: &[Reading]) {
     let mut sent = 0;
     for some in readings.chunks(500) {
         let encode = |reading| {
-            wire::encode(
+            ha_wire::encode(
                 reading,
                 "udp://storage",
-                &wire::Signing::new("openstack", secret.clone()),
+                &ha_wire::Signing::new("openstack", secret.clone()),
             )
         };
-        for datagram in wire::pack(some.iter().map(encode).collect(), 8192) {
+        for datagram in ha_wire::pack(some.iter().map(encode).collect(), 8192) {
             site.send(&datagram.bytes);
         }
         sent += u64::try_from(some.len()).unwrap();
@@ -119,7 +119,7 @@ fn costly() -> Vec<u8> {
         ("message_signature".to_owned(), "0".repeat(64).into()),
     ];
     let mut datagram = rmp::encode::ByteBuf::new();
-    wire::msgpack::write_map(&mut datagram, &message);
+    ha_wire::msgpack::write_map(&mut datagram, &message);
     datagram.into_vec()
 }
 
@@ -146,7 +146,7 @@ fn floods_do_not_make_other_hosts_silent() {
             reading.sample.resource_id = format!("flooder/{}", reading.identity.seq);
             signed(&reading)
         });
-        wire::pack(readings.collect(), 8192)
+        ha_wire::pack(readings.collect(), 8192)
     };
     for poll in 0..POLLS {
         for datagram in flood(poll) {

@@ -4,9 +4,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Received, Value};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_model::{Received, Value};
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use crate::support::openstack::{HttpServer, Request, Response, clouds_yaml};

@@ -5,8 +5,8 @@ pub(crate) mod fleet;
 use std::fs;
 use std::process::Command;
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::Secret;
+use ha_db::Database;
+use ha_model::Secret;
 use serde_json::{Value as Json, json};
 
 use self::fleet::{Api, Fleet, instance_id, server};

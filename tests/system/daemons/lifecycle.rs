@@ -12,14 +12,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ha_support::clock;
+use nix::fcntl::{FcntlArg, OFlag, fcntl};
+use nix::sys::signal::Signal;
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
+
 use crate::support::disk::Disk;
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Lock, SECRET, Site, reading, signed};
 use crate::support::{program, run, wait_for, wait_until};
-use ceilometer_ha::support::clock;
-use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::sys::signal::Signal;
-use nix::sys::socket::{ControlMessageOwned, MsgFlags, recvmsg};
 
 /// Maximum shutdown time: the drain timeout, the log flush timeout, and a second of margin.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(7);

@@ -9,11 +9,12 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ha_model::{Meter, MeterType, Reading, Volume, meters};
+use ha_wire::Refusal;
+
 use crate::support::process::Process;
 use crate::support::site::{Daemon, HOST, Lock, Site, goldens, reading, signed, signed_with};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
-use ceilometer_ha::model::{Meter, MeterType, Reading, Volume, meters};
-use ceilometer_ha::transport::wire::Refusal;
 
 const BOTH: [Daemon; 2] = [Daemon::Agent, Daemon::Collector];
 /// Probes per poll for each of the two gateways.

@@ -8,10 +8,9 @@ use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ceilometer_ha::app::DRAIN_LIMIT;
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::wire;
+use ha_app::DRAIN_LIMIT;
+use ha_model::Secret;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use nix::sys::stat::Mode;
 use nix::unistd::mkfifo;
@@ -827,10 +826,10 @@ fn receive_readings(socket: &UdpSocket, ids: &mut BTreeSet<String>) -> u64 {
     let mut buffer = [0; 65_536];
     let mut last = 0;
     while let Ok(length) = socket.recv(&mut buffer) {
-        let (messages, refusals) = wire::receive(
+        let (messages, refusals) = ha_wire::receive(
             &buffer[..length],
-            &wire::Verifier::new(Secret::new(SECRET)),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(Secret::new(SECRET)),
+            ha_wire::Via::Anywhere,
         );
         assert!(refusals.is_empty());
         for message in messages {

@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::failover::core::{Basis, Heartbeat, ProbeResult, Verdict};
+use ha_db::Database;
+use ha_decider_core::{Basis, Heartbeat, ProbeResult, Verdict};
 
 use crate::support::cloud::Cloud;
 use crate::support::process::Process;

@@ -9,7 +9,7 @@ mod long {
     use std::process::Command;
     use std::time::Duration;
 
-    use ceilometer_ha::support::clock;
+    use ha_support::clock;
 
     use crate::failover::hardware::NODES;
     use crate::failover::region::{Region, STEP_LIMIT, Setup};

@@ -4,8 +4,8 @@ use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
-use ceilometer_ha::failover::core::{FailureKind, Power};
-use ceilometer_ha::failover::fence::{DevicesFile, Fencer};
+use ha_decider_core::{FailureKind, Power};
+use ha_fence::{DevicesFile, Fencer};
 use nix::sys::signal::Signal;
 
 use super::Site;

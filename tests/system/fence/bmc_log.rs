@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use ceilometer_ha::failover::core::{BmcLog, CrashKind, LogEntry};
-use ceilometer_ha::failover::fence::Fencer;
+use ha_decider_core::{BmcLog, CrashKind, LogEntry};
+use ha_fence::Fencer;
 
 use super::Site;
 use crate::support::fence_devices::{PASSWORD, Protocol, SimulatedBmc, USERNAME};

@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::{FailureKind, LevelCheck, Power};
-use ceilometer_ha::support::clock;
+use ha_decider_core::{FailureKind, LevelCheck, Power};
+use ha_support::clock;
 
 use super::Site;
 use crate::support::fence_devices::{Behaviour, PASSWORD, Protocol, SimulatedBmc};

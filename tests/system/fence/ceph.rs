@@ -7,9 +7,9 @@ use std::net::IpAddr;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::Power;
-use ceilometer_ha::failover::fence::{DevicesFile, Fencer};
-use ceilometer_ha::support::clock;
+use ha_decider_core::Power;
+use ha_fence::{DevicesFile, Fencer};
+use ha_support::clock;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::signal::Signal;
 

@@ -1,7 +1,7 @@
 //! Tests the parsing of Ceph clusters and Ceph fence levels in the devices file.
 
-use ceilometer_ha::failover::core::StorageLevel;
-use ceilometer_ha::failover::fence::{Fencer, LoadError};
+use ha_decider_core::StorageLevel;
+use ha_fence::{Fencer, LoadError};
 
 use super::Site;
 use crate::support::{LIMIT, write_private};

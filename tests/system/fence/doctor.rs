@@ -5,10 +5,10 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::{Mode, Report, Write};
-use ceilometer_ha::failover::journal::{DeciderStatus, Journal};
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::support::clock;
+use ha_decider::journal::{DeciderStatus, Journal};
+use ha_decider_core::{Mode, Report, Write};
+use ha_model::Secret;
+use ha_support::clock;
 use serde_json::{from_value, json};
 
 use crate::support::diagnostics::DiagnosticReport;

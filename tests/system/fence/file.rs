@@ -3,7 +3,7 @@
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, chown};
 
-use ceilometer_ha::failover::fence::{DevicesFile, Fencer, LoadError};
+use ha_fence::{DevicesFile, Fencer, LoadError};
 
 use super::Site;
 use crate::support::{LIMIT, write_private};
@@ -283,7 +283,7 @@ fn empty_and_oversized_documents_are_refused() {
         ),
     ] {
         let error = site.load(text).unwrap_err();
-        let shown = ceilometer_ha::support::log::Chain(&error).to_string();
+        let shown = ha_support::log::Chain(&error).to_string();
         assert!(shown.contains(expected), "{shown}");
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-use ceilometer_ha::failover::fence::DevicesFile;
+use ha_fence::DevicesFile;
 use serde_json::json;
 
 use super::Site;

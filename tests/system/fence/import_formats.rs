@@ -1,6 +1,6 @@
 //! Tests how the import reads other tools' exports, and what it reports about them.
 
-use ceilometer_ha::failover::fence::Import;
+use ha_fence::Import;
 
 use super::Site;
 use super::import::sample;

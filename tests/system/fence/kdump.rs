@@ -4,8 +4,8 @@ use std::net::UdpSocket;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::FailureKind;
-use ceilometer_ha::failover::fence::Fencer;
+use ha_decider_core::FailureKind;
+use ha_fence::Fencer;
 
 use super::Site;
 use crate::support::LIMIT;

@@ -15,7 +15,7 @@ mod power;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ceilometer_ha::failover::fence::{DevicesFile, Fencer, LoadError};
+use ha_fence::{DevicesFile, Fencer, LoadError};
 use tempfile::TempDir;
 
 use crate::support::fence_devices::write_script;

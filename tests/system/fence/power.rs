@@ -3,8 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::Power;
-use ceilometer_ha::failover::fence::Fencer;
+use ha_decider_core::Power;
+use ha_fence::Fencer;
 
 use super::Site;
 use crate::support::{LIMIT, pdu};

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use ceilometer_ha::failover::core::{
+use ha_decider::daemon::PreviewPublisher;
+use ha_decider::journal::DeciderStatus;
+use ha_decider_core::{
     Access, Action, Decider, Devices, Facts, Failure, FailureKind, Gateway, Guest, GuestDevices,
     GuestState, Heartbeat, Host, Hosting, Inventory, LevelCheck, Mode, Outcome, Policy, Power,
     Preflight, Reply, Request, Server, Service, State, Storage, Survey, step,
 };
-use ceilometer_ha::failover::daemon::PreviewPublisher;
-use ceilometer_ha::failover::journal::DeciderStatus;
 use tokio::task::JoinHandle;
 
 use super::*;

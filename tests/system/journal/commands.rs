@@ -2,7 +2,7 @@
 
 use std::process::{Command as Program, Output, Stdio};
 
-use ceilometer_ha::failover::core::{Basis, Mode};
+use ha_decider_core::{Basis, Mode};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};

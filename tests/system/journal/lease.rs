@@ -1,7 +1,7 @@
 //! Tests the lease and the list of running deciders.
 
-use ceilometer_ha::failover::core::Mode;
-use ceilometer_ha::failover::journal::{DeciderStatus, LEASE_DURATION};
+use ha_decider::journal::{DeciderStatus, LEASE_DURATION};
+use ha_decider_core::Mode;
 
 use super::*;
 use crate::support::store::on_each_engine;

@@ -10,13 +10,11 @@ mod records;
 
 use std::time::Duration;
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::failover::core::{
-    Answer, Command, Event, EventKind, Incident, Order, Report, Response,
-};
-use ceilometer_ha::failover::journal::{Journal, JournalError, Tenure, Ticket};
-use ceilometer_ha::model::{Secret, UtcTime};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_decider::journal::{Journal, JournalError, Tenure, Ticket};
+use ha_decider_core::{Answer, Command, Event, EventKind, Incident, Order, Report, Response};
+use ha_model::{Secret, UtcTime};
+use ha_support::clock;
 
 use crate::support::store::Scratch;
 

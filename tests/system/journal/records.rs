@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use ceilometer_ha::db::{ForgetOptions, Forgetting, Reach, Sweep};
-use ceilometer_ha::failover::core::{
+use ha_db::{ForgetOptions, Forgetting, Reach, Sweep};
+use ha_decider::journal::IncidentFilter;
+use ha_decider_core::{
     Closure, Ending, FleetRecord, HostRecord, Instance, InstanceState, Stored, Write,
 };
-use ceilometer_ha::failover::journal::IncidentFilter;
-use ceilometer_ha::support::log::Chain;
+use ha_support::log::Chain;
 
 use super::*;
 use crate::support::store::{on_each_engine, reading};

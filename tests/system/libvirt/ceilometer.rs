@@ -3,8 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-use ceilometer_ha::agent::pollsters::libvirt::domain::{self, Domain};
-use ceilometer_ha::model::{Metadata, Value};
+use ha_agent::pollsters::libvirt::domain::{self, Domain};
+use ha_model::{Metadata, Value};
 use serde_json::{Value as Json, json};
 
 const HOST: &str = "node-1";

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use ha_agent::pollsters::libvirt::link::THREADS_MAX;
+use ha_model::FailReason;
+use nix::sys::signal::Signal;
+
 use crate::support::guest::{Guest, Key};
 use crate::support::hypervisor::Hypervisor;
 use crate::support::node::{HOUR, Node, code, descriptors, threads};
 use crate::support::site::HOST;
 use crate::support::{wait_for, wait_until};
-use ceilometer_ha::agent::pollsters::libvirt::link::THREADS_MAX;
-use ceilometer_ha::model::FailReason;
-use nix::sys::signal::Signal;
 
 /// A short libvirt timeout in seconds, for tests in which libvirt responds quickly unless it hangs.
 const SHORT_TIMEOUT: f64 = 2.0;

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 

@@ -5,13 +5,14 @@
 use std::collections::BTreeMap;
 use std::process::Command;
 
+use ha_model::instance_state_name;
+use serde_json::Value as Json;
+
 use crate::support::guest::{Disk, Guest, Key, Nova};
 use crate::support::hypervisor::Hypervisor;
 use crate::support::process::Process;
 use crate::support::site::{HOST, Site};
 use crate::support::{query, wait_until};
-use ceilometer_ha::model::instance_state_name;
-use serde_json::Value as Json;
 
 const SOURCES: &str = "    - name: ha_slow
       interval: 3600

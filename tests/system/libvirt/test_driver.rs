@@ -6,13 +6,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ceilometer_ha::agent::pollsters::libvirt::hypervisor::Hypervisor;
-use ceilometer_ha::agent::pollsters::libvirt::instances::Instances;
-use ceilometer_ha::agent::pollsters::storage_memory::SharedMemory;
-use ceilometer_ha::agent::pollsters::{Context, Pollster};
-use ceilometer_ha::config::{self, ConfigText, Purpose};
-use ceilometer_ha::model::{Sample, Volume, meters};
-use ceilometer_ha::support::clock;
+use ha_agent::pollsters::libvirt::hypervisor::Hypervisor;
+use ha_agent::pollsters::libvirt::instances::Instances;
+use ha_agent::pollsters::storage_memory::SharedMemory;
+use ha_agent::pollsters::{Context, Pollster};
+use ha_config::{ConfigText, Purpose};
+use ha_model::{Sample, Volume, meters};
+use ha_support::clock;
 
 /// Writes a file with `count` running domains for the test driver, and returns its URI.
 fn domains(path: &Path, count: u32) -> String {
@@ -36,7 +36,7 @@ fn context(uri: &str) -> Context {
         path: "test.conf".into(),
         text: format!("[compute]\nlibvirt_uri = {uri}\nlibvirt_timeout = 30\n"),
     };
-    let settings = config::load(Purpose::Agent, &[file], &[], "node-1", true).unwrap();
+    let settings = ha_config::load(Purpose::Agent, &[file], &[], "node-1", true).unwrap();
     Context {
         interval: Duration::from_secs(30),
         settings: settings.settings.into(),

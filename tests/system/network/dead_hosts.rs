@@ -3,7 +3,7 @@
 use std::fs;
 use std::process::Command;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::{Value as Json, json};
 

@@ -15,11 +15,12 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use crate::support::process::Process;
-use crate::support::{program, query, run, run_unchecked, wait_for, wait_until, wait_within};
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use tempfile::TempDir;
+
+use crate::support::process::Process;
+use crate::support::{program, query, run, run_unchecked, wait_for, wait_until, wait_within};
 
 const OBSERVER: &str = "controller-1";
 const AGENT: &str = "ceilometer-polling-ha";

@@ -3,14 +3,15 @@
 
 use std::fs;
 
+use ha_model::GatewayStatus;
+use serde_json::Value;
+
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, gateway_status, verdict};
 use crate::support::process::Process;
 use crate::support::releases::{fixture, releases_with};
 use crate::support::{
     first_zero_after, program, query, run_unchecked, wait_for, wait_until, wall_clock,
 };
-use ceilometer_ha::model::GatewayStatus;
-use serde_json::Value;
 
 const FIRST: &str = "10.77.1.11";
 const SECOND: &str = "10.77.1.12";

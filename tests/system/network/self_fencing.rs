@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use ha_support::clock;
+
 use crate::support::lab::{AgentConfig, Family, Lab, verdict};
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::{program, query, relay, run, wait_for, wait_until};
-use ceilometer_ha::support::clock;
 
 const RESET_AFTER: Duration = Duration::from_secs(10);
 

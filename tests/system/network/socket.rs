@@ -3,10 +3,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_agent::pollsters::ping::icmp::Family;
+use ha_agent::pollsters::ping::socket::IcmpSocket;
+use ha_support::clock;
+
 use crate::support::wait_until;
-use ceilometer_ha::agent::pollsters::ping::icmp::Family;
-use ceilometer_ha::agent::pollsters::ping::socket::IcmpSocket;
-use ceilometer_ha::support::clock;
 
 const LOOPBACK: u32 = 1;
 /// Delay before reading a reply, much longer than a loopback round trip even on a busy machine.

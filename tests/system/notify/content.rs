@@ -1,6 +1,6 @@
 //! Tests which journal entries are sent, and the content of the messages.
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::{Value, json};
 
 use super::server::Server;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use serde_json::Value;
 

@@ -11,8 +11,8 @@ use std::fs;
 use std::net::TcpListener;
 use std::process::Command;
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_support::clock;
 use serde_json::{Value, json};
 
 use self::server::{HTTP_PORT, SMTP_PORT};

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use ceilometer_ha::failover::nova::Nova;
+use ha_decider::nova::Nova;
 use serde_json::{Value as Json, json};
 
 use crate::support::openstack::{HttpServer, Response, clouds_yaml};

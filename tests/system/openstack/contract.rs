@@ -6,9 +6,9 @@
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ceilometer_ha::failover::core::FailureKind::{NotSent, Refused};
 use ceilometer_ha::standalone::demo::{Cloud, Instance, SharedCloud, serve_nova};
-use ceilometer_ha::support::clock;
+use ha_decider_core::FailureKind::{NotSent, Refused};
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use super::failover::Subject;

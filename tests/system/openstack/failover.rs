@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::FailureKind::{Refused, Unknown};
-use ceilometer_ha::failover::core::coverage::samples;
-use ceilometer_ha::failover::core::{Access, Inventory, Policy, Right, Service};
-use ceilometer_ha::failover::nova::Nova;
-use ceilometer_ha::support::clock;
+use ha_decider::nova::Nova;
+use ha_decider_core::FailureKind::{Refused, Unknown};
+use ha_decider_core::coverage::samples;
+use ha_decider_core::{Access, Inventory, Policy, Right, Service};
+use ha_support::clock;
 
 use super::{UNUSED_ID, assert_fails, client};
 use crate::support::LIMIT;

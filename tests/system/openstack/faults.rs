@@ -6,8 +6,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::FailureKind::{NotSent, Refused, Unknown};
-use ceilometer_ha::support::clock;
+use ha_decider_core::FailureKind::{NotSent, Refused, Unknown};
+use ha_support::clock;
 use rustls_connector::rustls::crypto::ring;
 use rustls_connector::rustls::server::WebPkiClientVerifier;
 use rustls_connector::rustls::{RootCertStore, ServerConfig};

@@ -10,8 +10,8 @@ mod setup;
 use std::fmt::Debug;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::{Failure, FailureKind};
-use ceilometer_ha::failover::nova::Nova;
+use ha_decider::nova::Nova;
+use ha_decider_core::{Failure, FailureKind};
 
 use crate::support::write_private;
 

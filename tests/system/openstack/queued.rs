@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use ceilometer_ha::failover::core::FailureKind::Refused;
-use ceilometer_ha::failover::core::{Departure, Failure, Queued};
-use ceilometer_ha::model::UtcTime;
+use ha_decider_core::FailureKind::Refused;
+use ha_decider_core::{Departure, Failure, Queued};
+use ha_model::UtcTime;
 use serde_json::{Value as Json, json};
 
 use super::faults::{cloud, server, status};

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::Mode;
-use ceilometer_ha::failover::core::coverage::{
+use ha_decider::journal::Journal;
+use ha_decider_core::Mode;
+use ha_decider_core::coverage::{
     Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME, Latest, Protection, Reason,
     Summary,
 };
-use ceilometer_ha::failover::journal::Journal;
-use ceilometer_ha::support::clock;
+use ha_support::clock;
 use serde_json::json;
 
 use super::served::Served;

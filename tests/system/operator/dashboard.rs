@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use ceilometer_ha::model::meters;
+use ha_model::meters;
 use serde_json::Value as Json;
 
 use crate::support::lab::{AgentConfig, Family, HOST, Lab, verdict};
@@ -208,7 +208,7 @@ fn configured_certificate_enforces_tls_and_event_stream_reports_storage_loss() {
     };
     next("HTTP/1.1 200");
     let mut lost = reading("node-1", 2);
-    lost.sample.volume = ceilometer_ha::model::Volume::Int(0);
+    lost.sample.volume = ha_model::Volume::Int(0);
     // Make the event query fail while the loss occurs. The stream must deliver the event afterwards.
     let change = |sql: &str| run(sqlite3(&site.database()).arg(sql));
     let request = |path: &str| get(&format!("https://{ip}:{PORT}{path}"), &trust);
@@ -379,7 +379,7 @@ fn prometheus_discovers_agents_and_fills_every_grafana_panel() {
     let config = site.path("collector.conf");
     let _served = serve(command, &config, &ip, &site.path("serve.log"));
     let mut lost = reading("node-2", 1);
-    lost.sample.volume = ceilometer_ha::model::Volume::Int(0);
+    lost.sample.volume = ha_model::Volume::Int(0);
     site.send(&signed(&lost));
     let beats = "    - name: beats\n      interval: 0.5\n      meters: [compute.heartbeat]\n      sinks: [ha_sink]";
     let silent = site.custom_agent("node-3", beats, "");
@@ -422,7 +422,7 @@ scrape_configs:
         wait_until(query, || {
             // Use a range query, as a Grafana panel does. A host's state may change from lost to silent during the
             // test, and a range covers both states.
-            let now = ceilometer_ha::support::clock::wall().as_secs();
+            let now = ha_support::clock::wall().as_secs();
             let range = [("start", now - 60), ("end", now), ("step", 1)];
             let range = range.map(|(name, value)| format!("{name}={value}"));
             let url = format!("http://{ip}:9090/api/v1/query_range?{}", range.join("&"));

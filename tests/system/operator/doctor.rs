@@ -8,13 +8,14 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
+use ha_model::{UtcTime, Volume};
+
 use crate::support::broker::{Client, TOPIC};
 use crate::support::diagnostics::DiagnosticReport;
 use crate::support::process::Process;
 use crate::support::rabbitmq::Server;
 use crate::support::site::{Daemon, HOST, Lock, Site, reading, signed};
 use crate::support::{mariadb, program, run, sqlite3, wait_for};
-use ceilometer_ha::model::{UtcTime, Volume};
 
 /// Runs `compute-ha doctor` with this configuration and environment.
 fn doctor(config: &Path, environment: &[(&str, &str)]) -> DiagnosticReport {

@@ -3,10 +3,10 @@
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::failover::core::{Mode, Report, Write};
-use ceilometer_ha::failover::journal::Journal;
-use ceilometer_ha::model::{Secret, UtcTime, Volume, meters};
-use ceilometer_ha::support::clock;
+use ha_decider::journal::Journal;
+use ha_decider_core::{Mode, Report, Write};
+use ha_model::{Secret, UtcTime, Volume, meters};
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;

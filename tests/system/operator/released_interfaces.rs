@@ -9,7 +9,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::process::Command;
 
-use ceilometer_ha::model::{Volume, meters};
+use ha_model::{Volume, meters};
 
 use crate::support::process::Process;
 use crate::support::releases::{field_lines, fixture, metric_lines, released_lines};

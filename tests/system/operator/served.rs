@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use ceilometer_ha::model::Secret;
+use ha_model::Secret;
 use serde_json::Value as Json;
 
 use super::dashboard::{PORT, get, serve};

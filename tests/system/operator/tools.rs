@@ -7,14 +7,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
+use ha_model::Secret;
+use ha_wire::{Verifier, Via};
+use nix::sys::signal::Signal;
+use serde_json::Value as Json;
+
 use crate::support::process::Process;
 use crate::support::rabbitmq::{Server, USER, VHOST};
 use crate::support::site::Site;
 use crate::support::{program, run, run_unchecked, sqlite3, wait_until};
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::transport::wire::{self, Verifier, Via};
-use nix::sys::signal::Signal;
-use serde_json::Value as Json;
 
 /// A temporary directory with a configuration file. The configuration uses the same secret as the Ceilometer test
 /// scripts.
@@ -402,7 +403,8 @@ fn once_publishes_on_request_unless_an_agent_is_running() {
         let mut buffer = [0; 65_536];
         while taken < count {
             let length = socket.recv(&mut buffer).unwrap();
-            let (received, refusals) = wire::receive(&buffer[..length], &verifier, Via::Anywhere);
+            let (received, refusals) =
+                ha_wire::receive(&buffer[..length], &verifier, Via::Anywhere);
             assert_eq!(refusals, []);
             taken += received.len();
             epochs.extend(received.into_iter().map(|one| one.identity.unwrap().epoch));

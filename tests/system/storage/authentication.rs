@@ -5,20 +5,19 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::store::{Scratch, about, on_each_engine, reading_of};
-use ceilometer_ha::db::{Database, HeldBack, Reset, Resetting};
-use ceilometer_ha::model::{
+use ha_db::{Database, HeldBack, Reset, Resetting};
+use ha_model::{
     Evidence, Identity, Metadata, Meter, Proof, Reading, Received, Sample, Secret, Standing,
     UtcTime, Value, Volume, meters,
 };
-use ceilometer_ha::support::clock;
-use ceilometer_ha::transport::wire::keys::{HostKey, KeyRing};
-use ceilometer_ha::transport::wire::{
-    self, KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via, msgpack, signature,
-};
+use ha_support::clock;
+use ha_wire::keys::{HostKey, KeyRing};
+use ha_wire::{KeyOwners, Refusal, Signing, Verifier, VerifierRules, Via, msgpack, signature};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
+
+use crate::support::store::{Scratch, about, on_each_engine, reading_of};
 
 const SECRET: &str = "a secret of the whole fleet";
 const PATH: &str = "udp://192.0.2.6:4953";
@@ -98,7 +97,7 @@ fn storage(seq: u64, seconds_ago: i64) -> Reading {
 type Entries = Vec<(String, Value)>;
 
 fn entries(reading: &Reading, signing: &Signing) -> Entries {
-    let signed = wire::signed(reading, PATH, signing).into_iter();
+    let signed = ha_wire::signed(reading, PATH, signing).into_iter();
     signed.map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
@@ -251,7 +250,7 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
             } else {
                 &next
             };
-            wire::encode(sent, paths[salt % paths.len()], &own)
+            ha_wire::encode(sent, paths[salt % paths.len()], &own)
         }
         "replayed" => bytes(&entries(genuine, &own)),
         "reordered" => bytes(&entries(&storage(seq / 1000 * 100 + seq % 1000, 0), &own)),
@@ -269,7 +268,7 @@ fn attack(name: &str, genuine: &Reading, seq: u64, salt: usize) -> Vec<u8> {
 
 /// Receives and verifies a datagram as a collector does.
 fn receive(verifier: &Verifier, datagram: &[u8]) -> Result<Received, Refusal> {
-    let (mut received, refusals) = wire::receive(datagram, verifier, arrived());
+    let (mut received, refusals) = ha_wire::receive(datagram, verifier, arrived());
     match (received.pop(), refusals.first()) {
         (Some(mut message), None) => {
             verifier.judge(&mut message, clock::utc())?;
@@ -323,7 +322,7 @@ on_each_engine! {
         let order = Just(ATTACKS.to_vec()).prop_shuffle();
         for round in 1..=4_u64 {
             let genuine = storage(round * 1000, 0);
-            let counted = outcome(&db, &verifier, &wire::encode(&genuine, PATH, &own)).await;
+            let counted = outcome(&db, &verifier, &ha_wire::encode(&genuine, PATH, &own)).await;
             assert_eq!(counted, "moved");
             let before = current_state(&scratch).await;
             assert!(before[0].contains("host_key"), "{before:?}");
@@ -399,7 +398,7 @@ on_each_engine! {
         db.store(&[reading_of("n", 5, 1), reading_of("n", 6, 1)]).await.unwrap();
         // This reading updates current state, but its history is never stored.
         assert_eq!(db.store_states(&[Arc::clone(&ahead)]).await.unwrap(), 1);
-        let force = ceilometer_ha::db::ForgetOptions { force: true, dry_run: false };
+        let force = ha_db::ForgetOptions { force: true, dry_run: false };
         db.forget("n", force).await.unwrap();
         for (epoch, seq) in [(5, 1), (6, 1), (6, 2)] {
             let copy = reading_of("n", epoch, seq);
@@ -516,9 +515,9 @@ on_each_engine! {
         let listed = db.host_key_uses().await.unwrap();
         let listed: Vec<_> = listed.iter().map(|one| (one.host.as_str(), one.number)).collect();
         assert_eq!(listed, [("n", 1), ("n", 2)]);
-        let users = ceilometer_ha::db::key_users(db.host_key_uses().await.unwrap());
+        let users = ha_db::key_users(db.host_key_uses().await.unwrap());
         assert_eq!(users, [(2, vec!["n".to_owned()])].into());
-        let force = ceilometer_ha::db::ForgetOptions { force: true, dry_run: false };
+        let force = ha_db::ForgetOptions { force: true, dry_run: false };
         db.forget("n", force).await.unwrap();
         assert_eq!(db.host_key_uses().await.unwrap(), []);
     }
@@ -537,7 +536,7 @@ fn with_standing(received: Received, standing: Standing) -> Received {
 
 #[test]
 fn the_shared_secret_is_accepted_unless_host_keys_are_required() {
-    let shared = wire::encode(&storage(1, 0), PATH, &signing(None));
+    let shared = ha_wire::encode(&storage(1, 0), PATH, &signing(None));
     let accepted = receive(&verifier(), &shared).unwrap();
     assert_eq!(accepted.evidence.proof, Proof::SharedSecret);
     let policy = VerifierRules {
@@ -550,12 +549,12 @@ fn the_shared_secret_is_accepted_unless_host_keys_are_required() {
 
 #[test]
 fn a_host_key_stays_required_after_a_restart_or_reload() {
-    let shared = wire::encode(&storage(1, 0), PATH, &signing(None));
+    let shared = ha_wire::encode(&storage(1, 0), PATH, &signing(None));
     let after = Verifier::with(Secret::new(SECRET), policy(), &owners(&["n"]));
     assert_eq!(receive(&after, &shared), Err(Refusal::SharedProof));
     let learnt = owners(&[]);
     let before = Verifier::with(Secret::new(SECRET), policy(), &learnt);
-    let good = wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 2))));
+    let good = ha_wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 2))));
     let accepted = receive(&before, &good).unwrap();
     assert_eq!(accepted.evidence.proof, Proof::HostKey(2));
     let after = Verifier::with(Secret::new(SECRET), policy(), &learnt);
@@ -565,7 +564,7 @@ fn a_host_key_stays_required_after_a_restart_or_reload() {
 #[test]
 fn only_host_keys_are_accepted_until_key_owners_are_loaded() {
     let unknown = Verifier::with(Secret::new(SECRET), policy(), &KeyOwners::default());
-    let of = |key| wire::encode(&storage(1, 0), PATH, &signing(key));
+    let of = |key| ha_wire::encode(&storage(1, 0), PATH, &signing(key));
     assert_eq!(receive(&unknown, &of(None)), Err(Refusal::SharedProof));
     receive(&unknown, &of(Some(key("n", 1)))).unwrap();
     // A collector without keys accepts the shared secret at once, since no host can have a key.
@@ -579,7 +578,7 @@ fn an_epoch_in_the_future_is_refused() {
         let mut reading = storage(1, 0);
         let at = clock::utc().unix_micros() + ahead * SECOND;
         reading.identity.epoch = UtcTime::from_unix_micros(at).unix_millis();
-        wire::encode(&reading, PATH, &signing(None))
+        ha_wire::encode(&reading, PATH, &signing(None))
     };
     receive(&verifier(), &of(290)).unwrap();
     assert_eq!(receive(&verifier(), &of(310)), Err(Refusal::EpochAhead));
@@ -587,7 +586,7 @@ fn an_epoch_in_the_future_is_refused() {
 
 #[test]
 fn a_replaced_key_is_refused_after_a_reload() {
-    let good = wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 1))));
+    let good = ha_wire::encode(&storage(1, 0), PATH, &signing(Some(key("n", 1))));
     let owners = owners(&[]);
     let verifier = Verifier::with(Secret::new(SECRET), policy(), &owners);
     receive(&verifier, &good).unwrap();
@@ -612,9 +611,9 @@ fn a_replaced_key_is_refused_after_a_reload() {
 fn an_observer_may_report_on_other_hosts_only_through_probe_meters() {
     let own = signing(Some(key("c", 1)));
     let probe = reading("c", 1, sample(meters::HOST_CONNECTIVITY, "n", 0));
-    receive(&verifier(), &wire::encode(&probe, PATH, &own)).unwrap();
+    receive(&verifier(), &ha_wire::encode(&probe, PATH, &own)).unwrap();
     let storage = reading("c", 1, sample(meters::STORAGE_CONNECTIVITY, "n", 0));
-    let refused = receive(&verifier(), &wire::encode(&storage, PATH, &own));
+    let refused = receive(&verifier(), &ha_wire::encode(&storage, PATH, &own));
     assert_eq!(refused, Err(Refusal::WrongHost));
 }
 
@@ -625,7 +624,7 @@ fn a_collector_without_keys_accepts_only_the_shared_secret() {
     let receive = |key| {
         receive(
             &verifier,
-            &wire::encode(&storage(1, 0), PATH, &signing(key)),
+            &ha_wire::encode(&storage(1, 0), PATH, &signing(key)),
         )
     };
     assert_eq!(receive(None).unwrap().evidence, Evidence::default());
@@ -654,8 +653,8 @@ fn ceilometer_samples_are_accepted_when_host_keys_are_required() {
             ..policy()
         };
         let strict = Verifier::with(secret.clone(), policy, &owners(&[]));
-        let (received, refusals) = wire::receive(&bytes, &strict, arrived());
-        let (expected, _) = wire::receive(&bytes, &Verifier::new(secret), Via::Anywhere);
+        let (received, refusals) = ha_wire::receive(&bytes, &strict, arrived());
+        let (expected, _) = ha_wire::receive(&bytes, &Verifier::new(secret), Via::Anywhere);
         assert_eq!(received.len(), expected.len(), "{refusals:?}");
         for mut message in received {
             strict.judge(&mut message, clock::utc()).unwrap();
@@ -673,7 +672,7 @@ proptest! {
     /// After bit flips or truncation, any accepted message equals the one that was sent.
     #[test]
     fn corrupted_datagrams_never_yield_an_altered_message(flips in prop::collection::vec(any::<prop::sample::Index>(), 0..3), cut in any::<prop::sample::Index>(), is_cut in any::<bool>()) {
-        let good = wire::encode(&storage(5, 0), PATH, &signing(Some(key("n", 1))));
+        let good = ha_wire::encode(&storage(5, 0), PATH, &signing(Some(key("n", 1))));
         let mut damaged = good.clone();
         for flip in flips {
             let bit = flip.index(damaged.len() * 8);
@@ -683,8 +682,8 @@ proptest! {
             damaged.truncate(cut.index(damaged.len()));
         }
         let verifier = verifier();
-        let (sent, _) = wire::receive(&good, &verifier, arrived());
-        let (accepted, _) = wire::receive(&damaged, &verifier, arrived());
+        let (sent, _) = ha_wire::receive(&good, &verifier, arrived());
+        let (accepted, _) = ha_wire::receive(&damaged, &verifier, arrived());
         for message in accepted {
             prop_assert_eq!(&message, &sent[0]);
         }

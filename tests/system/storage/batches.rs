@@ -3,12 +3,13 @@
 mod golden {
     //! Compares the stored rows with those that Ceilometer's collector wrote for the same messages.
 
-    use crate::support::store::*;
-    use ceilometer_ha::db::RowRefusal;
-    use ceilometer_ha::model::{Received, Secret, Value};
-    use ceilometer_ha::transport::wire;
-    use serde_json::{Value as Json, json};
     use std::collections::{BTreeMap, BTreeSet};
+
+    use ha_db::RowRefusal;
+    use ha_model::{Received, Secret, Value};
+    use serde_json::{Value as Json, json};
+
+    use crate::support::store::*;
 
     const MESSAGES: &str = include_str!("../../fixtures/udp.jsonl");
 
@@ -115,10 +116,10 @@ mod golden {
         let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
         let datagram: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
         let secret = Secret::new(SECRET);
-        wire::receive(
+        ha_wire::receive(
             &datagram,
-            &wire::Verifier::new(secret.clone()),
-            wire::Via::Anywhere,
+            &ha_wire::Verifier::new(secret.clone()),
+            ha_wire::Via::Anywhere,
         )
         .0
         .pop()
@@ -314,11 +315,13 @@ mod golden {
 }
 
 mod dbsync {
-    use crate::support::store::*;
-    use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
-    use ceilometer_ha::model::{Secret, UtcTime};
     use std::os::unix::fs::PermissionsExt;
     use std::sync::Mutex;
+
+    use ha_db::{Database, StoreError, StoreErrorKind};
+    use ha_model::{Secret, UtcTime};
+
+    use crate::support::store::*;
 
     const SQLITE_DDL: &str = include_str!("../../fixtures/sqlite-ddl.sql");
     const MYSQL_DDL: &str = include_str!("../../fixtures/mysql-ddl.sql");
@@ -549,10 +552,12 @@ mod dbsync {
 }
 
 mod store {
-    use crate::support::store::*;
-    use ceilometer_ha::db::{Database, RowRefusal, StoreError, StoreErrorKind, StoreReport};
-    use ceilometer_ha::model::{Received, ReceivedMeter, Value};
     use std::sync::Arc;
+
+    use ha_db::{Database, RowRefusal, StoreError, StoreErrorKind, StoreReport};
+    use ha_model::{Received, ReceivedMeter, Value};
+
+    use crate::support::store::*;
 
     async fn samples(scratch: &Scratch) -> Vec<String> {
         scratch
@@ -1100,14 +1105,16 @@ mod store {
 mod order {
     //! Checks that the outcome does not depend on the order of delivery.
 
-    use crate::support::store::*;
-    use ceilometer_ha::db::{Database, StoreReport};
-    use ceilometer_ha::model::Received;
-    use proptest::prelude::*;
-    use proptest::test_runner::TestRunner;
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
+
+    use ha_db::{Database, StoreReport};
+    use ha_model::Received;
+    use proptest::prelude::*;
+    use proptest::test_runner::TestRunner;
     use tokio::runtime::Handle;
+
+    use crate::support::store::*;
 
     /// A message's observer, epoch and sequence number, whether it uses the first path, and whether it comes from an
     /// agent.
@@ -1336,9 +1343,10 @@ mod order {
 mod contract {
     //! Extracts the queries from docs/reference/sql.md and runs them.
 
+    use ha_db::Database;
+    use ha_model::{Received, UtcTime, Value};
+
     use crate::support::store::*;
-    use ceilometer_ha::db::Database;
-    use ceilometer_ha::model::{Received, UtcTime, Value};
 
     /// Stores one host's readings. Each is given as its volume, the age of its timestamp and the age of its
     /// `recorded_at`. Ages are in seconds.

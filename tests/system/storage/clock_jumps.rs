@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
-use ceilometer_ha::model::ClockOff;
+use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
+use ha_model::ClockOff;
 
 use super::silence::{SECOND, START_MICROS, collector_heartbeat, heartbeat};
 use crate::support::store::{Scratch, on_each_engine, reading_of};

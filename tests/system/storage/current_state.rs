@@ -2,10 +2,11 @@
 
 use std::sync::{Arc, LazyLock};
 
+use ha_db::Database;
+use ha_model::{Received, UtcTime};
+use ha_support::clock;
+
 use crate::support::store::{OBSERVED, Scratch, about, by_path, on_each_engine, query, reading_of};
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Received, UtcTime};
-use ceilometer_ha::support::clock;
 
 const SECOND: i64 = 1_000_000;
 
@@ -119,8 +120,9 @@ mod identity {
 }
 
 mod age {
-    use super::*;
     use std::sync::Arc;
+
+    use super::*;
 
     on_each_engine! {
         async fn reading_age_is_measured_from_arrival_rather_than_from_storage(scratch: Scratch) {
@@ -183,11 +185,13 @@ mod age {
 }
 
 mod rounds {
-    use super::*;
+    use std::collections::{BTreeMap, BTreeSet};
+
     use proptest::prelude::*;
     use proptest::test_runner::TestRunner;
-    use std::collections::{BTreeMap, BTreeSet};
     use tokio::runtime::Handle;
+
+    use super::*;
 
     fn instance(host: &str, epoch: u64, seq: u64, uuid: &str) -> Received {
         about("instance.state", uuid, 1.0, reading_of(host, epoch, seq))
@@ -442,8 +446,9 @@ mod rounds {
 }
 
 mod forget {
+    use ha_db::{ForgetOptions, Forgetting, Forgotten, StoreError};
+
     use super::*;
-    use ceilometer_ha::db::{ForgetOptions, Forgetting, Forgotten, StoreError};
 
     const OPTIONS: ForgetOptions = ForgetOptions {
         force: false,
@@ -717,11 +722,12 @@ mod contract {
 }
 
 mod news {
-    use super::*;
     use std::collections::BTreeSet;
 
-    use ceilometer_ha::model::Fleet;
-    use ceilometer_ha::status::{FleetView, StorageState, renewed, view};
+    use ha_model::Fleet;
+    use ha_status::{FleetView, StorageState, renewed, view};
+
+    use super::*;
 
     on_each_engine! {
         async fn fleet_view_is_updated_incrementally_from_changed_hosts(scratch: Scratch) {

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
-use ceilometer_ha::model::{Received, Secret};
-use ceilometer_ha::support::clock;
+use ha_db::{Database, StoreError, StoreErrorKind};
+use ha_model::{Received, Secret};
+use ha_support::clock;
 
 use crate::support::mariadb::{Cluster, Server};
 use crate::support::site::{self, Daemon, Site};

@@ -1,7 +1,8 @@
 //! Tests the `sample` table as the export queue for Gnocchi, on both engines.
 
+use ha_db::Database;
+
 use crate::support::store::{on_each_engine, reading};
-use ceilometer_ha::db::Database;
 
 on_each_engine! {
     /// A collector that takes over the lease resumes after the last exported sample.

@@ -4,12 +4,13 @@
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use crate::support::store::{Scratch, about, on_each_engine, query, reading_of};
-use ceilometer_ha::config::HistorySettings;
-use ceilometer_ha::db::{Database, StoreReport};
-use ceilometer_ha::model::{Received, ReceivedMeter, Standing, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_config::HistorySettings;
+use ha_db::{Database, StoreReport};
+use ha_model::{Received, ReceivedMeter, Standing, UtcTime, Value};
+use ha_support::clock;
 use proptest::prelude::*;
+
+use crate::support::store::{Scratch, about, on_each_engine, query, reading_of};
 
 const SECOND: i64 = 1_000_000;
 const HOUR: i64 = 3600;

@@ -1,7 +1,7 @@
 //! Checks that polling an unchanged list of instances rewrites no instance rows, and that this is invisible to readers.
 
-use ceilometer_ha::model::{Received, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_model::{Received, UtcTime, Value};
+use ha_support::clock;
 
 use crate::support::store::{Scratch, about, on_each_engine, reading_of};
 

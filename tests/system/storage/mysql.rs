@@ -7,9 +7,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::db::{Database, StoreError, StoreErrorKind};
-use ceilometer_ha::model::{Received, Secret, Value};
-use ceilometer_ha::support::clock;
+use ha_db::{Database, StoreError, StoreErrorKind};
+use ha_model::{Received, Secret, Value};
+use ha_support::clock;
 use nix::sys::signal::Signal;
 use sqlx::mysql::{MySqlConnectOptions, MySqlConnection};
 use sqlx::{AssertSqlSafe, ConnectOptions, Row, raw_sql};

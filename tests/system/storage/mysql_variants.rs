@@ -8,11 +8,9 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 use std::time::Duration;
 
-use ceilometer_ha::db::{
-    Database, Expired, Reach, Resources, Samples, StoreError, StoreErrorKind, Sweep,
-};
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::status::query::Filter;
+use ha_db::{Database, Expired, Reach, Resources, Samples, StoreError, StoreErrorKind, Sweep};
+use ha_model::Secret;
+use ha_status::query::Filter;
 
 use super::mysql::{error_text, free_port, on_port, url_of};
 use crate::support::mariadb::{Server, USER, sequence};

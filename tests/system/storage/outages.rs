@@ -9,7 +9,6 @@ use std::process::Command;
 use crate::support::disk::{Disk, fill};
 use crate::support::site::{Daemon, Lock, Site, reading, signed};
 use crate::support::{program, run, run_unchecked, wait_for, wait_until};
-use ceilometer_ha::transport::wire;
 
 /// The number of simulated hosts.
 const HOSTS: u64 = 5;
@@ -44,7 +43,7 @@ impl<'s> Feed<'s> {
         while self.readings < last {
             let count = READINGS_PER_DATAGRAM.min(last - self.readings);
             let messages = (0..count).map(|_| self.next()).collect();
-            for datagram in wire::pack(messages, 65_000) {
+            for datagram in ha_wire::pack(messages, 65_000) {
                 self.site.send(&datagram.bytes);
                 self.datagrams += 1;
             }
@@ -216,14 +215,16 @@ mod sqlite {
 }
 
 mod mariadb {
-    use super::*;
-    use crate::support::mariadb::{DATABASE, Server, USER, sequence};
-    use crate::support::process::Process;
-    use ceilometer_ha::support::clock;
-    use nix::sys::signal::Signal;
     use std::io::{BufRead, BufReader};
     use std::process::{Child, ChildStdin, ChildStdout, Stdio};
     use std::time::Duration;
+
+    use ha_support::clock;
+    use nix::sys::signal::Signal;
+
+    use super::*;
+    use crate::support::mariadb::{DATABASE, Server, USER, sequence};
+    use crate::support::process::Process;
 
     /// The maximum resident memory of a collector with full queues. 20,000 messages and their states take about 40 MB,
     /// and a tenth of a second of datagrams another 25 MB.

@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use ceilometer_ha::model::{Received, UtcTime};
-use ceilometer_ha::support::clock;
+use ha_model::{Received, UtcTime};
+use ha_support::clock;
 
 use crate::support::store::{as_plain_sample, on_each_engine, query, reading_of};
 

@@ -1,12 +1,14 @@
 //! Checks that a message that cannot be stored is quarantined once and does not affect other messages.
 
-use crate::support::store::{Scratch, about, by_path, on_each_engine, reading_of};
-use ceilometer_ha::db::{Database, RowRefusal, StoreErrorKind};
-use ceilometer_ha::model::{Identity, Received, Value};
+use std::collections::BTreeSet;
+
+use ha_db::{Database, RowRefusal, StoreErrorKind};
+use ha_model::{Identity, Received, Value};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
-use std::collections::BTreeSet;
 use tokio::runtime::Handle;
+
+use crate::support::store::{Scratch, about, by_path, on_each_engine, reading_of};
 
 /// The volume that a trigger makes the engine reject.
 const POISON: f64 = 666.0;

@@ -4,15 +4,16 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::support::store::{Scratch, on_each_engine};
-use ceilometer_ha::db::{Database, Resources, Samples};
-use ceilometer_ha::model::{Received, ReceivedMeter, UtcTime, Value};
-use ceilometer_ha::status::query::{self, Field, Filter, Row};
+use ha_db::{Database, Resources, Samples};
+use ha_model::{Received, ReceivedMeter, UtcTime, Value};
+use ha_status::query::{self, Field, Filter, Row};
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use serde_json::Value as Json;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
+
+use crate::support::store::{Scratch, on_each_engine};
 
 /// 2016-05-04T03:00:00.
 const BEGIN: i64 = 1_462_330_800_000_000;
@@ -52,7 +53,7 @@ impl ModelSample {
         Received {
             identity: None,
             path: None,
-            evidence: ceilometer_ha::model::Evidence::default(),
+            evidence: ha_model::Evidence::default(),
             arrived_at: None,
             message_id: self.message(),
             signature: String::new(),

@@ -3,15 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::support::store::{EPOCH, Scratch, on_each_engine, present, reading_of};
-use ceilometer_ha::db::Expired;
-use ceilometer_ha::db::{Database, Reach, StoreErrorKind, Sweep};
-use ceilometer_ha::model::{Received, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_db::Expired;
+use ha_db::{Database, Reach, StoreErrorKind, Sweep};
+use ha_model::{Received, UtcTime, Value};
+use ha_support::clock;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
+
+use crate::support::store::{EPOCH, Scratch, on_each_engine, present, reading_of};
 
 /// The retention period in these tests.
 const KEEP: Duration = Duration::from_secs(1800);

@@ -2,13 +2,14 @@
 
 use std::sync::LazyLock;
 
-use crate::support::store::{Scratch, by_path, on_each_engine, reading_of};
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::{Received, ReceivedMeter, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_model::{Received, ReceivedMeter, UtcTime, Value};
+use ha_support::clock;
 use proptest::prelude::*;
 use proptest::test_runner::TestRunner;
 use tokio::runtime::Handle;
+
+use crate::support::store::{Scratch, by_path, on_each_engine, reading_of};
 
 const SECOND: i64 = 1_000_000;
 const METERS: [&str; 9] = [

@@ -1,6 +1,6 @@
 //! Tests that collectors which keep their caches beside each other store what one writer without a cache stores.
 
-use ceilometer_ha::db::Database;
+use ha_db::Database;
 use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
-use ceilometer_ha::model::{Received, UtcTime, Value};
-use ceilometer_ha::support::clock;
+use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
+use ha_model::{Received, UtcTime, Value};
+use ha_support::clock;
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{RngAlgorithm, TestRng, TestRunner};

@@ -1,7 +1,7 @@
 //! A collector's handling of outdated databases and of messages in the format of release 0.1.
 
-use ceilometer_ha::model::Secret;
-use ceilometer_ha::transport::wire::{self, Signing, msgpack, proof, signature};
+use ha_model::Secret;
+use ha_wire::{Signing, msgpack, proof, signature};
 use nix::sys::signal::Signal;
 
 use super::{ANY_CLOCK, connection, newer, restore, wait_for_rows};
@@ -13,7 +13,7 @@ use crate::support::wait_for;
 fn legacy(host: &str, seq: u64) -> Vec<u8> {
     let secret = Secret::new(SECRET);
     let signing = Signing::new("openstack", secret.clone());
-    let mut message = wire::signed(&newer(host, seq), "udp://test", &signing);
+    let mut message = ha_wire::signed(&newer(host, seq), "udp://test", &signing);
     message.retain(|(key, _)| ![proof::KEY, signature::KEY].contains(key));
     message.push((proof::KEY, "".into()));
     message.push((signature::KEY, signature::sign(&message, &secret).into()));

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ceilometer_ha::db::{Database, StoreError};
-use ceilometer_ha::model::{Received, UtcTime};
-use ceilometer_ha::support::clock;
-use ceilometer_ha::support::log::Chain;
+use ha_db::{Database, StoreError};
+use ha_model::{Received, UtcTime};
+use ha_support::clock;
+use ha_support::log::Chain;
 
 use super::{INCIDENT_DUMP, dump_name, has_quiet_layout, layout, restore, restore_sqlite};
 use crate::support::releases::{fixture, releases_with};
@@ -426,7 +426,6 @@ fn an_open_incident_from_release_0_3_is_loaded_without_losing_fields() {
         }
     }
     let stored: serde_json::Value = fixture("", "b795a27f-incident.json").parse().unwrap();
-    let incident: ceilometer_ha::failover::core::Incident =
-        serde_json::from_value(stored.clone()).unwrap();
+    let incident: ha_decider_core::Incident = serde_json::from_value(stored.clone()).unwrap();
     assert_kept(&stored, &serde_json::to_value(incident).unwrap());
 }

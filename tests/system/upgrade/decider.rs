@@ -7,10 +7,10 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::meters;
 use ceilometer_ha::standalone::demo::{Cloud, Instance, SharedCloud, serve_nova};
-use ceilometer_ha::support::clock;
+use ha_db::Database;
+use ha_model::meters;
+use ha_support::clock;
 use serde_json::{Value as Json, json};
 
 use super::{ANY_CLOCK, INCIDENT_DUMP, connection, dump_name, newer, restore, restore_sqlite};

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use ceilometer_ha::db::Database;
+use ha_db::Database;
 
 use super::databases::{Content, answers, assert_same_lines, schema};
 use super::{connection, dump_name, has_quiet_layout, restore, wait_for_rows};

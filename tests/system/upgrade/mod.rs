@@ -9,7 +9,7 @@ mod decider;
 mod layout;
 mod long;
 
-use ceilometer_ha::model::Reading;
+use ha_model::Reading;
 
 use crate::support::mariadb::DATABASE;
 use crate::support::releases::fixture;

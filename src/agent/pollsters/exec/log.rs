@@ -1,6 +1,6 @@
 //! Logs the failures and stderr of pollster commands, warning only when the outcome changes.
 
-use crate::model::FailReason;
+use ha_model::FailReason;
 
 /// Logs a command's stderr output: as a warning if `failure` differs from the previous round's, otherwise at debug
 /// level.

@@ -17,15 +17,15 @@ use std::process::{ChildStderr, ChildStdout, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use ha_config::CommandLine;
+use ha_model::{FailReason, Secret};
+use ha_support::clock;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::{Pid, User, geteuid};
 
 use self::wrap::Privileges;
-use crate::config::CommandLine;
-use crate::model::{FailReason, Secret};
-use crate::support::clock;
 
 /// Bytes of stderr that are kept for the log. The rest is read and discarded.
 const ERRORS_KEPT_MAX: usize = 2048;

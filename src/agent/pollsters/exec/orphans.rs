@@ -9,14 +9,13 @@ use std::io;
 use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
 use nix::poll::{PollFd, PollTimeout, poll};
 use nix::sys::prctl;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::{Pid, getpgid, getsid};
 use parking_lot::Mutex;
-
-use crate::support::clock;
 
 /// Time limit for killing a command's leftover processes. Killing takes a millisecond, unless a process is blocked in
 /// the kernel or forks faster than the scan finds it. The agent tries again to kill survivors after the next command.

@@ -8,8 +8,8 @@ use std::net::IpAddr;
 
 use nix::net::if_::if_indextoname;
 
-use crate::agent::pollsters::ping::netlink::KernelAddress;
-use crate::agent::pollsters::ping::routes::{LOOPBACK, Routes};
+use crate::pollsters::ping::netlink::KernelAddress;
+use crate::pollsters::ping::routes::{LOOPBACK, Routes};
 
 /// Maximum number of reported addresses, so that the reading fits a small datagram. IPv4 addresses are kept first.
 const ADDRESSES_MAX: usize = 16;

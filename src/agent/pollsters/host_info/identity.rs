@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
+use ha_model::is_placeholder;
 use uuid::Uuid;
-
-use crate::model::is_placeholder;
 
 /// The ID that the kernel generates at each boot.
 pub(crate) fn boot_id() -> Option<String> {

@@ -5,10 +5,11 @@ pub(crate) mod identity;
 
 use std::time::{Duration, Instant};
 
+use ha_model::{Metadata, Sample, Value, metadata, meters};
+use ha_support::clock;
+
 use self::addresses::Addresses;
 use super::{Context, Pollster};
-use crate::model::{Metadata, Sample, Value, metadata, meters};
-use crate::support::clock;
 
 /// The pollster's name.
 pub(crate) const NAME: &str = "compute.host";
@@ -54,7 +55,7 @@ impl HostInfo {
             }
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => false,
             Err(error) => {
-                if let Some(kept_back) = crate::support::log::now_and_then("addresses", NAME, now) {
+                if let Some(kept_back) = ha_support::log::now_and_then("addresses", NAME, now) {
                     tracing::warn!(%error, kept_back, "failed to list the host's addresses");
                 }
                 false

@@ -2,10 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::{FailReason, GatewayStatus};
+
 use super::super::ping::path::PathState;
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
-use crate::model::{FailReason, GatewayStatus};
 
 /// Evaluates the `count` probes of one address, without regard to other addresses. The address is up if the ratio of
 /// lost to sent probes is at most `accepted_loss`.
@@ -104,9 +105,10 @@ fn is_witnessed(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use FailReason::{NoBuffers, NoPermission, NoWitness, OutputBlocked, ProbesNotSent};
     use proptest::prelude::*;
+
+    use super::*;
 
     const USED: Option<u32> = Some(2);
 

@@ -14,8 +14,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;
 
-use crate::config::pipeline::quoted;
-use crate::config::{FILE_BYTES_MAX, Problem, Severity, is_dns_name};
+use ha_config::pipeline::quoted;
+use ha_config::{FILE_BYTES_MAX, Problem, Severity, is_dns_name};
 
 /// Maximum number of addresses that one observer probes in a round; the prober was benchmarked at this size. A longer
 /// list is rejected and must be split among observers.
@@ -288,8 +288,9 @@ pub(super) fn usable(text: &str) -> Result<IpAddr, String> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn read(text: &str) -> (List, Vec<String>) {
         let mut list = List::default();

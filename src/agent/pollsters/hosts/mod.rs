@@ -10,7 +10,6 @@
 pub mod judge;
 pub mod list;
 mod networks;
-#[doc(hidden)]
 pub mod settle;
 mod silence;
 mod targets;
@@ -19,6 +18,9 @@ mod watcher;
 use std::collections::BTreeMap;
 use std::io;
 use std::time::{Duration, Instant};
+
+use ha_model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
+use ha_support::clock;
 
 use self::list::HostAddress;
 use self::networks::{Finding, Networks};
@@ -31,9 +33,6 @@ use super::ping::routes::{LOOPBACK, Routes};
 use super::ping::verdict::{PingResult, PingVerdict};
 use super::ping::{prober, reason_of};
 use super::{Context, Pollster, failed};
-use crate::config;
-use crate::model::{FailReason, Sample, UtcTime, Volume, metadata, meters};
-use crate::support::clock;
 
 /// The pollster's name, also used in `pollster.failed` when a whole round fails.
 pub const NAME: &str = "host.connectivity";
@@ -70,7 +69,7 @@ impl HostsPollster {
             plan: Plan {
                 count: compute.ping_count,
                 spacing: compute.ping_interval,
-                timeout: config::effective_timeout(context.interval, compute),
+                timeout: ha_config::effective_timeout(context.interval, compute),
                 // Send all probes even after the first reply, in order to measure packet loss.
                 enough: compute.ping_count,
             },

@@ -11,13 +11,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ha_model::FailReason;
+
 use super::super::ping::attempt::Attempt;
 use super::super::ping::verdict::PingVerdict;
 use super::judge;
 use super::settle::SETTLE;
 use super::silence::{Observation, SilenceTracker};
 use super::targets::Target;
-use crate::model::FailReason;
 
 /// Interval between probes of a learned network on which no address has ever replied. During the first [`SETTLE`], the
 /// network is probed in every round.
@@ -198,10 +199,11 @@ impl Network {
 
 #[cfg(test)]
 mod tests {
+    use ha_support::clock;
+
     use super::super::super::ping::path::{LocalPath, PathState};
     use super::super::super::ping::round::ProbeTally;
     use super::*;
-    use crate::support::clock;
 
     const SECOND: Duration = Duration::from_secs(1);
 

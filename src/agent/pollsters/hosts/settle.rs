@@ -9,9 +9,10 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::FailReason;
+
 use super::super::ping::verdict::PingVerdict;
 use super::judge::missing;
-use crate::model::FailReason;
 
 /// Duration of Linux's neighbour resolution before it fails: three requests, one second apart.
 pub const SETTLE: Duration = Duration::from_secs(3);
@@ -50,10 +51,11 @@ impl SettleTimer {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::GatewayStatus;
+    use ha_support::clock;
+
     use super::super::super::ping::verdict::PingResult;
     use super::*;
-    use crate::model::GatewayStatus;
-    use crate::support::clock;
 
     #[test]
     fn loss_counts_only_after_the_settle_time() {

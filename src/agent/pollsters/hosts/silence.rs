@@ -13,10 +13,11 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_model::FailReason;
+
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::PingVerdict;
 use super::settle::SETTLE;
-use crate::model::FailReason;
 
 /// Significance level. Missing replies count as an outage once the probability that packet loss alone caused them is at
 /// most this value.
@@ -131,10 +132,11 @@ fn is_significant(lost_probes: u32, loss: f64) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::super::ping::path::PathState;
     use super::super::judge;
     use super::*;
-    use proptest::prelude::*;
 
     const SECOND: Duration = Duration::from_secs(1);
     const PROBES: u32 = 4;

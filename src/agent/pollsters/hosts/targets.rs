@@ -5,10 +5,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use ha_model::is_host_name;
 use ipnet::IpNet;
 
 use super::list::{HostAddress, usable};
-use crate::model::is_host_name;
 
 /// Maximum number of learned (agent-reported) addresses that one observer probes. A host whose addresses do not all fit
 /// is skipped entirely. If it were probed on only some of its networks, it could be reported as down while it is

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::Duration;
 
+use ha_model::{ProbeTargets, Shared};
+use ha_support::clock;
+use ha_support::log::now_and_then;
+
 use super::super::ping::routes::Routes;
 use super::targets::{Observer, Target, select};
-use crate::model::{ProbeTargets, Shared};
-use crate::support::clock;
-use crate::support::log::now_and_then;
 
 const READ_EVERY: Duration = Duration::from_secs(1);
 /// Maximum time that startup waits for the first read of the file, so that the first round normally has all targets.

@@ -10,12 +10,13 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Once};
 use std::time::{Duration, Instant};
 
+use ha_config::IpmiSettings;
+use ha_model::{FailReason, Sample, UtcTime, metadata, meters};
+use ha_support::clock;
+
 use self::read::Sensor;
 use super::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport, log};
 use super::{Context, Pollster, failed};
-use crate::config::IpmiSettings;
-use crate::model::{FailReason, Sample, UtcTime, metadata, meters};
-use crate::support::clock;
 
 /// The pollster's name, also used in `pollster.failed`.
 pub const NAME: &str = "hardware.ipmi";

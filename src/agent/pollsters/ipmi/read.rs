@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Meter, Volume, meters};
+use ha_model::{Meter, Volume, meters};
 
 /// Maximum number of sensors per chassis; the rest are skipped. Large servers have about three hundred.
 const SENSORS_MAX: usize = 1024;
@@ -131,8 +131,9 @@ fn meter(unit: &str, value: f64) -> Option<(Meter, f64)> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     #[test]
     fn power_status_parses_as_on_off_or_unknown() {

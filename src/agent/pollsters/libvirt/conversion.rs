@@ -5,10 +5,11 @@
 //! Names, units, types and formulas follow `ceilometer/compute/virt/libvirt/inspector.py` and
 //! `ceilometer/compute/pollsters/`.
 
+use ha_model::MeterType::{Cumulative, Gauge};
+use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata as metadata_of};
+
 use super::domain::Domain;
 use super::report::Counters;
-use crate::model::MeterType::{Cumulative, Gauge};
-use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata as metadata_of};
 
 /// All meters that are derived from domain statistics.
 pub const METERS: &[Meter] = &[

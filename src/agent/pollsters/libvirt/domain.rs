@@ -7,10 +7,9 @@
 //!
 //! Tenants control names and properties, so all are bounded to keep readings small enough to send.
 
+use ha_model::{Metadata, Value, metadata as entries};
 use roxmltree::{Document, Node, ParsingOptions};
 use sha2::{Digest, Sha224};
-
-use crate::model::{Metadata, Value, metadata as entries};
 
 /// Maximum XML size in bytes. A guest with a hundred disks has 60 KB. Larger XML is rejected, and the instance is
 /// reported with only the data from other libvirt calls.

@@ -4,11 +4,12 @@
 
 use std::time::{Duration, Instant};
 
+use ha_model::{FailReason, Sample, meters};
+use ha_support::clock;
+
 use super::super::{Context, Pollster, failed};
 use super::link::{LibvirtLink, Pending};
 use super::sys::LibvirtConnection;
-use crate::model::{FailReason, Sample, meters};
-use crate::support::clock;
 
 /// The pollster's name.
 pub const NAME: &str = "hypervisor";

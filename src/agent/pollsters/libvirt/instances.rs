@@ -9,6 +9,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, TrySendError, sync_channel};
 use std::time::{Duration, Instant};
 
+use ha_app::files::host_name;
+use ha_config::ContainerMount;
+use ha_model::{FailReason, Sample, is_same_host, meters};
+use ha_support::clock;
 use uuid::Uuid;
 
 use super::super::{Context, Pollster, failed};
@@ -18,10 +22,6 @@ use super::link::LibvirtLink;
 use super::read_definition;
 use super::report::{DomainEvent, Event};
 use super::sys::{EventListener, LibvirtConnection};
-use crate::app::files::host_name;
-use crate::config::ContainerMount;
-use crate::model::{FailReason, Sample, is_same_host, meters};
-use crate::support::clock;
 
 /// The pollster's name.
 pub const NAME: &str = "instances";

@@ -9,13 +9,13 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
 use uuid::Uuid;
 
 use super::disks::{DiskReport, HostStorage};
 use super::domain::Domain;
 use super::report::{DomainEvent, DomainState};
 use super::state::{lifecycle, reason_name};
-use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters};
 
 /// Interval at which unchanged `instance` and `power.state` samples are repeated.
 const REPEAT: Duration = Duration::from_secs(600);
@@ -329,11 +329,12 @@ fn list(entries: &[String]) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::state::{io_error_reason, watchdog_action};
-    use super::*;
-    use crate::support::clock;
+    use ha_support::clock;
     use proptest::prelude::*;
     use virt_sys as sys;
+
+    use super::super::state::{io_error_reason, watchdog_action};
+    use super::*;
 
     const A: Uuid = Uuid::from_bytes([0xa; 16]);
     const B: Uuid = Uuid::from_bytes([0xb; 16]);

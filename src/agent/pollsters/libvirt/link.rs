@@ -16,11 +16,12 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel}
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use ha_model::FailReason;
+use ha_support::clock;
+use ha_support::metrics::metrics;
+
 use super::sys::{EventListener, LibvirtConnection, LibvirtFailure};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::model::FailReason;
-use crate::support::clock;
-use crate::support::metrics::metrics;
+use crate::pollsters::storage_memory::SharedMemory;
 
 /// Maximum number of worker threads per link, counting the active thread and those blocked in a call. At the limit, the
 /// link does not try to reconnect.
@@ -284,8 +285,9 @@ fn serve(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use std::sync::Mutex;
+
+    use super::*;
 
     /// libvirt's in-process test driver, which has one domain.
     const URI: &str = "test:///default";

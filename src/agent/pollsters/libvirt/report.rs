@@ -4,9 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::Value;
 use uuid::Uuid;
-
-use crate::model::Value;
 
 /// A domain's state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -142,9 +142,10 @@ fn word(words: &'static str, code: i64) -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{INSTANCE_STATES, instance_state_name};
+
     use super::super::report::DomainEvent;
     use super::*;
-    use crate::model::{INSTANCE_STATES, instance_state_name};
 
     /// Lists constants from the libvirt bindings as pairs of lower-case name, without the prefix, and value.
     macro_rules! constants {

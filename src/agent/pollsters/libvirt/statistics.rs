@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use ha_model::{FailReason, Sample};
+use ha_support::clock;
 use uuid::Uuid;
 
 use super::super::{Context, Pollster, failed};
@@ -17,8 +19,6 @@ use super::link::{LibvirtLink, Pending, THREADS_MAX};
 use super::report::{Counters, DomainState};
 use super::sys::LibvirtConnection;
 use super::{conversion, read_definition};
-use crate::model::{FailReason, Sample};
-use crate::support::clock;
 
 /// The pollster's name, also used in `pollster.failed`. For a failure of a single guest, the guest's UUID is appended.
 pub const NAME: &str = "instance.statistics";

@@ -7,11 +7,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ha_model::FailReason;
+use ha_support::metrics::metrics;
+
 use super::path::{LocalPath, PathState};
 use super::prober::ProbeResults;
 use super::round::{ProbeTally, ProbeTarget};
-use crate::model::FailReason;
-use crate::support::metrics::metrics;
 
 metrics! {
     /// Metrics of the pollsters that send pings.
@@ -134,7 +135,7 @@ pub fn count_probes(
 }
 
 /// Counts a target's `due` scheduled probes by result label. Most labels are the names of
-/// [`GatewayStatus`](crate::model::GatewayStatus) values, applied here to single probes instead of rounds.
+/// [`GatewayStatus`](ha_model::GatewayStatus) values, applied here to single probes instead of rounds.
 fn results(tally: ProbeTally, due: u32, void: u32) -> [(&'static str, u32); 11] {
     let errors = tally.unreachable + tally.prohibited + tally.time_exceeded + tally.path_error;
     let responses = tally.answered + errors + tally.too_late;

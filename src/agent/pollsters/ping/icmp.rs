@@ -7,10 +7,9 @@
 
 use std::net::IpAddr;
 
+use ha_model::GatewayStatus;
 use pnet_packet::util::checksum;
 use surge_ping::{Icmpv4Packet, Icmpv6Packet};
-
-use crate::model::GatewayStatus;
 
 /// Bytes of ICMP header before the payload.
 pub const HEADER_LEN: usize = 8;
@@ -187,9 +186,11 @@ pub(super) fn fill_in_checksum(packet: &mut [u8]) {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use proptest::prelude::*;
     use std::net::{Ipv4Addr, Ipv6Addr};
+
+    use proptest::prelude::*;
+
+    use super::*;
 
     const COOKIE: [u8; COOKIE_LEN] = *b"sixteen bytes ok";
     const GATEWAY: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 7));

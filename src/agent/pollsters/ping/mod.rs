@@ -17,9 +17,8 @@ pub mod verdict;
 
 use std::io;
 
+use ha_model::FailReason;
 use nix::errno::Errno;
-
-use crate::model::FailReason;
 
 /// Maps a local OS error from a route lookup to a failure reason.
 pub fn reason_of(error: &io::Error) -> FailReason {

@@ -297,8 +297,9 @@ fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn answer(kind: u16, body: &[u8]) -> Vec<u8> {
         simple_request(kind, body)

@@ -5,14 +5,14 @@ use std::net::IpAddr;
 use std::os::fd::AsFd;
 use std::time::Duration;
 
+use ha_model::FailReason;
+use ha_support::clock;
 use nix::poll::{PollFd, PollFlags, ppoll};
 use nix::sys::time::TimeSpec;
 
 use super::icmp::Family;
 use super::round::{BURST, Plan, ProbeRound, ProbeTally, ProbeTarget, SendFault};
 use super::socket::{IcmpSocket, reason_of};
-use crate::model::FailReason;
-use crate::support::clock;
 
 /// The results of a probe round.
 #[derive(Debug, Clone, PartialEq)]
@@ -154,10 +154,11 @@ fn open_socket(
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::agent::pollsters::ping::icmp::SocketKind;
     use nix::sched::{CloneFlags, unshare};
     use nix::sys::socket::{setsockopt, sockopt};
+
+    use super::*;
+    use crate::pollsters::ping::icmp::SocketKind;
 
     /// Opens a real ICMP socket, and so needs root or a group within net.ipv4.ping_group_range.
     #[test]

@@ -4,10 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use ha_support::clock;
 use socket2::{Domain, Protocol, Socket, Type};
 
 use super::{socket, stamp};
-use crate::support::clock;
 
 /// Maximum reply size: an IP header with all options, plus three timestamps.
 const ANSWER_MAX: usize = 128;

@@ -16,8 +16,9 @@
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
+use ha_model::{FailReason, GatewayStatus};
+
 use super::icmp::ProbeReply;
-use crate::model::{FailReason, GatewayStatus};
 
 /// Maximum delay of a timer. A longer delay makes the round void (inconclusive): the process was paused or starved of
 /// CPU, so a local fault may explain missing replies.
@@ -301,10 +302,12 @@ impl ProbeRound {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::support::clock;
-    use proptest::prelude::*;
     use std::net::Ipv4Addr;
+
+    use ha_support::clock;
+    use proptest::prelude::*;
+
+    use super::*;
 
     const MS: Duration = Duration::from_millis(1);
     const PLAN: Plan = Plan {

@@ -10,6 +10,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use ha_model::{FailReason, GatewayStatus};
+use ha_support::clock;
+use ha_support::log::now_and_then;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{
@@ -23,9 +26,6 @@ use socket2::{SockFilter, SockRef};
 
 use super::icmp::{self, COOKIE_LEN, Family, ProbeReply, SocketKind};
 use super::round::SendFault;
-use crate::model::{FailReason, GatewayStatus};
-use crate::support::clock;
-use crate::support::log::now_and_then;
 
 /// Requested receive buffer size, enough for the replies to thousands of probes.
 pub const RECEIVE_BUFFER: usize = 4 * 1024 * 1024;
@@ -411,10 +411,12 @@ fn filter(family: Family, ident: u16) -> Vec<SockFilter> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use FailReason::{DescriptorLimit, NoBuffers, NoPermission, OutputBlocked, SystemError};
     use std::io::Write;
     use std::sync::{Arc, Mutex};
+
+    use FailReason::{DescriptorLimit, NoBuffers, NoPermission, OutputBlocked, SystemError};
+
+    use super::*;
 
     #[test]
     fn send_errors_map_to_neighbour_path_or_local_faults() {

@@ -47,8 +47,9 @@ fn within_half_a_day(difference_ms: i64) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     fn reply(ident: u16, received_ms: u32, answered_ms: u32) -> Vec<u8> {
         let mut bytes = vec![0x45; 20];

@@ -7,8 +7,9 @@
 
 use std::time::Duration;
 
+use ha_model::{FailReason, GatewayStatus};
+
 use super::round::ProbeTally;
-use crate::model::{FailReason, GatewayStatus};
 
 /// Tolerance for comparing two ratios of small integers.
 const RATIO_EPSILON: f64 = 1e-9;

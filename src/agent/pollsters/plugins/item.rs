@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Metadata, MeterType, Volume};
+use ha_model::{Metadata, MeterType, Volume};
 
 /// Maximum number of samples per run. Additional samples are rejected and counted. The limit on output size alone would
 /// allow more samples than this.

@@ -9,11 +9,11 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{MeterType, Value, Volume};
 use serde::Deserialize;
 use serde_json::{Number, Value as Json};
 
 use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX, is_short};
-use crate::model::{MeterType, Value, Volume};
 
 /// Maximum length of a resource ID, as limited by the database. An item with a longer one is rejected.
 const RESOURCE_CHARS_MAX: usize = 255;
@@ -135,9 +135,10 @@ fn plain_value(value: &Json) -> Option<Value> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::super::item::{ITEMS_MAX, LOGGED_REJECTIONS_MAX, REASON_CHARS_MAX};
     use super::*;
-    use proptest::prelude::*;
 
     const GOOD: &str = r#"{"meter": "p.wear", "type": "gauge", "unit": "%", "volume": 3.5, "resource_id": "n/sda", "metadata": {"model": "X25", "slot": 2, "spare": false, "size": 0.5}}"#;
 

@@ -11,13 +11,14 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Instant;
 
+use ha_config::{PluginFormat, PluginSpec};
+use ha_model::{FailReason, Meter, Sample, UtcTime};
+use ha_support::clock;
+use ha_support::metrics::metrics;
+
 use self::item::{PluginItem, PluginItems};
 use super::exec::{self, CommandEnd, CommandLimits, CommandOrder, CommandReport, log};
 use super::{Context, Pollster, failed};
-use crate::config::{PluginFormat, PluginSpec};
-use crate::model::{FailReason, Meter, Sample, UtcTime};
-use crate::support::clock;
-use crate::support::metrics::metrics;
 
 /// Metadata keys that the agent itself may set on any reading.
 const OWN_METADATA: [&str; 4] = ["node", "cluster", "interval", "user_metadata"];

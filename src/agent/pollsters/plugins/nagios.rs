@@ -5,8 +5,9 @@
 //! The format follows the Monitoring Plugins Development Guidelines ("Plugin Output for Nagios", "Performance data") and,
 //! for multi-line output, the Nagios plug-in API documentation.
 
+use ha_model::{MeterType, Value, Volume, metadata};
+
 use super::item::{METER_CHARS_MAX, PluginItem, PluginItems, UNIT_CHARS_MAX};
-use crate::model::{MeterType, Value, Volume, metadata};
 
 /// Status names, indexed by exit code.
 const STATUS: [&str; 4] = ["ok", "warning", "critical", "unknown"];
@@ -151,8 +152,9 @@ fn meter(name: &str, label: &str) -> Result<String, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use proptest::prelude::*;
+
+    use super::*;
 
     /// Returns the meter, unit and volume of each performance data item.
     fn numbers(text: &str) -> Vec<(String, String, f64)> {

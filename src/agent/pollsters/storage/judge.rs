@@ -10,12 +10,13 @@
 
 use std::net::IpAddr;
 
+use ha_config::Quorum;
+use ha_model::{FailReason, GatewayStatus};
+
 use super::super::ping::path::{LocalPath, PathState};
 use super::super::ping::round::ProbeTally;
 use super::super::ping::verdict::{PingResult, PingVerdict, weigh};
-use crate::agent::pollsters::storage_memory::{BestRoute, Compared};
-use crate::config::Quorum;
-use crate::model::{FailReason, GatewayStatus};
+use crate::pollsters::storage_memory::{BestRoute, Compared};
 
 /// The result of a round for one address or a whole gateway.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -125,8 +126,9 @@ pub fn why_no_verdict(gateways: &[GatewayVerdict]) -> FailReason {
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::ping::path::{Directness, Route, SourceNetwork};
-    use super::*;
+    use std::net::IpAddr;
+    use std::time::Duration;
+
     use Directness::{DefaultRoute, Neighbour, OwnRoute};
     use FailReason::{
         NeverAnswered, NoBuffers, NoPermission, NoQuorum, OutputBlocked, PathChanged,
@@ -137,8 +139,9 @@ mod tests {
     };
     use PathState::{Elsewhere, LinkDown, NoAddress, NoInterface, NoRoute, Usable};
     use proptest::prelude::*;
-    use std::net::IpAddr;
-    use std::time::Duration;
+
+    use super::super::super::ping::path::{Directness, Route, SourceNetwork};
+    use super::*;
 
     const STORAGE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 77, 1, 2));
     const MANAGEMENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 77, 2, 2));

@@ -21,7 +21,10 @@ use std::io;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-use crate::agent::pollsters::storage_memory::SharedMemory;
+use ha_config::{AllSettings, ComputeSettings, StorageProbeSettings};
+use ha_model::storage_probe::{self, LOST_STORAGE, is_ping};
+use ha_model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
+use ha_support::clock;
 
 use self::judge::GatewayVerdict;
 use self::probes::Probes;
@@ -33,11 +36,8 @@ use super::ping::round::{Plan, ProbeTarget};
 use super::ping::routes::{self, Routes};
 use super::ping::{attempt, reason_of, verdict};
 use super::{Context, Pollster, failed};
-use crate::agent::pollsters::storage_memory::{BestRoute, gateway_key};
-use crate::config::{self, AllSettings, ComputeSettings, StorageProbeSettings};
-use crate::model::storage_probe::{self, LOST_STORAGE, is_ping};
-use crate::model::{FailReason, Sample, UtcTime, Value, Volume, metadata, meters};
-use crate::support::clock;
+use crate::pollsters::storage_memory::SharedMemory;
+use crate::pollsters::storage_memory::{BestRoute, gateway_key};
 
 /// The pollster's name, also used in `pollster.failed` when there is no verdict.
 pub const VERDICT: &str = "storage_connectivity";
@@ -80,7 +80,7 @@ impl StoragePollster {
             plan: Plan {
                 count: settings.ping_count,
                 spacing: settings.ping_interval,
-                timeout: config::effective_timeout(context.interval, &settings),
+                timeout: ha_config::effective_timeout(context.interval, &settings),
                 enough: verdict::enough(settings.ping_count, settings.accepted_loss()),
             },
             rounds: Rounds::new(settings.clone(), context.memory.clone()),

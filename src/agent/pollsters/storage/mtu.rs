@@ -8,15 +8,16 @@ use std::net::IpAddr;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use ha_model::{Sample, Volume, metadata, meters};
+use ha_support::clock;
+
 use super::check_route;
-use crate::agent::pollsters::ping::mtu::{self, AT_ONCE, PACKET_BYTES_MAX};
-use crate::agent::pollsters::ping::path::PathState;
-use crate::agent::pollsters::ping::round::{Plan, ProbeTarget};
-use crate::agent::pollsters::ping::routes::LOOPBACK;
-use crate::agent::pollsters::storage_memory::Compared;
-use crate::agent::pollsters::{Context, Pollster};
-use crate::model::{Sample, Volume, metadata, meters};
-use crate::support::clock;
+use crate::pollsters::ping::mtu::{self, AT_ONCE, PACKET_BYTES_MAX};
+use crate::pollsters::ping::path::PathState;
+use crate::pollsters::ping::round::{Plan, ProbeTarget};
+use crate::pollsters::ping::routes::LOOPBACK;
+use crate::pollsters::storage_memory::Compared;
+use crate::pollsters::{Context, Pollster};
 
 /// The pollster's name.
 pub(crate) const NAME: &str = "storage_gateway.mtu";

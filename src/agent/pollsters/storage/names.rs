@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, ToSocketAddrs};
 use std::time::Duration;
 
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::model::storage_probe;
-use crate::support::metrics::metrics;
+use ha_model::storage_probe;
+use ha_support::metrics::metrics;
+
+use crate::pollsters::storage_memory::SharedMemory;
 
 metrics! {
     /// Name resolution metrics.

@@ -7,15 +7,16 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr};
 
+use ha_config::ComputeSettings;
+use ha_model::FailReason;
+
 use super::super::ping::attempt::{self, Attempt, count_probes, look_again, probe};
 use super::super::ping::path::{Directness, LocalPath, PathState, SourceNetwork};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::ProbeTarget;
 use super::super::ping::verdict::PingVerdict;
 use super::judge::{self, GatewayVerdict};
-use crate::agent::pollsters::storage_memory::{BestRoute, Compared, SharedMemory, gateway_key};
-use crate::config::ComputeSettings;
-use crate::model::FailReason;
+use crate::pollsters::storage_memory::{BestRoute, Compared, SharedMemory, gateway_key};
 
 /// The network operations that a round needs.
 pub trait Network {

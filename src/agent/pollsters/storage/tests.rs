@@ -6,16 +6,16 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use ha_config::ComputeSettings;
+use ha_model::FailReason;
 use proptest::prelude::*;
 
 use super::super::ping::path::{Directness, LocalPath, PathState, Route, SourceNetwork};
 use super::super::ping::prober::ProbeResults;
 use super::super::ping::round::{ProbeTally, ProbeTarget};
 use super::round::{Network, Rounds};
-use crate::agent::pollsters::storage_memory::MemorySnapshot;
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::config::ComputeSettings;
-use crate::model::FailReason;
+use crate::pollsters::storage_memory::MemorySnapshot;
+use crate::pollsters::storage_memory::SharedMemory;
 
 const GATEWAYS: [(&str, Directness); 2] = [
     ("10.77.1.11", Directness::Neighbour),

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::BrokerSettings;
+use ha_model::Shared;
+use ha_transport::broker::BrokerError;
+use ha_wire::Verifier;
 use tokio::sync::watch;
 
 use super::events::ConsumerEvents;
-use crate::config::BrokerSettings;
-use crate::model::Shared;
-use crate::transport::broker::BrokerError;
-use crate::transport::wire::Verifier;
 
 /// The maximum pause between connection attempts. Messages wait in RabbitMQ meanwhile, so none are lost.
 pub(super) const PAUSE_LIMIT: Duration = Duration::from_secs(10);

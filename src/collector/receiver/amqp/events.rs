@@ -4,11 +4,12 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::{self, metrics};
+use ha_wire::Refusal;
+
 use super::super::health::ReceiverHealth;
 use super::super::verdicts::Verdicts;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::{self, metrics};
-use crate::transport::wire::Refusal;
 
 metrics! {
     /// Per-topic consumer metrics.

@@ -21,6 +21,8 @@ mod session;
 
 use std::sync::Arc;
 
+use ha_support::clock;
+use ha_transport::broker::{Backoff, Broker};
 use tokio::sync::watch;
 
 pub use self::consumer::Consumer;
@@ -29,8 +31,6 @@ use self::quarantine::Quarantine;
 use self::session::Session;
 use super::delay::Delays;
 use super::intake::Inlet;
-use crate::support::clock;
-use crate::transport::broker::{Backoff, Broker};
 
 impl Consumer {
     /// Consumes until `stop` is set, reconnecting whenever RabbitMQ is unavailable. Returns once all received

@@ -6,6 +6,13 @@ use std::iter;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::BrokerSettings;
+use ha_model::NovaNotification;
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::metrics;
+use ha_transport::broker::{Backoff, Broker, BrokerError, Link};
+use ha_wire::nova;
 use lapin::ErrorKind;
 use lapin::message::Delivery;
 use tokio::sync::watch;
@@ -13,13 +20,6 @@ use tokio::sync::watch;
 use super::consumer::{PAUSE_LIMIT, stopped};
 use super::queues;
 use super::session::Subscription;
-use crate::config::BrokerSettings;
-use crate::model::NovaNotification;
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::metrics;
-use crate::transport::broker::{Backoff, Broker, BrokerError, Link};
-use crate::transport::wire::nova;
 
 /// Maximum number of unacknowledged notifications. It is low because each may be large.
 const PREFETCH: u16 = 20;

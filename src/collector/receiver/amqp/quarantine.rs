@@ -8,6 +8,9 @@
 
 use std::sync::Arc;
 
+use ha_support::clock;
+use ha_transport::broker::{Backoff, Broker, BrokerError, Link, REPLY_LIMIT, in_time};
+use ha_wire::Refusal;
 use lapin::message::Delivery;
 use lapin::options::BasicPublishOptions;
 use lapin::types::AMQPValue;
@@ -16,9 +19,6 @@ use lapin::{Channel, Confirmation};
 use super::super::receipt::Receipt;
 use super::consumer::{Consumer, PAUSE_LIMIT};
 use super::queues;
-use crate::support::clock;
-use crate::transport::broker::{Backoff, Broker, BrokerError, Link, REPLY_LIMIT, in_time};
-use crate::transport::wire::Refusal;
 
 /// Maximum number of attempts to quarantine a message. After that, the delivery is rejected and counted as lost.
 const TRIES_MAX: u32 = 3;

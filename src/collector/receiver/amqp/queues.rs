@@ -4,11 +4,10 @@
 
 use std::time::Duration;
 
+use ha_config::Declared;
+use ha_transport::broker::Queue;
 use lapin::options::QueueDeclareOptions;
 use lapin::types::{AMQPValue, FieldTable};
-
-use crate::config::Declared;
-use crate::transport::broker::Queue;
 
 /// The message TTL of the live queue. A message that expires there is still delivered through the history queue, and is
 /// stored only as history.

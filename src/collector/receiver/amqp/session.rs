@@ -5,6 +5,10 @@ use std::time::{Duration, Instant};
 
 use futures_util::stream::Fuse;
 use futures_util::{FutureExt, StreamExt};
+use ha_model::Standing;
+use ha_support::clock;
+use ha_transport::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
+use ha_wire::{Refusal, Via, envelope};
 use lapin::message::Delivery;
 use lapin::options::{
     BasicAckOptions, BasicCancelOptions, BasicConsumeOptions, BasicRejectOptions,
@@ -22,10 +26,6 @@ use super::acks::{Ack, Unacked};
 use super::consumer::{ConsumeError, Consumer, stopped};
 use super::quarantine::Quarantine;
 use super::queues;
-use crate::model::Standing;
-use crate::support::clock;
-use crate::transport::broker::{Backoff, BrokerError, Link, REPLY_LIMIT, in_time};
-use crate::transport::wire::{self, Refusal, Via, envelope};
 
 /// The prefetch count of the live queue. Live deliveries are acknowledged immediately, so a small value is enough to
 /// keep the connection busy.
@@ -266,7 +266,8 @@ impl Session<'_> {
                     let mut chunk = Vec::new();
                     for message in messages.by_ref().take(CHUNK_MAX) {
                         let accepted = message.and_then(|message| {
-                            let mut message = wire::accept(message, &verifier, Via::Topic(topic))?;
+                            let mut message =
+                                ha_wire::accept(message, &verifier, Via::Topic(topic))?;
                             // The message may have been queued for any length of time, so it must not update the
                             // current state.
                             if message.evidence.standing == Standing::Live {
@@ -330,7 +331,8 @@ impl Session<'_> {
         let wall = clock::utc();
         let now = clock::now();
         let verifier = self.consumer.verifier.get();
-        let (messages, refusals) = wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
+        let (messages, refusals) =
+            ha_wire::receive_body(&delivery.data, &verifier, Via::Topic(topic));
         if messages.is_empty()
             && let Some(why) = refusals.first()
             && let Ok(body) = envelope::open(&delivery.data)

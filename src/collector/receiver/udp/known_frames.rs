@@ -8,12 +8,12 @@ use std::time::{Duration, Instant};
 
 use foldhash::HashMap;
 use foldhash::quality::RandomState;
-
-use crate::model::{
+use ha_model::{
     INTERVAL, INTERVAL_SECONDS_MAX, Received, UtcTime, believed_for, declared_interval, meters,
 };
-use crate::transport::receiver::delay;
-use crate::transport::wire::{Frame, Measurement, entry};
+use ha_wire::{Frame, Measurement, entry};
+
+use crate::receiver::delay;
 
 /// How long a host's frames remain urgent after a state change or a gap between frames. This covers the three polls
 /// that confirm a storage loss.
@@ -165,13 +165,13 @@ fn states(hasher: &RandomState, roles: &[Role], volumes: impl Iterator<Item = f6
 }
 
 #[cfg(test)]
-#[cfg(feature = "publisher")]
 mod tests {
+    use ha_config::pipeline::Emitter;
+    use ha_model::{Metadata, Proof, Sample, Secret};
+    use ha_support::clock;
+    use ha_wire::Signing;
+
     use super::*;
-    use crate::config::pipeline::Emitter;
-    use crate::model::{Metadata, Proof, Sample, Secret};
-    use crate::support::clock;
-    use crate::transport::wire::{self, Signing};
 
     struct Host {
         emitter: Emitter,
@@ -189,7 +189,7 @@ mod tests {
             ];
             let (signing, mut frames) = (Signing::new("test", Secret::new("secret")), Vec::new());
             self.emitter.emit(Duration::from_secs(1), samples, |it| {
-                frames = wire::frames(&it, "udp://test", &signing, 1200);
+                frames = ha_wire::frames(&it, "udp://test", &signing, 1200);
             });
             frames.remove(0).bytes
         }

@@ -14,6 +14,10 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use ha_model::Shared;
+use ha_support::clock;
+use ha_support::metrics::metrics;
+use ha_wire::Verifier;
 use nix::sys::socket::MsgFlags;
 
 use self::shedding::LoadShedder;
@@ -21,10 +25,6 @@ use self::socket::Socket;
 use self::verification::DatagramVerifier;
 use super::health::ReceiverHealth;
 use super::intake::Inlet;
-use crate::model::Shared;
-use crate::support::clock;
-use crate::support::metrics::metrics;
-use crate::transport::wire::Verifier;
 
 /// The value of the `transport` metric label.
 pub const TRANSPORT: &str = "udp";

@@ -5,13 +5,14 @@
 
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
+use ha_support::log::now_and_then;
+
 use super::socket::DatagramInfo;
 use super::{DROPPED, TRANSPORT};
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::transport::receiver::fair_queue::{FairQueue, Load, Sender};
-use crate::transport::receiver::health::ReceiverHealth;
-use crate::transport::receiver::intake::Inlet;
+use crate::receiver::fair_queue::{FairQueue, Load, Sender};
+use crate::receiver::health::ReceiverHealth;
+use crate::receiver::intake::Inlet;
 
 /// The maximum size in bytes of one storage poll of a host with up to eight gateways.
 const USUAL_MAX: usize = 16_384;
@@ -144,7 +145,7 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use super::*;
-    use crate::transport::receiver::intake::intake;
+    use crate::receiver::intake::intake;
 
     /// Each case varies the age and number of the first host's datagrams, and the number of other hosts.
     #[test]

@@ -5,6 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::AsRawFd;
 use std::time::{Duration, Instant};
 
+use ha_config::RECEIVE_BUFFER;
+use ha_model::UtcTime;
+use ha_support::clock;
+use ha_support::log::now_and_then;
 use nix::errno::Errno;
 use nix::sys::socket::{
     ControlMessageOwned, MsgFlags, SockaddrStorage, getsockopt, recvmsg, setsockopt, sockopt,
@@ -12,11 +16,7 @@ use nix::sys::socket::{
 use nix::sys::time::TimeValLike;
 
 use super::{BUFFER, DROPPED, ERRORS, TRANSPORT};
-use crate::config::RECEIVE_BUFFER;
-use crate::model::UtcTime;
-use crate::support::clock;
-use crate::support::log::now_and_then;
-use crate::transport::receiver::health::ReceiverHealth;
+use crate::receiver::health::ReceiverHealth;
 
 /// The read timeout. It limits how long it takes to notice a stop request while the socket is idle.
 const STOP_CHECK: Duration = Duration::from_millis(100);

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_model::{Identity, Received, Shared, Standing};
+use ha_support::clock;
+use ha_wire::{Frame, Refusal, RepeatedFrame, Verifier, Via};
+
 use super::known_frames::KnownFrames;
 use super::socket::DatagramInfo;
 use super::{DATAGRAMS, TRANSPORT};
-use crate::model::{Identity, Received, Shared, Standing};
-use crate::support::clock;
-use crate::transport::receiver::delay::Delays;
-use crate::transport::receiver::health::ReceiverHealth;
-use crate::transport::receiver::intake::{Inlet, Lost};
-use crate::transport::receiver::verdicts::Verdicts;
-use crate::transport::wire::{self, Frame, Refusal, RepeatedFrame, Verifier, Via};
+use crate::receiver::delay::Delays;
+use crate::receiver::health::ReceiverHealth;
+use crate::receiver::intake::{Inlet, Lost};
+use crate::receiver::verdicts::Verdicts;
 
 /// Verifies the datagrams of one socket.
 pub(super) struct DatagramVerifier<'a> {
@@ -53,7 +54,7 @@ impl<'a> DatagramVerifier<'a> {
             return;
         }
         if arrived.is_own {
-            let (messages, _) = wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
+            let (messages, _) = ha_wire::receive(datagram, &self.verifier, Via::Udp(arrived.to));
             let heartbeats = messages
                 .iter()
                 .filter_map(|message| message.identity.as_ref());
@@ -130,9 +131,9 @@ impl<'a> DatagramVerifier<'a> {
         };
         let is_urgent = known.repeat(measurements.first()?, now);
         self.health.in_time(&identity, now);
-        let mut dated: Vec<(wire::Measurement, _)> = Vec::with_capacity(measurements.len());
+        let mut dated: Vec<(ha_wire::Measurement, _)> = Vec::with_capacity(measurements.len());
         for (measurement, role) in measurements.into_iter().zip(&known.roles) {
-            let is_same_poll = |(it, _): &&(wire::Measurement, _)| {
+            let is_same_poll = |(it, _): &&(ha_wire::Measurement, _)| {
                 it.observed_at == measurement.observed_at && role.shows_clock.is_none()
             };
             let arrived_at = dated.last().filter(is_same_poll).map(|(_, at)| *at);
@@ -157,7 +158,7 @@ impl<'a> DatagramVerifier<'a> {
     /// Decodes a datagram in full, and returns the accepted messages.
     fn decode(&mut self, datagram: &[u8], arrived: &DatagramInfo) -> Vec<Received> {
         let verifier = &*self.verifier;
-        let (messages, mut refusals) = wire::receive(datagram, verifier, Via::Udp(arrived.to));
+        let (messages, mut refusals) = ha_wire::receive(datagram, verifier, Via::Udp(arrived.to));
         // Read the wall clock first, for the same reason as in `as_repeat`.
         let wall = clock::utc();
         let now = clock::now();
@@ -187,7 +188,7 @@ impl<'a> DatagramVerifier<'a> {
         if let Some(why) = refusals.first().filter(|_| dated.is_empty()) {
             if let Some(frame) = frame {
                 self.health.refused_host(frame.observer, *why, now);
-            } else if let Some(Ok(first)) = wire::msgpack::messages(datagram).first() {
+            } else if let Some(Ok(first)) = ha_wire::msgpack::messages(datagram).first() {
                 self.health.refused(first, *why, now);
             }
         }

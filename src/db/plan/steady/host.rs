@@ -4,15 +4,16 @@
 
 use std::sync::Arc;
 
+use ha_model::UtcTime;
+use ha_wire::RepeatedFrame;
+
 use super::series::{Kept, Series};
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
-use crate::db::plan::downsampling::Downsampling;
-use crate::db::plan::rows::{AgentReading, ReadingOrder};
-use crate::db::plan::seq_set::{MAX_GAPS, SeqSet};
-use crate::model::UtcTime;
-use crate::transport::wire::RepeatedFrame;
+use crate::plan::downsampling::Downsampling;
+use crate::plan::rows::{AgentReading, ReadingOrder};
+use crate::plan::seq_set::{MAX_GAPS, SeqSet};
 
 /// The maximum number of series per host. An observer of 10,000 hosts sends 850 frames on each path. Further frames are
 /// stored as usual.
@@ -20,8 +21,8 @@ const SERIES_MAX: usize = 4096;
 
 /// A frame that was received and is not stored.
 #[derive(Debug)]
-pub(crate) struct Arrival {
-    pub(crate) frame: Arc<RepeatedFrame>,
+pub struct Arrival {
+    pub frame: Arc<RepeatedFrame>,
     /// Whether this collector has also received it on another path.
     pub(crate) is_copy: bool,
     order: ReadingOrder,

@@ -30,6 +30,7 @@ mod stored;
 mod watermark;
 
 use foldhash::HashMap;
+use ha_wire::RepeatedFrame;
 
 use self::host::Host;
 pub(crate) use self::host::{Arrival, DueSamples};
@@ -38,7 +39,6 @@ use self::watermark::Watermarks;
 pub(crate) use self::watermark::{Bounds, RowKey, SteadyRow, Watermark};
 use super::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
-use crate::transport::wire::RepeatedFrame;
 
 /// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's
 /// registrations are found by equality.

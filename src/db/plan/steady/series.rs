@@ -8,14 +8,15 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::vec::Drain;
 
+use ha_model::{Received, meters};
+use ha_wire::RepeatedFrame;
+
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
 use super::{Clock, Dropped};
-use crate::db::plan::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
-use crate::db::plan::rounds;
-use crate::db::plan::rows::{self, ReadingOrder};
-use crate::model::{Received, meters};
-use crate::transport::wire::RepeatedFrame;
+use crate::plan::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
+use crate::plan::rounds;
+use crate::plan::rows::{self, ReadingOrder};
 
 /// A series is stored as usual until it has been unchanged for this long and this many polls. The polls that confirm a
 /// failure are therefore stored exactly, and at once.

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::watermark::{self, RowKey};
-use crate::db::plan::batch::KnownState;
-use crate::db::plan::rows::{AgentReading, ReadingOrder};
+use crate::plan::batch::KnownState;
+use crate::plan::rows::{AgentReading, ReadingOrder};
 
 /// A host has stopped repeating itself if no collector has vouched for it for this long.
 const STOPPED_MICROS: i64 = 2_000_000;

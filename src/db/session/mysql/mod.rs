@@ -16,6 +16,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::TryStreamExt as _;
+use ha_config::{Connection, Endpoint, MysqlConnection, TlsMode};
+use ha_model::Secret;
+use ha_support::clock;
 use parking_lot::Mutex;
 use sqlx::mysql::{
     MySqlConnectOptions, MySqlConnection, MySqlDatabaseError, MySqlRow, MySqlSslMode,
@@ -29,10 +32,7 @@ use self::migration_lock::MigrationLock;
 use self::transaction::WriteTransaction;
 use super::writer_log::{self, OtherWriters};
 use super::{Access, SqlDone, SqlValue, arguments};
-use crate::config::{Connection, Endpoint, MysqlConnection, TlsMode};
-use crate::db::error::{MYSQL_CONFLICTS, StoreError, StoreErrorKind};
-use crate::model::Secret;
-use crate::support::clock;
+use crate::error::{MYSQL_CONFLICTS, StoreError, StoreErrorKind};
 
 /// The timeout for connecting and logging in, after which the next server is tried.
 const CONNECT_LIMIT: Duration = Duration::from_secs(5);
@@ -84,7 +84,7 @@ const COLLATION: &str = "OUR_COLLATION";
 
 /// The servers of a database, and the index of the one to try first.
 #[derive(Debug, Clone)]
-pub(crate) struct MysqlServers {
+pub struct MysqlServers {
     connection: Arc<MysqlConnection>,
     preferred: Arc<AtomicUsize>,
     rewound_at: Arc<Mutex<Option<Instant>>>,
@@ -356,7 +356,7 @@ fn collation(is_mariadb: bool) -> &'static str {
 
 /// A connection to a server.
 #[derive(Debug)]
-pub(crate) struct MysqlSession {
+pub struct MysqlSession {
     conn: MySqlConnection,
     access: Access,
     is_mariadb: bool,

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeSet;
 
+use ha_decider_core::{EventKind, Mode, Phase};
 use serde::{Deserialize, Serialize};
 
-use crate::failover::core::{EventKind, Mode, Phase};
-use crate::failover::journal::Entry;
-use crate::failover::notify::Kind;
+use crate::journal::Entry;
+use crate::notify::Kind;
 
 /// One channel's position in the journal. The database holds it as JSON, so a new field needs a default.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,8 +84,9 @@ pub(super) fn code_of(entry: &Entry) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::UtcTime;
+
     use super::*;
-    use crate::model::UtcTime;
 
     #[test]
     fn crashes_and_duplicates_are_sent_with_or_without_an_incident() {

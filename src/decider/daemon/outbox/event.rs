@@ -2,10 +2,11 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::{Incident, InstanceState, Mode, NeedCode, Phase, Policy};
+
 use super::cursor::code_of;
-use crate::failover::core::{Incident, InstanceState, Mode, NeedCode, Phase, Policy};
-use crate::failover::journal::Entry;
-use crate::failover::notify::{Event, Kind, Remedy};
+use crate::journal::Entry;
+use crate::notify::{Event, Kind, Remedy};
 
 pub(super) fn mode_of(incident: Option<&Incident>, policy: &Policy) -> Mode {
     incident.map_or(policy.mode, |incident| policy.mode_of(&incident.cluster))

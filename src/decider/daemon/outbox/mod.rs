@@ -21,6 +21,10 @@ mod worker;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_config::Settings;
+use ha_db::StoreError;
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
 use tokio::task::JoinSet;
 
 use self::queue::Queue;
@@ -29,11 +33,7 @@ use self::worker::Worker;
 pub(super) use self::worker::{METRICS, begin};
 use super::leadership::Leadership;
 use super::setup::Setup;
-use crate::config::Settings;
-use crate::db::StoreError;
-use crate::failover::journal::{Journal, JournalError};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
+use crate::journal::{Journal, JournalError};
 
 /// The pause between attempts to load the cursors.
 const LOAD_PAUSE: Duration = Duration::from_secs(1);

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use ha_decider_core::{EventKind, Incident};
+use ha_support::log::Chain;
+
 use super::cursor::{Cursor, kind_of};
 use super::event::{describe, mode_of};
-use crate::failover::core::{EventKind, Incident};
-use crate::failover::daemon::setup::Setup;
-use crate::failover::journal::{Entry, Journal, JournalError};
-use crate::failover::notify::{Channel, Event};
-use crate::support::log::Chain;
+use crate::daemon::setup::Setup;
+use crate::journal::{Entry, Journal, JournalError};
+use crate::notify::{Channel, Event};
 
 /// The document kind under which cursors are stored in the journal. Each cursor's document is named after its channel.
 const CURSORS: &str = "notification_cursor";

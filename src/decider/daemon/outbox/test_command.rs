@@ -1,10 +1,11 @@
 //! Sends a test notification on each channel, without a decider or a database.
 
-use crate::app::{ConfigArgs, DaemonError, output, signals};
-use crate::config::{Problem, Problems, Severity};
-use crate::failover::daemon::{DeciderFiles, reader};
-use crate::failover::notify::Notification;
-use crate::support::clock;
+use ha_app::{ConfigArgs, DaemonError, output, signals};
+use ha_config::{Problem, Problems, Severity};
+use ha_support::clock;
+
+use crate::daemon::{DeciderFiles, reader};
+use crate::notify::Notification;
 
 /// Runs `compute-ha test-notification`. Fails if delivery fails on any channel.
 pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
@@ -16,7 +17,7 @@ pub fn test_notification(args: &ConfigArgs) -> Result<(), DaemonError> {
         return Err(DaemonError::Config(Problems::new(vec![problem])));
     }
     if args.check_config {
-        return crate::failover::daemon::print_plan(&configuration);
+        return crate::daemon::print_plan(&configuration);
     }
     let notification = Notification::test(&configuration.settings.host, clock::utc());
     let runtime = signals::runtime()?;

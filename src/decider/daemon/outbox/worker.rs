@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
+use ha_support::clock;
+use ha_support::log::{Chain, now_and_then};
+use ha_support::metrics::{Metric as _, metrics};
+
 use super::cursor::Cursor;
 use super::queue::Queue;
-use crate::failover::journal::JournalError;
-use crate::failover::notify::{Channel, Medium, Notification, SendError};
-use crate::support::clock;
-use crate::support::log::{Chain, now_and_then};
-use crate::support::metrics::{Metric as _, metrics};
+use crate::journal::JournalError;
+use crate::notify::{Channel, Medium, Notification, SendError};
 
 /// How often an idle channel reads the journal.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -36,7 +37,7 @@ metrics! {
 }
 
 /// Initializes the metric series to 0.
-pub(in crate::failover::daemon) fn begin() {
+pub(in crate::daemon) fn begin() {
     for medium in Medium::ALL.map(Medium::as_str) {
         ATTEMPTS.begin(&[("channel", medium)]);
         FAILING.set(&[medium], false);

@@ -4,28 +4,26 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ha_app::format::{self, Format};
+use ha_app::signals::ShutdownSignals;
+use ha_app::{ConfigArgs, DaemonError};
+use ha_config::Settings;
+use ha_decider::journal::Journal;
+use ha_decider_core::coverage::{
+    Counts, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME,
+    Latest, Protection, Reason, Summary, add_incidents, outcomes,
+};
+use ha_decider_core::{Access, Order, Response};
+use ha_model::UtcTime;
+use ha_status::i18n::some_of;
+use ha_support::clock;
+use ha_support::text::{columns, counted, pad_right, printable, sanitize};
 use serde::Serialize;
 
 use super::page::{Page, between, utc};
 use super::{Failure, leader, resolve_among, run};
-use crate::app::format::{self, Format};
-use crate::app::signals::ShutdownSignals;
-use crate::app::{ConfigArgs, DaemonError};
-use crate::config::Settings;
-use crate::failover::core::coverage::{
-    Counts, FailureOutcome, Finding, HOST_KIND, HostRow, InstanceRow, LATEST_KIND, LATEST_NAME,
-    Latest, Protection, Reason, Summary, add_incidents, outcomes,
-};
-use crate::failover::core::{Access, Order, Response};
-use crate::failover::journal::Journal;
-use crate::model::UtcTime;
-use crate::operator::cli::maintenance::operator;
-use crate::operator::coverage_text::{
-    UNCHECKED, describe_headroom, describe_outcome, failure_name,
-};
-use crate::status::i18n::some_of;
-use crate::support::clock;
-use crate::support::text::{columns, counted, pad_right, printable, sanitize};
+use crate::cli::maintenance::operator;
+use crate::coverage_text::{UNCHECKED, describe_headroom, describe_outcome, failure_name};
 
 /// How long to wait for a fresh report. Nova can take minutes to list a large cloud.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(600);

@@ -1,19 +1,17 @@
 //! `compute-ha drain`: asks the leading decider to empty a running host, and shows the progress.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_config::Settings;
+use ha_decider::journal::{Entry, Journal};
+use ha_decider_core::{DrainOrder, DrainReport, Incident, InstanceState, Order, Phase, Response};
+use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::{Page, with_detail};
 use super::progress::Sender;
 use super::{Failure, incident, orders, progress, resolve, run};
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::config::Settings;
-use crate::failover::core::{
-    DrainOrder, DrainReport, Incident, InstanceState, Order, Phase, Response,
-};
-use crate::failover::journal::{Entry, Journal};
-use crate::operator::cli::maintenance::{operator, reason};
-use crate::support::text::{printable, sanitize};
+use crate::cli::maintenance::{operator, reason};
 
 /// The arguments of `compute-ha drain`.
 #[derive(Debug, clap::Args)]

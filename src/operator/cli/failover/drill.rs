@@ -3,21 +3,19 @@
 
 use std::io::{self, IsTerminal};
 
+use ha_app::format::{self, Format};
+use ha_app::signals::ShutdownSignals;
+use ha_app::{ConfigArgs, DaemonError, output};
+use ha_config::Settings;
+use ha_decider::journal::{Entry, Journal};
+use ha_decider_core::{DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response};
+use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::Page;
 use super::progress::Sender;
 use super::{Failure, incident, progress, resolve, run};
-use crate::app::format::{self, Format};
-use crate::app::signals::ShutdownSignals;
-use crate::app::{ConfigArgs, DaemonError, output};
-use crate::config::Settings;
-use crate::failover::core::{
-    DrillOrder, DrillReport, Ending, Incident, InstanceState, Order, Response,
-};
-use crate::failover::journal::{Entry, Journal};
-use crate::operator::cli::maintenance::{operator, reason};
-use crate::support::text::{printable, sanitize};
+use crate::cli::maintenance::{operator, reason};
 
 /// The arguments of `compute-ha drill`.
 #[derive(Debug, clap::Args)]

@@ -1,17 +1,17 @@
 //! `compute-ha explain`: shows why a host is or is not fenced.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError};
+use ha_config::Settings;
+use ha_decider::journal::Journal;
+use ha_decider_core::{Assessment, GateReport, Grace, HostReport, Mode, Order, Response};
+use ha_model::{Direction, UtcTime, parse_time};
+use ha_support::text::{age, printable, sanitize};
 use serde_json::{Value, json};
 
 use super::page::{Page, between, utc, with_detail};
 use super::{Failure, incident, leader, resolve, run, time};
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError};
-use crate::config::Settings;
-use crate::failover::core::{Assessment, GateReport, Grace, HostReport, Mode, Order, Response};
-use crate::failover::journal::Journal;
-use crate::model::{Direction, UtcTime, parse_time};
-use crate::operator::cli::maintenance::operator;
-use crate::support::text::{age, printable, sanitize};
+use crate::cli::maintenance::operator;
 
 /// The arguments of `compute-ha explain`.
 #[derive(Debug, clap::Args)]

@@ -4,12 +4,12 @@
 
 use std::collections::BTreeMap;
 
+use ha_decider_core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase};
+use ha_model::UtcTime;
+use ha_support::text::printable;
 use serde_json::{Value, json};
 
 use super::page::{Page, between, utc, with_detail};
-use crate::failover::core::{Drain, Fence, FencedBy, Incident, Instance, InstanceState, Phase};
-use crate::model::UtcTime;
-use crate::support::text::printable;
 
 /// Converts an incident to the JSON that the commands print. Unlike the stored record, this JSON has stable field names
 /// and readable times.

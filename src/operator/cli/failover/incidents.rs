@@ -1,15 +1,15 @@
 //! `compute-ha incidents`: lists incidents, or shows one with its timeline.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError};
+use ha_decider::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
+use ha_decider_core::Incident;
+use ha_model::{Direction, UtcTime, parse_time};
+use ha_support::text::printable;
 use serde_json::{Value, json};
 
 use super::page::{Page, utc};
 use super::{Failure, incident, incident_id, resolve, run, time};
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError};
-use crate::failover::core::Incident;
-use crate::failover::journal::{DeciderStatus, Entry, IncidentFilter, Journal, RunningDecider};
-use crate::model::{Direction, UtcTime, parse_time};
-use crate::support::text::printable;
 
 /// Maximum number of closed incidents listed. The output notes when older ones are omitted.
 const CLOSED_MAX: u16 = 1000;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use ha_app::signals::ShutdownSignals;
+use ha_decider::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
+use ha_decider_core::{Order, Response};
+use ha_support::log::Chain;
+
 use super::Failure;
-use crate::app::signals::ShutdownSignals;
-use crate::failover::core::{Order, Response};
-use crate::failover::journal::{COMMAND_TIMEOUT, Journal, JournalError, Ticket};
-use crate::support::log::Chain;
 
 /// Interval for polling the leader's response.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -70,10 +71,10 @@ async fn poll(journal: &Journal, ticket: Ticket) -> Response {
 }
 
 async fn withdraw(journal: &Journal, ticket: Ticket) -> Result<Option<Response>, JournalError> {
-    let deadline = crate::support::clock::now() + WITHDRAW_TIMEOUT;
+    let deadline = ha_support::clock::now() + WITHDRAW_TIMEOUT;
     loop {
         match journal.withdraw(ticket).await {
-            Err(error) if error.is_transient() && crate::support::clock::now() < deadline => {
+            Err(error) if error.is_transient() && ha_support::clock::now() < deadline => {
                 tokio::time::sleep(10 * POLL_INTERVAL).await;
             }
             result => return result,

@@ -11,6 +11,15 @@ mod orders;
 mod page;
 mod progress;
 
+use ha_app::{ConfigArgs, DaemonError};
+use ha_config::Settings;
+use ha_config::nearest::all_nearest;
+use ha_decider::journal::Journal;
+use ha_model::{Direction, HostNames, Resolved, parse_time};
+use ha_status::identity::ambiguous_words;
+use ha_support::clock;
+use ha_support::text::printable;
+
 pub use self::coverage::{CoverageArgs, coverage};
 pub use self::drain::{DrainArgs, drain};
 pub use self::drill::{DrillArgs, drill};
@@ -20,14 +29,6 @@ pub use self::orders::{
     ApproveArgs, ConfirmIdentityArgs, JustifiedArgs, RecoverArgs, abandon, approve,
     confirm_identity, confirm_off, recover,
 };
-use crate::app::{ConfigArgs, DaemonError};
-use crate::config::Settings;
-use crate::config::nearest::all_nearest;
-use crate::failover::journal::Journal;
-use crate::model::{Direction, HostNames, Resolved, parse_time};
-use crate::status::identity::ambiguous_words;
-use crate::support::clock;
-use crate::support::text::printable;
 
 /// Why a command failed.
 type Failure = Box<dyn std::error::Error + Send + Sync>;

@@ -1,19 +1,19 @@
 //! The commands that change something: `approve`, `confirm-off`, `recover`, `abandon` and `confirm-identity`.
 
+use ha_app::format::{self, Format};
+use ha_app::{ConfigArgs, DaemonError};
+use ha_config::Settings;
+use ha_decider::journal::{IncidentFilter, Journal};
+use ha_decider_core::{NeedCode, Order, Response};
+use ha_model::{Direction, UtcTime, parse_time};
+use ha_support::text::{printable, sanitize};
 use serde_json::{Value, json};
 
 use super::leader::{self, NoAnswer};
 use super::page::{Page, utc};
 use super::{Failure, incident_id, resolve, run, time};
-use crate::app::format::{self, Format};
-use crate::app::{ConfigArgs, DaemonError};
-use crate::config::Settings;
-use crate::failover::core::{NeedCode, Order, Response};
-use crate::failover::journal::{IncidentFilter, Journal};
-use crate::model::{Direction, UtcTime, parse_time};
-use crate::operator::cli::log;
-use crate::operator::cli::maintenance::{operator, reason};
-use crate::support::text::{printable, sanitize};
+use crate::cli::log;
+use crate::cli::maintenance::{operator, reason};
 
 /// Maximum validity of an approval, in hours. The limit prevents a forgotten approval from permitting a fence days
 /// later.

@@ -2,9 +2,9 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::model::UtcTime;
-use crate::status::printer::tie_code;
-use crate::support::text::{age, columns, pad_right, sanitize, wrap};
+use ha_model::UtcTime;
+use ha_support::printer::tie_code;
+use ha_support::text::{age, columns, pad_right, sanitize, wrap};
 
 /// Minimum width of the text beside a label, however narrow the terminal is.
 const TEXT_COLUMNS_MIN: usize = 20;

@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use ha_app::signals::ShutdownSignals;
+use ha_app::{format, output};
+use ha_decider::journal::{Entry, Journal, JournalError};
+use ha_decider_core::{Incident, Order, Response};
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_support::text::sanitize;
+
 use super::Failure;
 use super::leader::{self, NoAnswer};
 use super::page::Page;
-use crate::app::signals::ShutdownSignals;
-use crate::app::{format, output};
-use crate::failover::core::{Incident, Order, Response};
-use crate::failover::journal::{Entry, Journal, JournalError};
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::support::text::sanitize;
 
 /// Interval for polling the result of the checks and the journal.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

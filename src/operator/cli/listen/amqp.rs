@@ -1,15 +1,15 @@
 //! Listens to a broker topic through a temporary queue, so the collector still receives every message.
 
 use futures_util::StreamExt;
+use ha_app::{DaemonError, files};
+use ha_config::Settings;
+use ha_support::clock;
+use ha_transport::broker::{Broker, BrokerError, Link, Queue};
+use ha_wire::{Via, envelope};
 use lapin::options::{BasicConsumeOptions, QueueDeclareOptions};
 use lapin::types::{AMQPValue, FieldTable};
 
 use super::{Listener, STOP_CHECK_INTERVAL};
-use crate::app::{DaemonError, files};
-use crate::config::Settings;
-use crate::support::clock;
-use crate::transport::broker::{Broker, BrokerError, Link, Queue};
-use crate::transport::wire::{Via, envelope};
 
 /// Maximum number of messages that the broker queues for a slow listener. When the queue is full, the broker drops the
 /// oldest message, which is acceptable for a diagnostic tool.

@@ -5,17 +5,16 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use ha_model::{Evidence, Proof, Received, UtcTime, Value};
+use ha_support::text::printable;
+use ha_wire::{Frame, Refusal, Verifier, Via, accept, entry};
 use serde::Serialize;
-
-use crate::model::{Evidence, Proof, Received, UtcTime, Value};
-use crate::support::text::printable;
-use crate::transport::wire::{Frame, Refusal, Verifier, Via, accept, entry};
 
 /// A received message with its verification result, or the reason why it could not be decoded.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub(super) struct InspectedMessage {
     /// Time of receipt, by the local clock.
-    #[serde(serialize_with = "crate::model::as_text")]
+    #[serde(serialize_with = "ha_model::as_text")]
     at: UtcTime,
     /// The sender's address, or the broker member that delivered the message.
     from: String,
@@ -229,9 +228,10 @@ impl fmt::Display for Tally {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Volume};
+    use ha_wire::{Signing, msgpack};
+
     use super::*;
-    use crate::model::{Identity, Metadata, Meter, MeterType, Reading, Sample, Secret, Volume};
-    use crate::transport::wire::{self, Signing, msgpack};
 
     const NOW: i64 = 1_462_330_923_000_000;
 
@@ -253,7 +253,7 @@ mod tests {
                 metadata: Metadata::new(),
             },
         };
-        wire::encode(
+        ha_wire::encode(
             &reading,
             "udp://h:1",
             &Signing::new("s", Secret::new(secret)),

@@ -8,14 +8,14 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::ValueEnum;
+use ha_app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
+use ha_config::AllSettings;
+use ha_config::{Loaded, Scope, Settings};
+use ha_model::Value;
+use ha_support::clock;
+use ha_wire::{KeyOwners, Refusal, Verifier, VerifierRules, Via};
 
 use self::message::{InspectedMessage, Tally};
-use crate::app::{ConfigArgs, DaemonError, Stop, files, keys, output, secret, signals};
-use crate::config::AllSettings;
-use crate::config::{Loaded, Scope, Settings};
-use crate::model::Value;
-use crate::support::clock;
-use crate::transport::wire::{KeyOwners, Refusal, Verifier, VerifierRules, Via};
 
 /// Interval at which an idle listener checks whether it should stop.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);

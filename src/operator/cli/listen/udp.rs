@@ -3,9 +3,10 @@
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, UdpSocket};
 
+use ha_app::DaemonError;
+use ha_wire::{Via, is_frame, msgpack};
+
 use super::{Listener, STOP_CHECK_INTERVAL};
-use crate::app::DaemonError;
-use crate::transport::wire::{Via, is_frame, msgpack};
 
 /// Receive buffer size, large enough for any UDP datagram.
 const DATAGRAM_MAX: usize = 65_536;

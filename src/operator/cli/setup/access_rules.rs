@@ -4,12 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_openstack::http::with_version;
 use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
-use crate::openstack::http::with_version;
-
-const SHIPPED: &str = include_str!("../../../../packaging/access-rules.json");
+const SHIPPED: &str = include_str!("access-rules.json");
 
 /// The service types under which clouds register Cinder. A rule applies only under the type that Cinder's own
 /// configuration names, which may be any of those in the catalog.

@@ -2,12 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
+use ha_app::output::print_line;
+use ha_app::{ConfigArgs, DaemonError};
+use ha_fence::ceph_login::{CephAdmin, FILE_NAME, USER};
+use ha_fence::secret_file;
+use ha_support::text::printable;
+
 use super::failed;
-use crate::app::output::print_line;
-use crate::app::{ConfigArgs, DaemonError};
-use crate::failover::fence::ceph_login::{CephAdmin, FILE_NAME, USER};
-use crate::failover::fence::secret_file;
-use crate::support::text::printable;
 
 pub(super) struct Step {
     admin: CephAdmin,
@@ -24,11 +25,7 @@ impl Step {
     ) -> Result<Step, DaemonError> {
         let neighbour = match output {
             Some(path) => Some(path.to_owned()),
-            None => {
-                crate::operator::cli::all_settings(config)?
-                    .decider
-                    .fence_devices_file
-            }
+            None => crate::cli::all_settings(config)?.decider.fence_devices_file,
         };
         let unset = || failed("[decider] fence_devices_file is empty; set it or use --output");
         let path = neighbour.ok_or_else(unset)?.with_file_name(FILE_NAME);

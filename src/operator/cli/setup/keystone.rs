@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use ha_app::secret;
+use ha_model::Secret;
+use ha_openstack::{Call, Client, Credentials, Endpoint, Method, Reference, Settings};
+use ha_support::clock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::access_rules::Rules;
-use crate::app::secret;
-use crate::model::Secret;
-use crate::openstack::{self, Call, Client, Credentials, Endpoint, Method, Reference, Settings};
-use crate::support::clock;
 
 /// The value of the attribute `managed_by` on a user that setup created. Setup resets only such a user's password.
 const MANAGER: &str = "compute-ha";
@@ -24,7 +24,7 @@ const REVOCATION_PRECISION: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
     #[error(transparent)]
-    Request(#[from] openstack::Error),
+    Request(#[from] ha_openstack::Error),
     #[error("unexpected response from Keystone: {0} is missing or invalid")]
     Response(String),
     #[error("Keystone has no role named {0}")]

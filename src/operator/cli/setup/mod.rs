@@ -13,17 +13,17 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use ha_app::output::print_line;
+use ha_app::{ConfigArgs, DaemonError, check_config, files, signals};
+use ha_config::Scope;
+use ha_decider::nova::Nova;
+use ha_fence::secret_file;
+use ha_openstack::{Credentials, Settings, TlsFiles, clouds};
+use ha_support::log::Chain;
+use ha_support::text::printable;
 use serde_json::json;
 
 use self::keystone::{Account, Credential, Keystone};
-use crate::app::output::print_line;
-use crate::app::{ConfigArgs, DaemonError, check_config, files, signals};
-use crate::config::Scope;
-use crate::failover::fence::secret_file;
-use crate::failover::nova::Nova;
-use crate::openstack::{Credentials, Settings, TlsFiles, clouds};
-use crate::support::log::Chain;
-use crate::support::text::printable;
 
 /// The timeout of each OpenStack request.
 const TIMEOUT: Duration = Duration::from_secs(30);

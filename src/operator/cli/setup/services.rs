@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use crate::openstack::{Call, Client, Error, Settings, StatusCode};
-use crate::support::log::Chain;
+use ha_openstack::{Call, Client, Error, Settings, StatusCode};
+use ha_support::log::Chain;
 
 /// The last microversion that includes Nova's proxy APIs.
 const PROXY_MICROVERSION: &str = "compute 2.35";

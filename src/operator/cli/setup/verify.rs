@@ -1,12 +1,13 @@
 //! Tests a credential, prints the results, and explains a failure.
 
+use ha_app::DaemonError;
+use ha_app::output::print_line;
+use ha_decider::nova::Nova;
+use ha_decider_core::{Access, Right, all_samples};
+use ha_openstack::Settings;
+
 use super::TIMEOUT;
 use super::services::{self, Outcome};
-use crate::app::DaemonError;
-use crate::app::output::print_line;
-use crate::failover::core::{Access, Right, all_samples};
-use crate::failover::nova::Nova;
-use crate::openstack::Settings;
 
 /// Fails if a service rejects the credential, or if the decider would not evacuate an instance for lack of a right.
 pub(super) async fn credential(

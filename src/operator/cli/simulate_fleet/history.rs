@@ -3,9 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use ha_db::{Database, SMALL_FLEET, StoreError};
+use ha_model::meters;
+
 use super::manifest::{HostState, Manifest};
-use crate::db::{Database, SMALL_FLEET, StoreError};
-use crate::model::meters;
 
 /// Number of samples read per query.
 const PAGE: usize = 10_000;

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
+use ha_app::DaemonError;
+use ha_model::{Place, StateRow, UnknownReason, UtcTime, meters};
 use serde::{Deserialize, Serialize};
-
-use crate::app::DaemonError;
-use crate::model::{Place, StateRow, UnknownReason, UtcTime, meters};
 
 /// Tolerance between the time at which a storage loss was sent and the time recorded for it.
 const LOSS_TIME_TOLERANCE_SECONDS: f64 = 1.0;

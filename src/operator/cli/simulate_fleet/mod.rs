@@ -11,21 +11,21 @@ use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ha_app::sender::{CommandPublishers, Sent};
+use ha_app::{ConfigArgs, DaemonError, Stop, output};
+use ha_config::pipeline::Emitter;
+use ha_model::{
+    GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
+};
+use ha_support::clock;
+use ha_transport::publisher::queue::Batch;
+use ha_wire::Signing;
 use sha2::{Digest, Sha256};
 
 use self::manifest::{HostState, SentTimes};
 use self::observers::{SimulatedObserver, UNDECIDED};
 use self::shipped::Probed;
 use self::template::FrameTemplate;
-use crate::app::sender::{CommandPublishers, Sent};
-use crate::app::{ConfigArgs, DaemonError, Stop, output};
-use crate::config::pipeline::Emitter;
-use crate::model::{
-    GatewayStatus, Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid,
-};
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
-use crate::transport::wire::Signing;
 
 /// Maximum number of simulated hosts.
 const HOSTS_MAX: u32 = 100_000;
@@ -173,7 +173,7 @@ pub fn run(args: &ConfigArgs, fleet: &FleetArgs) -> Result<(), DaemonError> {
             format!("{faulty} faults requested, but each host can have only one; increase --hosts");
         return Err(DaemonError::failed(what, why));
     }
-    let options = crate::config::pipeline::COMPACT;
+    let options = ha_config::pipeline::COMPACT;
     super::send(
         args,
         &fleet.publisher,

@@ -3,16 +3,17 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use ha_app::Stop;
+use ha_app::sender::CommandPublishers;
+use ha_config::pipeline::Emitter;
+use ha_model::{Metadata, Sample};
+use ha_support::clock;
+use ha_transport::publisher::queue::Batch;
+use ha_wire::Signing;
+
 use super::shipped::Probed;
 use super::template::FrameTemplate;
 use super::{FIRST_ADDRESS, FleetArgs, INSTANCES_EVERY, rounds_between, shipped};
-use crate::app::Stop;
-use crate::app::sender::CommandPublishers;
-use crate::config::pipeline::Emitter;
-use crate::model::{Metadata, Sample};
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
-use crate::transport::wire::Signing;
 
 /// How long an observer leaves a host that has stopped answering undecided.
 pub(super) const UNDECIDED: Duration = Duration::from_secs(3);

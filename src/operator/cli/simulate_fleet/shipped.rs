@@ -5,8 +5,9 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
+use ha_model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid};
+
 use super::stable_hash;
-use crate::model::{Metadata, Meter, Sample, UtcTime, Value, Volume, metadata, meters, uuid};
 
 /// The networks on which observers probe the hosts. The range is reserved for benchmarks.
 const NETWORKS: [Ipv4Addr; 2] = [Ipv4Addr::new(198, 18, 0, 0), Ipv4Addr::new(198, 19, 0, 0)];

@@ -4,11 +4,12 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_config::pipeline::Emitter;
+use ha_model::{UtcTime, Volume, meters};
+use ha_transport::publisher::queue::Batch;
+use ha_wire::{Datagram, Frame, Signing};
+
 use super::rtt_at;
-use crate::config::pipeline::Emitter;
-use crate::model::{UtcTime, Volume, meters};
-use crate::transport::publisher::queue::Batch;
-use crate::transport::wire::{self, Datagram, Frame, Signing};
 
 /// The source of a reading's value in each poll.
 enum Reported {
@@ -69,7 +70,7 @@ impl FrameTemplate {
             let next = |earlier: &Datagram| {
                 let frame = Frame::open(&earlier.bytes).ok()?;
                 let own = measurements.by_ref().take(earlier.messages);
-                Some(wire::with_measurements(&frame, own, signing))
+                Some(ha_wire::with_measurements(&frame, own, signing))
             };
             frames.iter().map(next).collect()
         };
@@ -82,8 +83,9 @@ impl FrameTemplate {
 mod tests {
     use std::time::Duration;
 
+    use ha_model::{Metadata, Sample, Secret};
+
     use super::*;
-    use crate::model::{Metadata, Sample, Secret};
 
     #[test]
     fn derived_frames_match_frames_encoded_by_the_agent() {
@@ -105,7 +107,7 @@ mod tests {
             let mut poll = Batch::from([]);
             emitter.emit(Duration::from_secs(1), samples, |it| poll = it.into());
             let frames = [("udp://a", 1200), ("udp://b", 1)]
-                .map(|(path, limit)| wire::frames(poll.iter(), path, &signing, limit));
+                .map(|(path, limit)| ha_wire::frames(poll.iter(), path, &signing, limit));
             assert!(frames[1].len() > 1);
             (Vec::from(frames), poll)
         };

@@ -4,12 +4,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use ha_app::{DaemonError, output};
+use ha_config::Settings;
+use ha_db::Database;
+
 use super::history;
 use super::manifest::{Manifest, difference, stored};
-use crate::app::{DaemonError, output};
-use crate::config::Settings;
-use crate::db::Database;
-use crate::operator::cli::with_database;
+use crate::cli::with_database;
 
 /// Number of retries, one second apart, while the database differs from the manifest.
 const RETRIES: usize = 2;

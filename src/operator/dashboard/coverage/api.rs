@@ -5,17 +5,17 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use ha_decider_core::coverage::{
+    Counts, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
+};
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::filter::CoverageFilter;
-use crate::failover::core::coverage::{
-    Counts, FailureOutcome, Finding, HostRow, InstanceRow, Summary, outcomes,
-};
-use crate::operator::coverage_text::UNCHECKED;
-use crate::operator::dashboard::api_response::{ApiError, Pagination, json};
-use crate::operator::dashboard::failover::api::Time;
-use crate::operator::dashboard::snapshot::SnapshotCache;
+use crate::coverage_text::UNCHECKED;
+use crate::dashboard::api_response::{ApiError, Pagination, json};
+use crate::dashboard::failover::api::Time;
+use crate::dashboard::snapshot::SnapshotCache;
 
 /// Whether each instance would be recovered if its host failed.
 #[derive(Debug, Serialize, ToSchema)]
@@ -123,7 +123,7 @@ struct CoverageFinding<'a> {
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
-pub(in crate::operator::dashboard) async fn coverage(
+pub(in crate::dashboard) async fn coverage(
     State(cache): State<Arc<SnapshotCache>>,
     Query(filter): Query<CoverageFilter>,
     Query(part): Query<Pagination>,

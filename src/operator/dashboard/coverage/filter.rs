@@ -2,15 +2,14 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::coverage::{Finding, HostRow, InstanceRow, Protection, Reason};
 use serde::Deserialize;
-
-use crate::failover::core::coverage::{Finding, HostRow, InstanceRow, Protection, Reason};
 
 /// Coverage filters. An empty value matches everything.
 #[derive(Debug, Default, PartialEq, Eq, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(in crate::operator::dashboard) struct CoverageFilter {
+pub(in crate::dashboard) struct CoverageFilter {
     /// Substring of a host or instance name, or a full instance UUID.
     pub(super) name: String,
     /// `protected`, `unverified`, `needs_approval` or `unprotected`.

@@ -5,21 +5,19 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ha_decider_core::coverage::{Counts, Finding, HostRow, Protection, Reason, Summary, outcomes};
+use ha_status::i18n::tr;
+use ha_support::text::{printable, sanitize};
 use maud::{Markup, html};
 
 use super::filter::{CoverageFilter, Match};
-use crate::failover::core::coverage::{
-    Counts, Finding, HostRow, Protection, Reason, Summary, outcomes,
-};
-use crate::operator::coverage_text::{UNCHECKED, describe_headroom};
-use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::coverage_cache::Report;
-use crate::operator::dashboard::failover::decider_status;
-use crate::operator::dashboard::failover_cache::Failover;
-use crate::operator::dashboard::fleet::choice;
-use crate::operator::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
-use crate::status::i18n::tr;
-use crate::support::text::{printable, sanitize};
+use crate::coverage_text::{UNCHECKED, describe_headroom};
+use crate::dashboard::context::Context;
+use crate::dashboard::coverage_cache::Report;
+use crate::dashboard::failover::decider_status;
+use crate::dashboard::failover_cache::Failover;
+use crate::dashboard::fleet::choice;
+use crate::dashboard::layout::{self, live_duration, natural_key, table, url_encode};
 
 /// Maximum number of rows in the host table and in the instance table. The remaining rows can be found with filters.
 const LISTED_MAX: usize = 200;

@@ -9,22 +9,22 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::Response;
+use ha_decider::journal::{Entry, RunningDecider};
+use ha_decider_core::{Assessment, GateReport, Incident, Need, Opener};
+use ha_model::UtcTime;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::commands::{self, OperatorCommand};
 use super::details::{AffectedInstance, Details, IncidentQuery};
 use super::summary::grace_end;
-use crate::failover::core::{Assessment, GateReport, Incident, Need, Opener};
-use crate::failover::journal::{Entry, RunningDecider};
-use crate::model::UtcTime;
-use crate::operator::dashboard::api_response::{ApiError, json};
-use crate::operator::dashboard::failover_cache::Failover;
-use crate::operator::dashboard::snapshot::SnapshotCache;
+use crate::dashboard::api_response::{ApiError, json};
+use crate::dashboard::failover_cache::Failover;
+use crate::dashboard::snapshot::SnapshotCache;
 
 /// A time by the database clock (ISO 8601, UTC, no zone suffix).
 #[derive(Debug, Serialize, ToSchema)]
-pub(in crate::operator::dashboard) struct Time(String);
+pub(in crate::dashboard) struct Time(String);
 
 impl From<UtcTime> for Time {
     fn from(at: UtcTime) -> Self {
@@ -212,7 +212,7 @@ struct TimelineEntry<'a> {
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
-pub(in crate::operator::dashboard) async fn deciders(
+pub(in crate::dashboard) async fn deciders(
     State(cache): State<Arc<SnapshotCache>>,
 ) -> Result<Response, ApiError> {
     let failover = cache.failover.latest().await?;
@@ -235,7 +235,7 @@ pub(in crate::operator::dashboard) async fn deciders(
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
-pub(in crate::operator::dashboard) async fn incidents(
+pub(in crate::dashboard) async fn incidents(
     State(cache): State<Arc<SnapshotCache>>,
     Query(query): Query<IncidentQuery>,
 ) -> Result<Response, ApiError> {
@@ -263,7 +263,7 @@ pub(in crate::operator::dashboard) async fn incidents(
         (status = 503, description = "The database is unavailable", body = ApiError, content_type = "application/problem+json"),
     )
 )]
-pub(in crate::operator::dashboard) async fn incident(
+pub(in crate::dashboard) async fn incident(
     State(cache): State<Arc<SnapshotCache>>,
     Path(id): Path<String>,
 ) -> Result<Response, ApiError> {

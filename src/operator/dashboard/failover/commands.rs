@@ -2,11 +2,10 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::{Cause, Incident, InstanceState, NeedCode, Phase};
+use ha_support::text::is_unprintable;
 use serde::Serialize;
 use utoipa::ToSchema;
-
-use crate::failover::core::{Cause, Incident, InstanceState, NeedCode, Phase};
-use crate::support::text::is_unprintable;
 
 /// Maximum number of instances that get their own inspection command.
 const INSPECTED_MAX: usize = 5;

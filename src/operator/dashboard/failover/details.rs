@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ha_decider::journal::{Entry, IncidentFilter};
+use ha_decider_core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
+use ha_model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
+use ha_status::identity::ambiguous_words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::failover::core::{Assessment, EventKind, Incident, Instance, Phase, Preview, Prospect};
-use crate::failover::journal::{Entry, IncidentFilter};
-use crate::model::{Direction, HostNames, Place, Resolved, UtcTime, as_text, parse_time};
-use crate::operator::dashboard::failover_cache::{Failover, or_empty};
-use crate::operator::dashboard::layout::natural_key;
-use crate::operator::dashboard::snapshot::SnapshotCache;
-use crate::status::identity::ambiguous_words;
+use crate::dashboard::failover_cache::{Failover, or_empty};
+use crate::dashboard::layout::natural_key;
+use crate::dashboard::snapshot::SnapshotCache;
 
 /// Maximum number of closed incidents in a list. The newest are kept.
 const CLOSED_MAX: u16 = 200;
@@ -30,7 +30,7 @@ pub(super) const REPORTED: &str = "reported";
 #[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[into_params(parameter_in = Query)]
 #[serde(default)]
-pub(in crate::operator::dashboard) struct IncidentQuery {
+pub(in crate::dashboard) struct IncidentQuery {
     /// Also list the incidents closed since this time. Give a time in UTC or an age such as `30d`. Default: `7d`.
     pub(super) since: String,
     /// Only list incidents of this host.

@@ -8,11 +8,11 @@ use axum::response::Response;
 
 use super::details::{Details, IncidentQuery};
 use super::{incident, list};
-use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::layout::respond;
-use crate::operator::dashboard::snapshot::SnapshotCache;
+use crate::dashboard::context::Context;
+use crate::dashboard::layout::respond;
+use crate::dashboard::snapshot::SnapshotCache;
 
-pub(in crate::operator::dashboard) async fn incidents(
+pub(in crate::dashboard) async fn incidents(
     cx: Context,
     State(cache): State<Arc<SnapshotCache>>,
     Query(query): Query<IncidentQuery>,
@@ -25,7 +25,7 @@ pub(in crate::operator::dashboard) async fn incidents(
     respond(cx, page.await)
 }
 
-pub(in crate::operator::dashboard) async fn incident(
+pub(in crate::dashboard) async fn incident(
     cx: Context,
     State(cache): State<Arc<SnapshotCache>>,
     Path(id): Path<String>,

@@ -4,19 +4,19 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider::journal::Entry;
+use ha_decider_core::{Assessment, EventKind, Incident, InstanceState, Phase};
+use ha_model::UtcTime;
+use ha_status::i18n::tr;
+use ha_support::text::{printable, sanitize};
 use maud::{Markup, html};
 
 use super::commands;
 use super::details::{AffectedInstance, Details, EVACUABLE, EXCLUDED, REPORTED};
 use super::summary::{badge, decider_status, elapsed, label, situation, title, tone};
-use crate::failover::core::{Assessment, EventKind, Incident, InstanceState, Phase};
-use crate::failover::journal::Entry;
-use crate::model::UtcTime;
-use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::failover_cache::Failover;
-use crate::operator::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
-use crate::status::i18n::tr;
-use crate::support::text::{printable, sanitize};
+use crate::dashboard::context::Context;
+use crate::dashboard::failover_cache::Failover;
+use crate::dashboard::layout::{self, host_link, table, time_of_day, timestamp};
 
 /// Maximum number of instances in the table. The API returns all of them.
 const INSTANCES_MAX: usize = 500;

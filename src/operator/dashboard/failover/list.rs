@@ -2,16 +2,16 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider_core::Incident;
+use ha_status::i18n::tr;
+use ha_support::text::{printable, sanitize};
 use maud::{Markup, html};
 
 use super::details::{IncidentQuery, Listing};
 use super::summary::{badge, cause, decider_status, elapsed, link, situation};
-use crate::failover::core::Incident;
-use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::failover_cache::Failover;
-use crate::operator::dashboard::layout::{self, host_link, table, timestamp};
-use crate::status::i18n::tr;
-use crate::support::text::{printable, sanitize};
+use crate::dashboard::context::Context;
+use crate::dashboard::failover_cache::Failover;
+use crate::dashboard::layout::{self, host_link, table, timestamp};
 
 /// Maximum number of open incidents in the table. The API returns all of them.
 const OPEN_MAX: usize = 200;

@@ -2,26 +2,26 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_decider::journal::DeciderStatus;
+use ha_decider_core::coverage::Reason;
+use ha_decider_core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
+use ha_model::UtcTime;
+use ha_status::i18n::tr;
+use ha_status::{CodedProblem, HostView};
+use ha_support::text::{age, printable, sanitize};
 use maud::{Markup, html};
 
-use crate::failover::core::coverage::Reason;
-use crate::failover::core::{Assessment, Ending, Incident, Mode, Opener, Phase, Preview};
-use crate::failover::journal::DeciderStatus;
-use crate::model::UtcTime;
-use crate::operator::dashboard::context::Context;
-use crate::operator::dashboard::failover_cache::{Failover, FailoverResult};
-use crate::operator::dashboard::layout::{self, countdown, iso};
-use crate::operator::incident_summary;
-use crate::status::i18n::tr;
-use crate::status::{CodedProblem, HostView};
-use crate::support::text::{age, printable, sanitize};
+use crate::dashboard::context::Context;
+use crate::dashboard::failover_cache::{Failover, FailoverResult};
+use crate::dashboard::layout::{self, countdown, iso};
+use crate::incident_summary;
 
 /// Maximum number of incidents on the fleet page. A link leads to the full list.
 const CARDS_MAX: usize = 5;
 
 /// Renders the decider's status and the open incidents, either for `host` or for all hosts. Each incident lists the
 /// entries of `problems` that are its symptoms.
-pub(in crate::operator::dashboard) fn overview(
+pub(in crate::dashboard) fn overview(
     cx: Context,
     failover: &FailoverResult,
     problems: &[CodedProblem],
@@ -49,12 +49,12 @@ pub(in crate::operator::dashboard) fn overview(
 }
 
 /// Returns the open incidents, or none if the journal could not be read.
-pub(in crate::operator::dashboard) fn open_incidents(failover: &FailoverResult) -> &[Incident] {
+pub(in crate::dashboard) fn open_incidents(failover: &FailoverResult) -> &[Incident] {
     failover.as_ref().map_or(&[], |failover| &failover.open)
 }
 
 /// The hosts whose incidents the fleet page shows.
-pub(in crate::operator::dashboard) fn hosts_with_cards(
+pub(in crate::dashboard) fn hosts_with_cards(
     failover: &FailoverResult,
 ) -> impl Iterator<Item = &str> {
     open_incidents(failover)
@@ -64,13 +64,13 @@ pub(in crate::operator::dashboard) fn hosts_with_cards(
 }
 
 /// Whether the leader reports a condition that would block a failover.
-pub(in crate::operator::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
+pub(in crate::dashboard) fn is_blocked(failover: &FailoverResult) -> bool {
     let status = failover.as_ref().ok().and_then(|it| it.leader_status());
     status.is_some_and(|it| !it.blockers.is_empty())
 }
 
 /// A host's open incident.
-pub(in crate::operator::dashboard) fn incident_of<'a>(
+pub(in crate::dashboard) fn incident_of<'a>(
     failover: &'a FailoverResult,
     host: &str,
 ) -> Option<&'a Incident> {
@@ -78,7 +78,7 @@ pub(in crate::operator::dashboard) fn incident_of<'a>(
 }
 
 /// Renders a badge for the host's state. If the host has an open incident, adds a badge that links to the incident.
-pub(in crate::operator::dashboard) fn host_badges(
+pub(in crate::dashboard) fn host_badges(
     cx: Context,
     failover: &FailoverResult,
     host: &HostView,
@@ -95,7 +95,7 @@ pub(in crate::operator::dashboard) fn host_badges(
 }
 
 /// Renders the decider's mode and leader, or the reason why there is no leader.
-pub(in crate::operator::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
+pub(in crate::dashboard) fn decider_status(cx: Context, failover: &Failover) -> Markup {
     let Some(leader) = failover.leader() else {
         return match (failover.has_run, failover.deciders.is_empty()) {
             (false, _) => html! { p .decider.faint { (cx.text("decider-never")) } },

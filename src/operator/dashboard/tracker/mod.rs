@@ -11,11 +11,12 @@ mod schedule;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use ha_db::{ChangeFeed, Database, HEARTBEAT_AGE_MICROS_MAX, Roster, StoreError};
+use ha_model::CollectorRow;
+use ha_status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
+use ha_support::clock;
+
 use self::schedule::{Priority, REFRESH_PERIOD_MAX, Schedule};
-use crate::db::{ChangeFeed, Database, HEARTBEAT_AGE_MICROS_MAX, Roster, StoreError};
-use crate::model::CollectorRow;
-use crate::status::{Contested, FleetStatus, FleetSummary, InstanceIndex};
-use crate::support::clock;
 
 /// Number of hosts read per transaction. A transaction of this size takes about 50 ms, so it does not delay SQLite's
 /// checkpoints.

@@ -3,11 +3,11 @@
 //! The rolling refresh would read these small fleets every second, which would hide changes that the tracker missed.
 //! The tests therefore never let the refresh become due.
 
+use ha_model::{Evidence, Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
+use ha_status::ProblemKind;
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
 use super::*;
-use crate::model::{Evidence, Identity, Received, ReceivedMeter, Secret, UtcTime, Value};
-use crate::status::ProblemKind;
 
 const START: i64 = 1_800_000_000;
 
@@ -189,10 +189,7 @@ async fn silent_host_is_detected_by_the_change_poll() {
         [(ProblemKind::HostSilent, "c".into())]
     );
     let status = fixture.status.unwrap();
-    assert_eq!(
-        status.hosts[0].state(),
-        Some(crate::status::HostState::Silent)
-    );
+    assert_eq!(status.hosts[0].state(), Some(ha_status::HostState::Silent));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use crate::transport::publisher::queue::Batch;
+use crate::publisher::queue::Batch;
 
 /// A round that couldn't be delivered.
 #[derive(Debug, Clone)]
@@ -124,11 +124,11 @@ fn readings(rounds: impl IntoIterator<Item = (u64, Undelivered)>) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use ha_model::{Identity, Metadata, Reading, Sample, UtcTime, Volume, meters};
+    use ha_support::clock;
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Identity, Metadata, Reading, Sample, UtcTime, Volume, meters};
-    use crate::support::clock;
 
     fn round(seq: u64, readings: usize) -> Undelivered {
         let reading = Reading {

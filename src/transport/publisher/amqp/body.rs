@@ -4,11 +4,12 @@
 
 use std::hash::{BuildHasher, RandomState};
 
-use crate::config::pipeline::NotifierTarget;
-use crate::model::{Reading, UtcTime, Value};
-use crate::transport::publisher::queue::Batch;
-use crate::transport::wire::envelope::Notification;
-use crate::transport::wire::{self, Message, Signing};
+use ha_config::pipeline::NotifierTarget;
+use ha_model::{Reading, UtcTime, Value};
+use ha_wire::envelope::Notification;
+use ha_wire::{Message, Signing};
+
+use crate::publisher::queue::Batch;
 
 /// Maximum number of readings in one body. A lost body is resent in full.
 const READINGS_MAX: usize = 128;
@@ -61,7 +62,7 @@ impl BodyEncoder<'_> {
 
     /// Encodes readings as one body, plus one for each meter if configured. Returns `None` if a body is too large.
     fn bodies(&self, readings: &[Reading], at: UtcTime) -> Option<Vec<Vec<u8>>> {
-        let sign = |reading| wire::signed(reading, &self.target.path, self.signing);
+        let sign = |reading| ha_wire::signed(reading, &self.target.path, self.signing);
         let mut messages: Vec<Message> = readings.iter().map(sign).collect();
         let mut bodies = vec![self.body(&self.target.topic, &messages, at)?];
         if self.target.per_meter {
@@ -83,23 +84,24 @@ impl BodyEncoder<'_> {
             id: random() << 64 | random(),
             at,
         };
-        wire::envelope::encode(&notification, messages).filter(|body| body.len() <= BODY_BYTES_MAX)
+        ha_wire::envelope::encode(&notification, messages)
+            .filter(|body| body.len() <= BODY_BYTES_MAX)
     }
 }
 
 fn meter(message: &Message) -> String {
-    let name = wire::entry(message, METER).and_then(Value::as_str);
+    let name = ha_wire::entry(message, METER).and_then(Value::as_str);
     name.unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]
 mod tests {
+    use ha_config::pipeline::DeliveryPolicy;
+    use ha_model::{Identity, Metadata, Sample, Secret, Volume, meters};
     use proptest::prelude::*;
     use serde_json::Value as Json;
 
     use super::*;
-    use crate::config::pipeline::DeliveryPolicy;
-    use crate::model::{Identity, Metadata, Sample, Secret, Volume, meters};
 
     fn readings(sizes: &[usize]) -> Batch {
         let meters = [

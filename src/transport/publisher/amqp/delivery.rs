@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use ha_model::{Reading, closed_list};
+use ha_support::log::now_and_then;
+use ha_support::metrics::{self, metrics};
 use parking_lot::Mutex;
 
-use crate::model::{Reading, closed_list};
-use crate::support::log::now_and_then;
-use crate::support::metrics::{self, metrics};
-use crate::transport::publisher::{PUBLISHED, SENT_AGE, SENT_BYTES};
+use crate::publisher::{PUBLISHED, SENT_AGE, SENT_BYTES};
 
 metrics! {
     /// Metrics specific to RabbitMQ publishers.
@@ -160,7 +160,7 @@ fn was_connected(publisher: &str, is_connected: bool) -> Option<bool> {
 
 /// Logs the range of readings that RabbitMQ or the spool has accepted. These readings survive an agent crash. This log
 /// line is the starting point for tracing a missing reading.
-pub(in crate::transport::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
+pub(in crate::publisher) fn accepted(publisher: &str, readings: &[Reading]) {
     if let (Some(first), Some(last)) = (readings.first(), readings.last()) {
         let (epoch, first, last) = (first.identity.epoch, first.identity.seq, last.identity.seq);
         tracing::debug!(publisher, epoch, first, last, "readings accepted");

@@ -14,6 +14,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_config::BrokerSettings;
+use ha_config::pipeline::{DeliveryPolicy, NotifierTarget};
+use ha_model::Shared;
+use ha_support::clock;
+use ha_support::log::Chain;
+use ha_wire::Signing;
 use tokio::time::timeout;
 
 use self::backlog::{Backlog, Memory, Undelivered};
@@ -21,13 +27,7 @@ use self::body::{BodyEncoder, EncodedBatch};
 use self::delivery::{Delivery, Undeliverable};
 use self::session::Session;
 use super::queue::{Batch, Queue};
-use crate::config::BrokerSettings;
-use crate::config::pipeline::{DeliveryPolicy, NotifierTarget};
-use crate::model::Shared;
-use crate::support::clock;
-use crate::support::log::Chain;
-use crate::transport::broker::{self, Backoff, Broker, BrokerError, Link};
-use crate::transport::wire::Signing;
+use crate::broker::{self, Backoff, Broker, BrokerError, Link};
 
 /// How long a round may wait and still be sent as current state. If an older round were sent that way, the collector
 /// would mistake outdated readings for the current state.

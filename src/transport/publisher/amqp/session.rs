@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::{Stream, StreamExt};
+use ha_support::clock;
+use ha_wire::envelope;
 use lapin::options::BasicPublishOptions;
 use lapin::types::FieldTable;
 use lapin::{BasicProperties, Channel, Event};
@@ -16,9 +18,7 @@ use super::backlog::Undelivered;
 use super::body::EncodedBatch;
 use super::delivery::{Delivery, Undeliverable};
 use super::{ConnectionLost, NotifierPublisher, POLL_INTERVAL, declare};
-use crate::support::clock;
-use crate::transport::broker::{Link, Queue};
-use crate::transport::wire::envelope;
+use crate::broker::{Link, Queue};
 
 /// The number of encoded batches at which a group is full. The last round added is never split, so a group may exceed
 /// this number. Larger groups would not improve throughput, and a group must be resent in full if the connection is

@@ -2,11 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::model::closed_list;
-use crate::support::log::now_and_then;
-use crate::support::metrics::metrics;
-use crate::transport::publisher::amqp::delivery::accepted;
-use crate::transport::publisher::queue::Batch;
+use ha_model::closed_list;
+use ha_support::log::now_and_then;
+use ha_support::metrics::metrics;
+
+use crate::publisher::amqp::delivery::accepted;
+use crate::publisher::queue::Batch;
 
 metrics! {
     /// Metrics of a publisher's disk spool.

@@ -10,10 +10,10 @@
 use std::collections::BTreeMap;
 
 use crc::{CRC_32_ISCSI, Crc};
+use ha_model::{Identity, Meter, MeterType, Reading, Sample, UtcTime, Value, Volume};
+use ha_wire::msgpack;
 
 use super::record::{Decoded, Position};
-use crate::model::{Identity, Meter, MeterType, Reading, Sample, UtcTime, Value, Volume};
-use crate::transport::wire::msgpack;
 
 /// Marks the start of a record. Its first byte is invalid in UTF-8, so it never occurs in format 2, which is text.
 const RECORD_MAGIC: &[u8] = b"\xf5HR\x01";

@@ -18,6 +18,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use self::events::{SpoolEvent, SpoolLoss, SpoolView};
@@ -25,7 +26,6 @@ use self::record::Position;
 use self::store::Stats;
 use super::amqp::backlog::{Backlog, Undelivered};
 use super::queue::Batch;
-use crate::support::clock;
 
 /// Maximum number of readings written and synced at once, unless a single round has more. The rest follow immediately.
 const GROUP_READINGS_MAX: usize = 4096;

@@ -8,9 +8,8 @@
 
 use std::iter;
 
+use ha_model::{Reading, UtcTime};
 use sha2::{Digest, Sha256};
-
-use crate::model::{Reading, UtcTime};
 
 /// Maximum size of a record's readings as JSON, in bytes. This equals the maximum datagram size. A single reading that
 /// exceeds this size is not spooled, and no collector would accept such a reading anyway.

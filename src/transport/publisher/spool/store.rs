@@ -12,9 +12,10 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
+use ha_model::{Reading, UtcTime};
+
 use super::format1;
 use super::record::{self, Decoded, Position, RECORD_BYTES_MAX, Record};
-use crate::model::{Reading, UtcTime};
 
 /// Maximum size of a segment file in bytes. Disk space is freed one whole segment at a time.
 pub const SEGMENT_BYTES_MAX: usize = 1 << 20;

@@ -3,13 +3,14 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use ha_model::UtcTime;
+use ha_support::clock;
+
 use super::events::{SpoolEvent, SpoolLoss};
 use super::record::{Position, Record};
 use super::store::{Folder, Losses, Store, Stored};
 use super::{Spool, Task};
-use crate::model::UtcTime;
-use crate::support::clock;
-use crate::transport::publisher::queue::Batch;
+use crate::publisher::queue::Batch;
 
 /// The initial pause before retrying after a disk error.
 const PAUSE_FIRST: Duration = Duration::from_millis(250);

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ceilometer_ha::config::{self, ConfigText, DeciderSettings, Purpose};
-use ceilometer_ha::db::{CollectorHeartbeat, Database, ListeningCollector};
-use ceilometer_ha::failover::core::Host;
-use ceilometer_ha::failover::daemon::{Evidence, Topology};
-use ceilometer_ha::model::{Proof, Received, UtcTime, Value};
+use ha_config::{ConfigText, DeciderSettings, Purpose};
+use ha_db::{CollectorHeartbeat, Database, ListeningCollector};
+use ha_decider::daemon::{Evidence, Topology};
+use ha_decider_core::Host;
+use ha_model::{Proof, Received, UtcTime, Value};
 use serde_json::{Value as Json, json};
 
 use crate::support::store::{Scratch, about, by_path, reading_of};
@@ -85,7 +85,7 @@ impl Fleet {
             path: "ha.conf".into(),
             text: format!("[decider]\n{options}"),
         };
-        let loaded = config::load(Purpose::Everything, &[file], &[], "ctl", true).unwrap();
+        let loaded = ha_config::load(Purpose::Everything, &[file], &[], "ctl", true).unwrap();
         let database = Database::open(&scratch.url).await.unwrap();
         let mut fleet = Fleet {
             scratch,

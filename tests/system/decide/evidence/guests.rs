@@ -1,5 +1,6 @@
 //! Tests what the decider derives from the history of the guests' states.
 
+use ha_decider::evidence;
 use serde_json::json;
 
 use super::fleet::{Fleet, at};
@@ -15,7 +16,7 @@ fn report(fleet: &mut Fleet, host: &str, instance: &str, state: f64) {
 }
 
 async fn duplicates(fleet: &Fleet, known: Option<&[String]>) -> Vec<String> {
-    let found = fleet.database.duplicates(known).await.unwrap();
+    let found = evidence::duplicates(&fleet.database, known).await.unwrap();
     Vec::from_iter(found.iter().map(|(id, hosts)| format!("{id} {hosts:?}")))
 }
 
@@ -67,7 +68,9 @@ pub(super) async fn only_a_recorded_stop_ends_a_run(scratch: Scratch) {
     report(&mut fleet, "node", "interrupted", SHUT_OFF);
     fleet.run(5).await;
 
-    let guests = fleet.database.guests("node", &[]).await.unwrap();
+    let guests = evidence::guests(&fleet.database, "node", &[])
+        .await
+        .unwrap();
     let runs = Vec::from_iter(guests.iter().map(|it| (&*it.instance, it.ran_until)));
     let expected = [
         ("halted", Some(at(20))),

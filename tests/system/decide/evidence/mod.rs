@@ -4,8 +4,9 @@ pub(crate) mod fleet;
 mod guests;
 mod storage_probes;
 
-use ceilometer_ha::failover::core::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
-use ceilometer_ha::model::Proof;
+use ha_decider::evidence;
+use ha_decider_core::{Excuse, GuestState, Heartbeat, ProbeResult, Storage};
+use ha_model::Proof;
 use serde_json::json;
 
 use self::fleet::{Fleet, GATEWAY, PATH, at};
@@ -395,9 +396,7 @@ async fn guest_query_includes_reports_of_the_same_instances_from_other_hosts(scr
         .agent("former")
         .set("instance.round", "former", 0.0, json!({}));
     fleet.run(5).await;
-    let guests = fleet
-        .database
-        .guests("source", &["A".to_owned()])
+    let guests = evidence::guests(&fleet.database, "source", &["A".to_owned()])
         .await
         .unwrap();
     let found = guests
@@ -438,7 +437,7 @@ async fn only_guests_running_before_a_reboot_are_listed_as_interrupted(scratch: 
     fleet.agents.insert("node".to_owned(), agent);
     set(&mut fleet, "running", 5.0);
     fleet.run(2).await;
-    let list = fleet.database.guest_list("node").await.unwrap();
+    let list = evidence::guest_list(&fleet.database, "node").await.unwrap();
     assert_eq!(list.guests.len(), 4);
     assert_eq!(
         Vec::from_iter(list.interrupted),

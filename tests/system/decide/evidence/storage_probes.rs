@@ -1,6 +1,6 @@
 //! Tests how the readings of service and path probes become the decider's evidence.
 
-use ceilometer_ha::failover::core::{Gateway, ProbeResult};
+use ha_decider_core::{Gateway, ProbeResult};
 use serde_json::json;
 
 use super::fleet::{Fleet, at};

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 
-use ceilometer_ha::db::Database;
-use ceilometer_ha::model::Secret;
+use ha_db::Database;
+use ha_model::Secret;
 use nix::sys::signal::Signal;
 use serde_json::json;
 

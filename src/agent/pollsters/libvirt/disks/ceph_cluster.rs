@@ -3,10 +3,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ha_config::{ContainerMount, services_of};
+use ha_model::storage_probe::ProbeKind;
+
 use super::ceph_conf::CephConf;
 use super::config_files::{excerpt, read_file};
-use crate::config::{ContainerMount, services_of};
-use crate::model::storage_probe::ProbeKind;
 
 /// A user of Ceph and its configuration file.
 #[derive(Debug, Clone, PartialEq, Eq)]

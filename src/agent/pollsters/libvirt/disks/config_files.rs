@@ -4,7 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-use crate::support::files::read_whole;
+use ha_support::files::read_whole;
 
 /// Maximum size of one file. Nova's sample configuration has 200 kB. A larger file is refused.
 const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use ha_config::ContainerMount;
+use ha_model::FailReason;
+
 use self::block::BlockDevices;
 pub(super) use self::nova_config::NovaConfig;
 pub(super) use self::nova_storage::HostStorage;
@@ -24,9 +27,7 @@ use self::services::Disks;
 use super::domain::{self, DiskSource, Domain};
 use super::link::LibvirtLink;
 use super::sys::LibvirtConnection;
-use crate::agent::pollsters::mounts::Mount;
-use crate::config::ContainerMount;
-use crate::model::FailReason;
+use crate::pollsters::mounts::Mount;
 
 /// Maximum size in bytes of one instance's storage list, so that its state reading fits into a small datagram. Entries
 /// beyond the limit are replaced by one `unknown` entry.

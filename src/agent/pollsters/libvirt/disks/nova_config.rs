@@ -3,13 +3,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ha_config::ini::{self, Entry};
+
 use super::ceph_cluster::CephClient;
 use super::config_files::{conf_files, excerpt, existing, read_file};
-use crate::config::ini::{self, Entry};
 
 /// The settings that matter to an evacuation.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::agent::pollsters::libvirt) struct NovaConfig {
+pub(in crate::pollsters::libvirt) struct NovaConfig {
     pub(super) backend: ImageBackend,
     pub(super) ceph: CephClient,
 }
@@ -28,7 +29,7 @@ pub(super) enum ImageBackend {
 impl NovaConfig {
     /// Reads Nova's configuration files. Few users may read them, so this falls back to an excerpt that the systemd
     /// unit creates.
-    pub(in crate::agent::pollsters::libvirt) fn read() -> Option<Self> {
+    pub(in crate::pollsters::libvirt) fn read() -> Option<Self> {
         Self::read_from(Path::new("/etc/nova"), Some(&excerpt("nova.conf")))
     }
 

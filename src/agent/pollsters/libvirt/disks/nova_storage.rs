@@ -8,21 +8,21 @@ use std::path::{Component, Path};
 
 use super::nova_config::{ImageBackend, NovaConfig};
 use super::{Backing, Resolver, bounded};
-use crate::agent::pollsters::libvirt::domain::DiskSource;
-use crate::agent::pollsters::mounts::Mount;
+use crate::pollsters::libvirt::domain::DiskSource;
+use crate::pollsters::mounts::Mount;
 
 /// Where Nova keeps disks on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::agent::pollsters::libvirt) struct HostStorage {
+pub(in crate::pollsters::libvirt) struct HostStorage {
     /// The storage locations; empty if unknown.
-    pub(in crate::agent::pollsters::libvirt) stores: Vec<String>,
-    pub(in crate::agent::pollsters::libvirt) ceph_fsid: Option<String>,
+    pub(in crate::pollsters::libvirt) stores: Vec<String>,
+    pub(in crate::pollsters::libvirt) ceph_fsid: Option<String>,
 }
 
 impl Resolver {
     /// Determines where Nova stores disks on this host. Uses the locations of existing guest disks, or Nova's
     /// configuration if the host has no guest disks.
-    pub(in crate::agent::pollsters::libvirt) fn host_storage<'a>(
+    pub(in crate::pollsters::libvirt) fn host_storage<'a>(
         &self,
         of_guests: impl Iterator<Item = &'a String>,
         config: Option<NovaConfig>,

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{Backing, Resolver};
-use crate::agent::pollsters::libvirt::domain::DiskSource;
+use crate::pollsters::libvirt::domain::DiskSource;
 
 /// Maximum size in bytes of one instance's monitor list, so that its state reading fits into a small datagram. A longer
 /// list is replaced by `unknown`.
@@ -43,7 +43,7 @@ impl Resolver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::pollsters::libvirt::domain;
+    use crate::pollsters::libvirt::domain;
 
     fn monitors(sources: &[String]) -> Vec<String> {
         let disks = sources

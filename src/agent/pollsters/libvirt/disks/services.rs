@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
+use ha_config::{AllSettings, SERVICES_MAX, services_of};
+use ha_model::storage_probe::{ProbeKind, other_port, server};
+
 use super::Resolver;
 use super::ceph_cluster::{CephClient, CephCluster};
 use super::config_files::conf_files;
 use super::nova_config::NovaConfig;
-use crate::config::{AllSettings, SERVICES_MAX, services_of};
-use crate::model::storage_probe::{ProbeKind, other_port, server};
 
 /// Storage identifiers such as `rbd:vms`, each with the `HOST[:PORT]` of its servers.
 pub(crate) type Disks = BTreeMap<String, BTreeSet<String>>;

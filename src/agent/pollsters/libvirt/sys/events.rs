@@ -4,14 +4,14 @@ use std::ffi::{c_char, c_int, c_void};
 use std::mem::transmute;
 use std::sync::{OnceLock, Weak};
 
+use ha_model::FailReason;
 use uuid::Uuid;
 use virt_sys::{self as sys, virConnectPtr as Connection, virDomainPtr as Domain};
 
 use super::failure::{last_failure, text_of};
 use super::{EventListener, LibvirtFailure};
-use crate::agent::pollsters::libvirt::report::{DomainEvent, Event};
-use crate::agent::pollsters::libvirt::state::{io_error_reason, watchdog_action};
-use crate::model::FailReason;
+use crate::pollsters::libvirt::report::{DomainEvent, Event};
+use crate::pollsters::libvirt::state::{io_error_reason, watchdog_action};
 
 /// Starts libvirt's event loop, which keepalive and events need. There is one thread per process, and it must start
 /// before the first connection is opened.

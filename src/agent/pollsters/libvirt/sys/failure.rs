@@ -2,9 +2,8 @@
 
 use std::ffi::{CStr, c_char, c_int};
 
+use ha_model::FailReason;
 use virt_sys as sys;
-
-use crate::model::FailReason;
 
 /// A call to libvirt that failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -14,18 +14,17 @@ use std::mem::ManuallyDrop;
 use std::ptr;
 use std::sync::Weak;
 
+use ha_model::FailReason;
 use uuid::Uuid;
 use virt::connect::Connect;
 use virt_sys as sys;
 
 use self::events::{closed, event_callbacks, release, start_event_loop};
+pub use self::failure::LibvirtFailure;
 use self::failure::{last_failure, text_of};
 use self::statistics::take_records;
 use super::access::AccessProblem;
 use super::report::{Counters, DomainState, Event};
-use crate::model::FailReason;
-
-pub use self::failure::LibvirtFailure;
 
 /// Receives events on libvirt's event loop thread. Must not block or panic.
 pub type EventListener = dyn Fn(Event) + Send + Sync;

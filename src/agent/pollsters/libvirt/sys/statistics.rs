@@ -3,13 +3,13 @@
 use std::ffi::c_int;
 use std::slice;
 
+use ha_model::Value;
 use uuid::Uuid;
 use virt_sys as sys;
 
 use super::events::domain_uuid;
 use super::failure::text_of;
-use crate::agent::pollsters::libvirt::report::Counters;
-use crate::model::Value;
+use crate::pollsters::libvirt::report::Counters;
 
 /// Copies and frees the records that a libvirt call returned. A failed call has none.
 pub(super) fn take_records(

@@ -15,15 +15,15 @@ use std::sync::mpsc::{self, Receiver, TryRecvError};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ha_support::clock;
 use nix::errno::Errno;
 use nix::sys::{prctl, stat};
 use parking_lot::Mutex;
 
 use super::messages::{ReadResult, Request, Response};
-use crate::agent::pollsters::libvirt::disks;
-use crate::agent::pollsters::mounts::Mount;
-use crate::agent::pollsters::storage_memory::PathLocation;
-use crate::support::clock;
+use crate::pollsters::libvirt::disks;
+use crate::pollsters::mounts::Mount;
+use crate::pollsters::storage_memory::PathLocation;
 
 /// The name of the process.
 pub(super) const NAME: &str = "ha-io-probe";

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::pollsters::storage_memory::PathLocation;
+use crate::pollsters::storage_memory::PathLocation;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {

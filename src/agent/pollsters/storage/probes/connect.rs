@@ -4,11 +4,10 @@ use std::io;
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
+use ha_support::clock;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use socket2::Socket;
-
-use crate::support::clock;
 
 /// How long a connection request may go unanswered before the next port is tried too. A firewall may silently drop the
 /// requests to one port.

@@ -18,6 +18,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use ha_config::{ComputeSettings, StorageProbeSettings};
+use ha_model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port};
+use ha_model::{FailReason, GatewayStatus};
+use ha_support::clock;
+
 use self::path::PathProbe;
 use self::service::{NO_CONNECTION, ServiceProbe};
 use self::verdict::{Outcome, ProbeReport};
@@ -25,12 +30,8 @@ use self::worker::{Progress, Worker};
 use super::judge::{self, GatewayVerdict};
 use super::names::host_of;
 use super::protocol::Protocol;
-use crate::agent::pollsters::Context;
-use crate::agent::pollsters::storage_memory::{SharedMemory, gateway_key};
-use crate::config::{ComputeSettings, StorageProbeSettings};
-use crate::model::storage_probe::{ANY_STORAGE, ProbeKind, UNKNOWN_DISK, is_ping, other_port};
-use crate::model::{FailReason, GatewayStatus};
-use crate::support::clock;
+use crate::pollsters::Context;
+use crate::pollsters::storage_memory::{SharedMemory, gateway_key};
 
 /// Delay from the start of a round to the start of its service and path probes. The delay does not apply if the pings
 /// finish earlier.

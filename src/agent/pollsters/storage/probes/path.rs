@@ -3,11 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ha_model::{FailReason, GatewayStatus};
+
 use super::verdict::Outcome;
 use super::worker::Attempt;
-use crate::agent::pollsters::storage::io_probe::{self, ReadResult};
-use crate::agent::pollsters::storage_memory::SharedMemory;
-use crate::model::{FailReason, GatewayStatus};
+use crate::pollsters::storage::io_probe::{self, ReadResult};
+use crate::pollsters::storage_memory::SharedMemory;
 
 /// One file or block device.
 pub(super) struct PathProbe {

@@ -6,20 +6,20 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
+use ha_config::ComputeSettings;
+use ha_model::{FailReason, GatewayStatus};
+use ha_support::clock;
 use nix::errno::Errno;
 use socket2::{Domain, Socket, Type};
 
 use super::connect::{NEXT_PORT_AFTER, Requests, is_readable};
 use super::verdict::Outcome;
 use super::worker::Attempt;
-use crate::agent::pollsters::ping::path::{Directness, PathState, Route};
-use crate::agent::pollsters::ping::routes::{Routes, subnet_of};
-use crate::agent::pollsters::ping::socket::random;
-use crate::agent::pollsters::storage::protocol::{Protocol, Reply};
-use crate::agent::pollsters::storage_memory::{BestRoute, Compared, SharedMemory};
-use crate::config::ComputeSettings;
-use crate::model::{FailReason, GatewayStatus};
-use crate::support::clock;
+use crate::pollsters::ping::path::{Directness, PathState, Route};
+use crate::pollsters::ping::routes::{Routes, subnet_of};
+use crate::pollsters::ping::socket::random;
+use crate::pollsters::storage::protocol::{Protocol, Reply};
+use crate::pollsters::storage_memory::{BestRoute, Compared, SharedMemory};
 
 /// How long a connection request may go unanswered before the attempt counts as stalled. It covers the first
 /// retransmission, after one second.

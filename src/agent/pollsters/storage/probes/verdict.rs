@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::agent::pollsters::ping::verdict::{PingResult, PingVerdict};
-use crate::agent::pollsters::storage::judge::{self, GatewayVerdict};
-use crate::config::Quorum;
-use crate::model::storage_probe::{ANY_STORAGE, LOCAL_DISK, ProbeKind, backend};
-use crate::model::{FailReason, GatewayStatus};
+use ha_config::Quorum;
+use ha_model::storage_probe::{ANY_STORAGE, LOCAL_DISK, ProbeKind, backend};
+use ha_model::{FailReason, GatewayStatus};
+
+use crate::pollsters::ping::verdict::{PingResult, PingVerdict};
+use crate::pollsters::storage::judge::{self, GatewayVerdict};
 
 /// The result of one probe attempt. A failure counts as a loss only if the target has answered before.
 #[derive(Debug, Clone, PartialEq)]
@@ -177,8 +178,9 @@ fn is_lost(members: &[&ProbeReport], quorum: Quorum) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use Quorum::{Any, AtLeast, Majority};
+
+    use super::*;
 
     const NO_PINGS: Result<bool, FailReason> = Err(FailReason::NotConfigured);
 

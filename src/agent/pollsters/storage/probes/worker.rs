@@ -4,10 +4,10 @@ use std::io;
 use std::sync::Arc;
 use std::time::Instant;
 
+use ha_support::clock;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::verdict::Outcome;
-use crate::support::clock;
 
 const STACK_BYTES: usize = 256 * 1024;
 

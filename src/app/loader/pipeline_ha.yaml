@@ -1,0 +1,1 @@
+../../../pipeline_ha.yaml
