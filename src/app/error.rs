@@ -1,10 +1,8 @@
-//! The top-level error type and its mapping to exit codes.
+//! The top-level error type.
 
 use std::path::PathBuf;
 
 use ha_config::Problems;
-
-use super::output;
 
 /// The reason for which a program exits early or unsuccessfully.
 #[derive(Debug, thiserror::Error)]
@@ -47,17 +45,4 @@ impl DaemonError {
             source: source.into(),
         }
     }
-}
-
-/// Prints any error and its causes to stderr, and returns the exit code: 2 for usage or configuration errors, 3 for
-/// urgent problems in the fleet, and 1 for other failures.
-pub fn exit(result: Result<(), DaemonError>) -> std::process::ExitCode {
-    let (error, code) = match result {
-        Ok(()) | Err(DaemonError::Unread) => return 0.into(),
-        Err(DaemonError::Unwell) => return 3.into(),
-        Err(error @ (DaemonError::Config(_) | DaemonError::Read { .. })) => (error, 2),
-        Err(error @ DaemonError::Failed { .. }) => (error, 1),
-    };
-    output::print_to_stderr(format_args!("error: {}", ha_support::log::Chain(&error)));
-    code.into()
 }

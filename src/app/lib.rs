@@ -2,16 +2,19 @@
 //!
 //! It may not use the database, or depend on any one program.
 //!
+//! Each module uses only those above it:
+//!
 //! | module | job |
 //! |---|---|
-//! | `cli` | arguments, manual pages and terminal output |
-//! | `credentials` | the telemetry secret and host key files |
-//! | `daemon` | process setup, instance lock, reloads, systemd and the health endpoint |
-//! | `error` | the top-level error and exit codes |
+//! | `error` | the top-level error |
 //! | `health` | the answers to `/healthz`, `/readyz` and `/metrics` |
-//! | `loader` | reading the configuration files |
-//! | `logging` | log formats and destinations |
 //! | `runtime` | signals, worker threads and shutdown |
+//! | `output` | writes to stdout and stderr |
+//! | `logging` | log formats and destinations |
+//! | `credentials` | the telemetry secret and host key files |
+//! | `loader` | the shared arguments, and the configuration files that they name |
+//! | `cli` | manual pages, output formats, exit codes and one-shot publishing |
+//! | `daemon` | process setup, instance lock, reloads, systemd and the health endpoint |
 #![forbid(unsafe_code)]
 
 mod cli;
@@ -21,17 +24,19 @@ mod error;
 pub mod health;
 mod loader;
 pub mod logging;
+pub mod output;
 mod runtime;
 
 use std::time::Duration;
 
-pub use cli::args::ConfigArgs;
+pub use cli::exit::exit;
 pub use cli::format::Format;
 pub use cli::manual::arguments;
-pub use cli::{format, output, sender};
+pub use cli::{format, sender};
 pub use credentials::{key_files, keys, secret};
 pub use daemon::{http, instance_lock, process, process_metrics, reload, systemd};
-pub use error::{DaemonError, exit};
+pub use error::DaemonError;
+pub use loader::args::ConfigArgs;
 pub(crate) use loader::configuration;
 pub use loader::configuration::{ComponentFiles, Configuration};
 pub use loader::files::{load_settings, read_error};

@@ -1,6 +1,8 @@
-//! Reads files up to a size limit.
+//! Reads files up to a size limit, and decodes their text.
 
+use std::fs::File;
 use std::io::{self, Read};
+use std::path::Path;
 
 /// Reads a whole file. A file of more than `bytes_max` bytes, a whole number of MiB, is an error and is never cut short.
 pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
@@ -14,6 +16,43 @@ pub fn read_whole(file: impl Read, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Reads at most `bytes_max` + 1 bytes of a file, so that the caller can detect an oversized one.
+pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let limit = u64::try_from(bytes_max)
+        .unwrap_or(u64::MAX)
+        .saturating_add(1);
+    let mut bytes = Vec::new();
+    File::open(path)?.take(limit).read_to_end(&mut bytes)?;
+    Ok(bytes)
+}
+
+/// Decodes a text file from UTF-8 or UTF-16, and converts all line endings to LF.
+pub fn decode_text(bytes: Vec<u8>) -> String {
+    String::from_utf8_lossy(&as_utf8(bytes))
+        .replace("\r\n", "\n")
+        .replace('\r', "\n")
+}
+
+/// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
+pub fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
+    let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
+        Some([0xff, 0xfe]) => u16::from_le_bytes,
+        Some([0xfe, 0xff]) => u16::from_be_bytes,
+        _ => {
+            return bytes
+                .strip_prefix(b"\xef\xbb\xbf")
+                .map(<[u8]>::to_vec)
+                .unwrap_or(bytes);
+        }
+    };
+    let pairs = bytes.chunks_exact(2).skip(1);
+    let units: Vec<u16> = pairs
+        .filter_map(|pair| pair.try_into().ok())
+        .map(unit)
+        .collect();
+    String::from_utf16_lossy(&units).into_bytes()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -25,5 +64,20 @@ mod tests {
         assert_eq!(at_limit.unwrap().len(), 1 << 20);
         let endless = read_whole(io::repeat(0), limit);
         assert_eq!(endless.unwrap_err().to_string(), "the file exceeds 1 MiB");
+    }
+
+    #[test]
+    fn utf16_and_byte_order_marks_are_converted_to_plain_utf8() {
+        for bytes in [
+            &b"a\xc3\xb3"[..],
+            b"\xef\xbb\xbfa\xc3\xb3",
+            b"\xff\xfea\0\xf3\0",
+            b"\xfe\xff\0a\0\xf3",
+        ] {
+            assert_eq!(as_utf8(bytes.to_vec()), "a\u{f3}".as_bytes(), "{bytes:?}");
+        }
+        for bytes in [&b""[..], b"\xff", b"\xff\xfe", b"\xff\xfea"] {
+            as_utf8(bytes.to_vec());
+        }
     }
 }

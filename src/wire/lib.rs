@@ -14,6 +14,7 @@
 
 pub mod envelope;
 mod frame;
+mod incoming;
 mod json;
 pub mod keys;
 mod legacy;
@@ -28,12 +29,11 @@ pub mod signature;
 mod verifier;
 
 use ha_model::Value;
-pub use message::{
-    Datagram, Message, Signing, VERSION, accept, encode, pack, receive, receive_body, signed,
-};
+pub use message::{Datagram, Message, Signing, VERSION, accept, encode, pack, signed};
 pub use refusal::Refusal;
 
 pub use self::frame::{Frame, Measurement, RepeatedFrame, frames, is_frame, with_measurements};
+pub use self::incoming::{receive, receive_body};
 pub use self::legacy::LegacyHosts;
 pub use self::origin::Via;
 pub use self::verifier::{KeyOwners, Verifier, VerifierRules};

@@ -13,7 +13,7 @@ use rmp::encode::ByteBuf;
 
 use super::keys::HostKey;
 use super::pytext::{self, Dialect};
-use super::{Frame, Refusal, Verifier, Via, entry, envelope, is_frame, msgpack, proof, signature};
+use super::{Refusal, Verifier, Via, entry, msgpack, proof, signature};
 
 /// The format version sent as `ha_v`. A message with a higher version is still decoded, using the known fields, so that
 /// an older collector does not see a newer agent as silent.
@@ -26,7 +26,7 @@ pub const VERSION: u64 = 1;
 /// [`portable_float`]). The two verifiers then differ only for strings or maps inside lists, and no built-in meter uses
 /// those.
 ///
-/// An empty secret yields an empty signature, as in Ceilometer. [`receive`] rejects such a message.
+/// An empty secret yields an empty signature, as in Ceilometer. [`receive`](crate::receive) rejects such a message.
 pub fn encode(reading: &Reading, path: &str, signing: &Signing) -> Vec<u8> {
     let mut out = ByteBuf::with_capacity(TYPICAL_BYTES);
     msgpack::write_map(&mut out, &signed(reading, path, signing));
@@ -158,59 +158,6 @@ impl Datagram {
         let head = msgpack::list_head(self.messages + 1).len();
         self.messages < msgpack::MESSAGES_MAX && head + self.bytes.len() + bytes <= limit
     }
-}
-
-/// Verifies and decodes a datagram in either format. In Ceilometer's format, an invalid message does not affect the
-/// others.
-pub fn receive(
-    datagram: &[u8],
-    verifier: &Verifier,
-    via: Via<'_>,
-) -> (Vec<Received>, Vec<Refusal>) {
-    if is_frame(datagram) {
-        return match Frame::open(datagram) {
-            Ok(frame) => frame.receive(verifier, via),
-            Err(refusal) => (Vec::new(), vec![refusal]),
-        };
-    }
-    let messages = msgpack::messages(datagram);
-    accept_each(messages.into_iter(), verifier, via)
-}
-
-/// Decodes an AMQP body and passes each message through [`accept`]. A body that cannot be opened counts as one
-/// rejection.
-pub fn receive_body(
-    body: &[u8],
-    verifier: &Verifier,
-    via: Via<'_>,
-) -> (Vec<Received>, Vec<Refusal>) {
-    match envelope::open(body) {
-        Ok(body) => accept_each(body.messages(), verifier, via),
-        Err(refusal) => (Vec::new(), vec![refusal]),
-    }
-}
-
-fn accept_each<K: AsRef<str>>(
-    messages: impl Iterator<Item = Result<Vec<(K, Value)>, Refusal>>,
-    verifier: &Verifier,
-    via: Via<'_>,
-) -> (Vec<Received>, Vec<Refusal>) {
-    let mut received: Vec<Received> = Vec::with_capacity(messages.size_hint().0);
-    let mut refusals = Vec::new();
-    for message in messages {
-        match message.and_then(|message| accept(message, verifier, via)) {
-            Ok(mut message) => {
-                if let Some(before) = received.last()
-                    && before.metadata == message.metadata
-                {
-                    message.metadata = Arc::clone(&before.metadata);
-                }
-                received.push(message);
-            }
-            Err(refusal) => refusals.push(refusal),
-        }
-    }
-    (received, refusals)
 }
 
 /// Verifies a decoded message, then extracts its fields.

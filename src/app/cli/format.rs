@@ -6,8 +6,8 @@ use ha_support::printer::TableOptions;
 use ha_support::text::json;
 use serde::Serialize;
 
-use super::output;
 use crate::DaemonError;
+use crate::output;
 
 /// The table width, in columns, if the terminal's width is unknown.
 const WIDTH_DEFAULT: usize = 100;

@@ -11,7 +11,7 @@ use ha_config::options::OPTIONS;
 use ha_config::spec::OptionSpec;
 use roff::{Roff, bold, roman};
 
-use super::output;
+use crate::output;
 
 /// A hidden flag for packagers. It writes the manual pages and completions to the directory given after it, and exits.
 const GENERATE: &str = "--generate";

@@ -1,7 +1,6 @@
-//! Command-line support: shared arguments, manual pages, output, and publishing from one-shot commands.
+//! Command-line support: manual pages, output formats, exit codes, and publishing from one-shot commands.
 
-pub(crate) mod args;
+pub(crate) mod exit;
 pub mod format;
 pub(crate) mod manual;
-pub mod output;
 pub mod sender;

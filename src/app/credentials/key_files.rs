@@ -5,10 +5,10 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
+use ha_support::files::decode_text;
 use ha_wire::keys::{HostKey, KeyRing};
 
 use super::key_format::{check_version, with_version};
-use crate::files::decode_text;
 
 /// The file mode of a key file.
 const OWNER_ONLY: u32 = 0o600;

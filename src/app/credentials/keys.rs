@@ -7,11 +7,11 @@ use std::path::Path;
 
 use ha_config::{Problem, Problems, Scope, Settings, Severity};
 use ha_model::is_host_name;
+use ha_support::files::{decode_text, read_bounded};
 use ha_wire::keys::{HOST_KEY_BYTES_MAX, HostKey, KEYS_BYTES_MAX, KeyRing, KeysError};
 
 use super::key_format::check_version;
 use crate::DaemonError;
-use crate::files::{decode_text, read_bounded};
 
 /// The group and other permission bits of a file mode.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;

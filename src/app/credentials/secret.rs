@@ -10,9 +10,9 @@ use std::path::Path;
 
 use ha_config::Settings;
 use ha_model::Secret;
+use ha_support::files::decode_text;
 
 use crate::DaemonError;
-use crate::files::decode_text;
 
 /// The name of the file in `state_path` that holds the generated secret.
 const FILE: &str = "telemetry_secret";

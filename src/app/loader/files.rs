@@ -1,7 +1,7 @@
 //! Reads configuration files, secret files and the environment for the parsers in `config`, which do no I/O.
 
-use std::fs::{self, File};
-use std::io::{self, Read};
+use std::fs;
+use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,9 +10,10 @@ use ha_config::{
     Account, BrokerSettings, ConfigText, Draft, FILE_BYTES_MAX, Inputs, Loaded, Problem, Problems,
     SECRET_BYTES_MAX, Scope, SecretText, Settings, Severity,
 };
+use ha_support::files::{as_utf8, decode_text, read_bounded};
 
+use super::args::SYSTEM_CONFIG;
 use super::defaults;
-use crate::cli::args::SYSTEM_CONFIG;
 use crate::{ConfigArgs, DaemonError, output};
 
 /// The environment variable in which systemd passes the unit's credentials directory.
@@ -150,43 +151,6 @@ pub fn read(path: &Path) -> Result<ConfigText, DaemonError> {
     Ok(ConfigText { path, text })
 }
 
-/// Reads at most `bytes_max` + 1 bytes of a file, so that the caller can detect an oversized one.
-pub fn read_bounded(path: &Path, bytes_max: usize) -> io::Result<Vec<u8>> {
-    let limit = u64::try_from(bytes_max)
-        .unwrap_or(u64::MAX)
-        .saturating_add(1);
-    let mut bytes = Vec::new();
-    File::open(path)?.take(limit).read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-/// Decodes a text file from UTF-8 or UTF-16, and converts all line endings to LF.
-pub fn decode_text(bytes: Vec<u8>) -> String {
-    String::from_utf8_lossy(&as_utf8(bytes))
-        .replace("\r\n", "\n")
-        .replace('\r', "\n")
-}
-
-/// Converts UTF-16 to UTF-8 and strips a byte order mark, for files saved on Windows.
-pub(crate) fn as_utf8(bytes: Vec<u8>) -> Vec<u8> {
-    let unit: fn([u8; 2]) -> u16 = match bytes.get(..2) {
-        Some([0xff, 0xfe]) => u16::from_le_bytes,
-        Some([0xfe, 0xff]) => u16::from_be_bytes,
-        _ => {
-            return bytes
-                .strip_prefix(b"\xef\xbb\xbf")
-                .map(<[u8]>::to_vec)
-                .unwrap_or(bytes);
-        }
-    };
-    let pairs = bytes.chunks_exact(2).skip(1);
-    let units: Vec<u16> = pairs
-        .filter_map(|pair| pair.try_into().ok())
-        .map(unit)
-        .collect();
-    String::from_utf16_lossy(&units).into_bytes()
-}
-
 /// Reads a file that holds the value of one option.
 fn secret(path: &Path) -> SecretText {
     let metadata = fs::metadata(path);
@@ -240,24 +204,4 @@ pub fn host_name() -> String {
         .ok()
         .and_then(|name| name.into_string().ok())
         .unwrap_or_else(|| "localhost".to_owned())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn utf16_and_byte_order_marks_are_converted_to_plain_utf8() {
-        for bytes in [
-            &b"a\xc3\xb3"[..],
-            b"\xef\xbb\xbfa\xc3\xb3",
-            b"\xff\xfea\0\xf3\0",
-            b"\xfe\xff\0a\0\xf3",
-        ] {
-            assert_eq!(as_utf8(bytes.to_vec()), "a\u{f3}".as_bytes(), "{bytes:?}");
-        }
-        for bytes in [&b""[..], b"\xff", b"\xff\xfe", b"\xff\xfea"] {
-            as_utf8(bytes.to_vec());
-        }
-    }
 }

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use ha_app::DaemonError;
-use ha_app::files::read_bounded;
 use ha_app::{ComponentFiles, Configuration};
 use ha_config::AllSettings;
 use ha_config::spec::OptionSpec;
 use ha_config::{DeciderSettings, Draft, FILE_BYTES_MAX, Problem, Problems, Severity};
 use ha_fence::DevicesFile;
+use ha_support::files::read_bounded;
 use ha_support::log::Chain;
 use sha2::{Digest, Sha256};
 

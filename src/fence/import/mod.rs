@@ -27,8 +27,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use ha_app::files::decode_text;
 use ha_decider_core::is_same_uuid;
+use ha_support::files::decode_text;
 use ha_support::text::paste_hint;
 
 use self::bmc::Bmc;

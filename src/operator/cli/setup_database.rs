@@ -8,6 +8,7 @@ use ha_app::{ConfigArgs, DaemonError, Format, check_config, files, signals};
 use ha_config::{Account, Connection, MysqlConnection, SECRET_BYTES_MAX, Scope};
 use ha_db::accounts;
 use ha_model::Secret;
+use ha_support::files::{decode_text, read_bounded};
 use serde::Serialize;
 
 /// The arguments of `compute-ha setup-database`.
@@ -74,11 +75,9 @@ fn password(args: &SetupDatabaseArgs) -> Result<Option<Secret>, DaemonError> {
     let Some(path) = &args.admin_password_file else {
         return Ok(None);
     };
-    let bytes = files::read_bounded(path, SECRET_BYTES_MAX)
-        .map_err(|error| files::read_error(path, error))?;
-    Ok(Some(Secret::new(
-        files::decode_text(bytes).trim_end_matches('\n'),
-    )))
+    let bytes =
+        read_bounded(path, SECRET_BYTES_MAX).map_err(|error| files::read_error(path, error))?;
+    Ok(Some(Secret::new(decode_text(bytes).trim_end_matches('\n'))))
 }
 
 fn failed(cause: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> DaemonError {

@@ -4,8 +4,9 @@ use std::fmt::Display;
 use std::path::Path;
 use std::sync::Arc;
 
-use ha_app::{DaemonError, files};
+use ha_app::DaemonError;
 use ha_config::DashboardSettings;
+use ha_support::files;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
