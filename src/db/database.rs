@@ -11,8 +11,8 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::connection::ManagedConnection;
 use super::error::{StoreError, StoreErrorKind};
-use super::plan::listening::Receptions;
-use super::plan::steady::SteadyFrames;
+use super::plan::liveness::listening::Receptions;
+use super::plan::quiet::SteadyFrames;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
-use crate::plan::steady::PATH_BLOCK;
+use crate::plan::quiet::PATH_BLOCK;
 use crate::schema::conditions::{CONFLICT_MICROS, FUTURE_MICROS_MAX};
 use crate::schema::layout::Layout;
 use crate::session::{DbSession, FromRow, SqlValue, values};

@@ -10,10 +10,10 @@ use ha_wire::RepeatedFrame;
 
 use super::database::{Database, with_writer};
 use super::error::StoreError;
-use super::write::cross_check;
-use super::write::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
+use super::write::liveness::cross_check;
+use super::write::liveness::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
+use super::write::quiet::Vouched;
 use super::write::report::StoreReport;
-use super::write::steady::Vouched;
 
 /// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
 /// that readers no longer reach, and opening one for each heartbeat would double their cost.

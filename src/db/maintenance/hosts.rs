@@ -9,9 +9,9 @@ use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
-use crate::plan::probed_host;
 use crate::plan::rounds;
 use crate::plan::seq_set::SeqSet;
+use crate::plan::state::probed_host;
 use crate::schema;
 use crate::schema::conditions::later;
 use crate::schema::layout::Layout;

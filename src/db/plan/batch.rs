@@ -25,7 +25,7 @@ use std::sync::Arc;
 use foldhash::HashMap;
 use ha_model::meters;
 
-use super::downsampling::{Downsampling, NewestSample};
+use super::history::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row, RowRefusal};
 use super::seq_set::{MAX_GAPS, SeqSet};
 use super::value_run::ValueRun;

@@ -12,7 +12,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _};
 use ha_model::{as_count, meters};
 
 use super::batch::{Deduplicated, HistoryPart, KnownState, ReceivePaths, StateKey, grouped};
-use super::downsampling::{Downsampling, NewestSample};
+use super::history::downsampling::{Downsampling, NewestSample};
 use super::rows::{self, AgentReading, HeldBack, ReadingOrder, Row};
 
 /// A summary of a host's newest instance poll. It exists only if the poll was complete and each of its readings updated

@@ -1,21 +1,19 @@
-//! Computes what the write path stores: validation, deduplication, state updates and downsampling.
+//! Computes what the write path stores. `docs/development/write-path.md` lists the routes that a reading can take.
+//!
+//! Every batch is validated by `rows`, and ordered by `batch`, `seq_set` and `value_run`. `liveness` concerns the
+//! collector's heartbeat. Each other module is one route.
 //!
 //! Pure: no I/O and no clock.
 
-pub(super) mod batch;
-pub(super) mod bisect;
-pub(super) mod downsampling;
-pub(super) mod first_samples;
-pub(super) mod identity;
-pub(super) mod instance_lists;
-pub(super) mod instance_rounds;
-pub(super) mod listening;
-pub(super) mod ownership;
-pub(super) mod probed_host;
-pub(super) mod quarantine_row;
-pub(super) mod rounds;
-pub(super) mod rows;
-pub(super) mod seq_set;
-pub(super) mod silence;
-pub(super) mod steady;
-pub(super) mod value_run;
+pub(crate) mod batch;
+pub(crate) mod history;
+pub(crate) mod instance_lists;
+pub(crate) mod liveness;
+pub(crate) mod ownership;
+pub(crate) mod quarantine;
+pub(crate) mod quiet;
+pub(crate) mod rounds;
+pub(crate) mod rows;
+pub(crate) mod seq_set;
+pub(crate) mod state;
+pub(crate) mod value_run;

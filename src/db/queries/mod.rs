@@ -26,7 +26,7 @@ use self::search::{Resources, Samples};
 pub use self::timeline::CHANGES_MAX;
 use super::database::{Database, with_reader};
 use super::error::StoreError;
-use super::write::export_lease;
+use super::write::history::export_lease;
 
 impl Database {
     /// A consistent snapshot of the current state of all hosts.

@@ -6,7 +6,7 @@ use ha_model::storage_probe::LOST_STORAGE;
 use ha_model::{ChangeRow, FigureRow, UtcTime, meters};
 
 use crate::error::StoreError;
-use crate::plan::identity::CONFLICT;
+use crate::plan::state::identity::CONFLICT;
 use crate::session::{DbSession, FromRow, SqlRow, values};
 
 /// The maximum number of changes read at once: enough for a thousand hosts that lose and regain their storage. Beyond

@@ -5,7 +5,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::plan::silence::VALID_MICROS;
+use crate::plan::liveness::silence::VALID_MICROS;
 
 /// How far in the future a reading may be, in microseconds, before the database's clock is assumed to have been set
 /// back. The servers of one database cluster differ by less.

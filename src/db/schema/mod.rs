@@ -14,7 +14,7 @@ mod info;
 pub mod layout;
 pub(super) mod legacy;
 mod migrations;
-pub(crate) mod steady_views;
+pub(crate) mod quiet_views;
 pub(crate) mod switch;
 mod versions;
 pub mod view;

@@ -2,7 +2,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::plan::steady::{BLOCK_READINGS, PATH_BLOCK};
+use crate::plan::quiet::{BLOCK_READINGS, PATH_BLOCK};
 use crate::session::Engine;
 
 /// The earliest and the latest time at which the last repeat of a row of `ha_steady` can have arrived.

@@ -5,7 +5,7 @@
 
 use super::layout::{Layout, RENAMED};
 use super::versions::run_ddl;
-use super::{check, is_migrated, steady_views, view};
+use super::{check, is_migrated, quiet_views, view};
 use crate::error::StoreError;
 use crate::session::{Access, DbSession, DbTarget, Engine, values};
 
@@ -167,10 +167,12 @@ fn statements_to_quiet(engine: Engine, from: Layout) -> Vec<String> {
         (Engine::Mysql, Layout::Plain) => {
             // A view is bound to the names of its tables, and they must exist when it is created.
             steps.push(each("DROP TABLE IF EXISTS {}_spare;\n") + &placeholders());
-            let views = steady_views::queries(engine);
-            steps.extend(views.map(|(name, query)| {
-                steady_views::create(engine, &format!("{name}_next"), &query)
-            }));
+            let views = quiet_views::queries(engine);
+            steps.extend(
+                views.map(|(name, query)| {
+                    quiet_views::create(engine, &format!("{name}_next"), &query)
+                }),
+            );
             let swaps = each("{}_stored TO {}_spare, {} TO {}_stored, {}_next TO {}, ");
             steps.push(format!("RENAME TABLE {}", swaps.trim_end_matches(", ")));
         }

@@ -8,8 +8,8 @@ use super::conditions::{
 };
 use super::host_view;
 use super::layout::Layout;
-use super::steady_views::{self, EARLIEST, REPEATS, SHARED_ROUND, greatest};
-use crate::plan::identity::RIVAL_SLACK_MICROS;
+use super::quiet_views::{self, EARLIEST, REPEATS, SHARED_ROUND, greatest};
+use crate::plan::state::identity::RIVAL_SLACK_MICROS;
 use crate::session::Engine;
 
 /// The SQL expression for the database's clock in Unix microseconds. SQLite's has millisecond resolution. MySQL's
@@ -59,13 +59,13 @@ impl Steady {
                 ..Steady::default()
             };
         }
-        let repeated_at = steady_views::of_state(engine, EARLIEST);
+        let repeated_at = quiet_views::of_state(engine, EARLIEST);
         let received_at = greatest(engine, stored_at, &repeated_at);
-        let polls = greatest(engine, "0", &steady_views::of_state(engine, REPEATS));
-        let tables = steady_views::queries(engine);
+        let polls = greatest(engine, "0", &quiet_views::of_state(engine, REPEATS));
+        let tables = quiet_views::queries(engine);
         Steady {
             tables: tables
-                .map(|(name, query)| steady_views::create(engine, name, &query))
+                .map(|(name, query)| quiet_views::create(engine, name, &query))
                 .concat(),
             seen_at: greatest(engine, stored_seen_at, &repeated_at),
             since_stored: format!(" + {received_at} - {stored_at}"),

@@ -11,10 +11,10 @@ use foldhash::{HashMap, HashSet};
 use ha_model::{Received, ReceivedMeter};
 
 use crate::plan::batch::{EpochKey, EpochWindow, KnownState, ReceivePaths, StateKey};
-use crate::plan::identity::ObserverEpoch;
 use crate::plan::instance_lists::InstanceList;
 use crate::plan::rounds::{self, HEARTBEAT_ROUND, SharedRound};
 use crate::plan::rows::ResourceOf;
+use crate::plan::state::identity::ObserverEpoch;
 use crate::schema::layout::Layout;
 
 /// The approximate maximum size of the cache: enough for the states, IDs and deduplication records of ten thousand

@@ -3,7 +3,7 @@
 use ha_model::{as_count, meters};
 
 use super::state::STATES;
-use super::state_rows::of_observer;
+use super::state::state_rows::of_observer;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, HistoryPart, StateChange, StateKey};

@@ -5,8 +5,8 @@ use ha_model::Received;
 use super::report::StoreReport;
 use super::transaction::Transaction;
 use crate::error::StoreError;
-use crate::plan::bisect::BatchPart;
-use crate::plan::quarantine_row::quarantine_row;
+use crate::plan::quarantine::bisect::BatchPart;
+use crate::plan::quarantine::quarantine_row::quarantine_row;
 use crate::plan::rows::RowRefusal;
 use crate::session::{DbSession, OnConflict, SqlTable, table, values};
 

@@ -16,7 +16,7 @@ use super::report::StoreReport;
 use super::transaction::Transaction;
 use super::writer::Writer;
 use crate::Database;
-use crate::plan::bisect::BatchParts;
+use crate::plan::quarantine::bisect::BatchParts;
 
 const SECOND: i64 = 1_000_000;
 const PATHS: [&str; 2] = ["udp://storage:4953", "udp://management:4953"];

@@ -2,8 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use crate::plan::identity::IdentityConflict;
 use crate::plan::rows::{HeldBack, RowRefusal};
+use crate::plan::state::identity::IdentityConflict;
 
 /// The result of storing a batch. Each row is counted once, in `stored`, `duplicates` or `refused`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -10,13 +10,13 @@ use super::cache::WriterCache;
 use super::report::StoreReport;
 use crate::error::StoreError;
 use crate::plan::batch::{self, Deduplicated, EpochKey, EpochWindow, Windows, distinct};
-use crate::plan::bisect::BatchPart;
-use crate::plan::downsampling::Downsampling;
-use crate::plan::first_samples::FirstSamples;
-use crate::plan::listening::Receptions;
+use crate::plan::history::downsampling::Downsampling;
+use crate::plan::history::first_samples::FirstSamples;
+use crate::plan::liveness::listening::Receptions;
+use crate::plan::quarantine::bisect::BatchPart;
+use crate::plan::quiet::SteadyFrames;
 use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::plan::seq_set::SeqSet;
-use crate::plan::steady::SteadyFrames;
 use crate::schema::layout::Layout;
 use crate::session::{DbSession, Engine, OnConflict, SqlColumn, SqlTable, SqlValue, table, values};
 

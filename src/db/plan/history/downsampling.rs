@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ha_model::{Meter, meters};
 
-use super::rows::AgentReading;
+use crate::plan::rows::AgentReading;
 
 /// The range over which the hosts' downsampling periods are staggered, in microseconds. A fleet that wrote all its
 /// history at once would keep the database busy for seconds.

@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use foldhash::{HashMap, HashSet};
 use ha_model::{is_same_host, may_be_host};
 
-use super::rows::AgentReading;
+use crate::plan::rows::AgentReading;
 
 /// If at least this many hosts stop reporting on a path and no host still reports on it, the path itself is suspected
 /// of having failed.

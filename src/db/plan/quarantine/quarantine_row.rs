@@ -5,8 +5,8 @@
 use ha_model::{Identity, Received, ReceivedMeter, Value};
 use md5::{Digest, Md5};
 
-use super::rows::{MAX_MESSAGE_ID, MAX_TEXT, RowRefusal};
 use crate::json::{self, NonFinite};
+use crate::plan::rows::{MAX_MESSAGE_ID, MAX_TEXT, RowRefusal};
 use crate::session::SqlColumn;
 
 /// The maximum size of a quarantined message as JSON, in bytes. It fits every engine's `TEXT`, and no datagram carries

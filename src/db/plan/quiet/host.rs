@@ -11,7 +11,7 @@ use super::series::{Kept, Series};
 use super::stored::{Fresh, Repeated, StoredReadings};
 use super::watermark::{Registration, RowKey, Watermarks};
 use super::{Clock, Publication};
-use crate::plan::downsampling::Downsampling;
+use crate::plan::history::downsampling::Downsampling;
 use crate::plan::rows::{AgentReading, ReadingOrder};
 use crate::plan::seq_set::{MAX_GAPS, SeqSet};
 

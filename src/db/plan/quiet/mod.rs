@@ -37,7 +37,7 @@ pub(crate) use self::host::{Arrival, DueSamples};
 pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
 use self::watermark::Watermarks;
 pub(crate) use self::watermark::{Bounds, RowKey, SteadyRow, Watermark};
-use super::downsampling::Downsampling;
+use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
 /// A registration has one row for each block of this many sequence numbers that it touches, so that a reading's

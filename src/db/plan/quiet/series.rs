@@ -14,7 +14,7 @@ use ha_wire::RepeatedFrame;
 use super::stored::{Repeated, StoredReadings};
 use super::watermark::Registration;
 use super::{Clock, Dropped};
-use crate::plan::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
+use crate::plan::history::downsampling::{self, CHECKPOINT_MICROS, Downsampling};
 use crate::plan::rounds;
 use crate::plan::rows::{self, ReadingOrder};
 

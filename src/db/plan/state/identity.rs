@@ -5,8 +5,8 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::batch::{Deduplicated, grouped};
-use super::rows::{AgentReading, Row};
+use crate::plan::batch::{Deduplicated, grouped};
+use crate::plan::rows::{AgentReading, Row};
 
 /// A reading of an older epoch indicates a second agent only if it arrives more than this long after the current
 /// epoch's first reading. Readings sent just before a restart arrive within moments. Readings that were delayed longer

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use ha_model::{as_count, meters};
 
-use super::batch::{Deduplicated, Windows};
-use super::rows::{ReadingOrder, Row};
-use super::seq_set::SeqSet;
+use crate::plan::batch::{Deduplicated, Windows};
+use crate::plan::rows::{ReadingOrder, Row};
+use crate::plan::seq_set::SeqSet;
 
 /// The maximum number of incomplete rounds kept per observer. A reading that is still missing four rounds later was
 /// lost on all paths. Once a round is dropped, it can no longer confirm when a deleted instance was last seen.

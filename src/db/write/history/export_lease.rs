@@ -2,10 +2,10 @@
 //!
 //! The `sample` table is the queue; `ha_gnocchi` records the lease holder and the last exported ID.
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::session::DbSession;
 use crate::session::values;
+use crate::write::transaction::Transaction;
 
 /// How long the export lease lasts before another collector may take it over. One export batch takes a few seconds.
 const CLAIM_MICROS: i64 = 120 * 1_000_000;

@@ -1,5 +1,8 @@
 //! Inserts samples, with any `meter`, `resource` and `metadata_*` rows that they need.
 
+pub(crate) mod export_lease;
+mod postdated;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, HashSet};
 
 use ha_model::{UtcTime, meters};
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::Deduplicated;
 use crate::plan::rows::Row;
 use crate::session::values;
+use crate::write::transaction::Transaction;
 
 /// The "last six" query counts samples recorded within this many microseconds.
 const WINDOW_MICROS: i64 = 240_000_000;
@@ -24,7 +24,7 @@ const OPERATION: &str = "failed to correct post-dated samples";
 
 impl Transaction {
     /// Corrects the history of hosts that first authenticated in this batch. Call it after their key use is stored.
-    pub(super) async fn correct_postdated(
+    pub(crate) async fn correct_postdated(
         &mut self,
         sorted: &Deduplicated<'_>,
     ) -> Result<(), StoreError> {

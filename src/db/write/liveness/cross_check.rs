@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use ha_model::{HostNames, Resolved};
 
 use super::silence::LIVENESS;
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::session::{DbSession, OnConflict, SqlTable, table};
+use crate::write::transaction::Transaction;
 
 const ALIASES: SqlTable = table(
     "ha_host_alias",

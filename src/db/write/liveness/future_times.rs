@@ -9,11 +9,11 @@
 
 use sqlx::AssertSqlSafe;
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::schema::conditions::FUTURE_MICROS_MAX;
 use crate::schema::layout::Layout;
 use crate::session::values;
+use crate::write::transaction::Transaction;
 
 /// The tables and columns of the event times.
 const EVENT_TIMES: [(&str, &str); 4] = [
@@ -26,7 +26,7 @@ const EVENT_TIMES: [(&str, &str); 4] = [
 impl Transaction {
     /// Corrects the event times if the clock has gone back since this process stored its `previous_heartbeat`. Without
     /// one, the clock may have gone back while the collector was stopped.
-    pub(super) async fn correct_future_times(
+    pub(crate) async fn correct_future_times(
         &mut self,
         previous_heartbeat: Option<i64>,
     ) -> Result<(), StoreError> {

@@ -7,14 +7,14 @@ use ha_model::{ClockOff, is_same_host};
 use sqlx::AssertSqlSafe;
 
 use super::silence::{self, Overdue};
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::overdue::OverdueSearch;
-use crate::plan::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
+use crate::plan::liveness::listening::{HEARTBEAT_GAP_MICROS, Listener, Period};
 use crate::schema;
 use crate::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
 use crate::schema::switch::WRITES_QUIETLY;
 use crate::session::{DbSession, FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
+use crate::write::transaction::Transaction;
 
 /// Each collector's newest heartbeat.
 const COLLECTORS: SqlTable = table(

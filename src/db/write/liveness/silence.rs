@@ -1,24 +1,24 @@
 //! Reads the hosts whose readings are overdue, and stores which of them are silent.
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::plan::listening::Period;
-use crate::plan::silence::{OverdueHost, Silence};
+use crate::plan::liveness::listening::Period;
+use crate::plan::liveness::silence::{OverdueHost, Silence};
 use crate::schema::conditions::{JOINS, TIMEOUT};
 use crate::schema::layout::Layout;
-use crate::schema::steady_views::{self, LATEST};
+use crate::schema::quiet_views::{self, LATEST};
 use crate::session::{DbSession, FromRow, OnConflict, SqlRow, SqlTable, table, values};
+use crate::write::transaction::Transaction;
 
 /// The table of host liveness, as determined by the collectors. Each kind of update sets only its own columns.
-pub(super) const LIVENESS: SqlTable = table(
+pub(crate) const LIVENESS: SqlTable = table(
     "ha_liveness",
     "failed to store host liveness",
     OnConflict::Update(&["observer"]),
 );
 
 /// An overdue host and one of the paths that it used until its last reading.
-pub(super) struct Overdue {
+pub(crate) struct Overdue {
     name: String,
     path: String,
     /// When the path last delivered a reading from the host.
@@ -55,14 +55,14 @@ impl FromRow for Overdue {
 }
 
 /// The hosts that are overdue `now`, in order, once for each of their paths.
-pub(super) async fn overdue_hosts(
+pub(crate) async fn overdue_hosts(
     session: &mut DbSession,
     search: &mut OverdueSearch,
     now: i64,
 ) -> Result<Vec<Overdue>, StoreError> {
     // A watermark's oldest arrival decides whether a host is overdue, but its newest one since when it can be silent.
     let latest = match search.prepare(session, now).await? {
-        Layout::Quiet => steady_views::of_host(session.engine(), LATEST, "agent"),
+        Layout::Quiet => quiet_views::of_host(session.engine(), LATEST, "agent"),
         Layout::Plain | Layout::Renamed => "agent.received_at".to_owned(),
     };
     // The first condition compares with the shortest possible timeout, which avoids the joins for nearly all hosts.
@@ -83,7 +83,7 @@ impl Transaction {
     /// Records which overdue hosts sent unusable messages, and proves the silence of the others.
     ///
     /// `period` returns this collector's listening period for a host and path.
-    pub(super) async fn put_silence(
+    pub(crate) async fn put_silence(
         &mut self,
         overdue: &[Overdue],
         period: impl Fn(&str, &str) -> Option<Period>,

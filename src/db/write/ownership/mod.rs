@@ -3,6 +3,9 @@
 //! `ha_observer.collector` names a host's owner. A collector claims a host before it changes any row that collectors
 //! cache, so what it has cached about its own hosts stays valid. See also [`crate::plan::ownership`].
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::BTreeMap;
 
 use foldhash::{HashMap, HashSet};

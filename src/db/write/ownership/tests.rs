@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
-use super::repeated_frames_tests::{repeated_frame, store_frames};
+use crate::write::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
 /// Hosts report every four steps, and collectors write every three.

@@ -1,4 +1,9 @@
-//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::plan::steady`].
+//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
+
+mod superseded;
+mod tables;
+#[cfg(test)]
+mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
 
@@ -6,13 +11,13 @@ use foldhash::HashSet;
 use ha_wire::RepeatedFrame;
 
 use super::report::StoreReport;
-use super::state_rows::key_number;
+use super::state::state_rows::key_number;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::StateKey;
+use crate::plan::quiet::{Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings};
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
-use crate::plan::steady::{Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings};
 
 /// How long a history sample is left to the collector that owns its host.
 const OWNER_WAIT_MICROS: i64 = 2_000_000;

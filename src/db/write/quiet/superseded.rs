@@ -2,21 +2,21 @@
 
 use foldhash::{HashMap, HashSet};
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::{Deduplicated, StateKey, distinct};
+use crate::plan::quiet::{Repeated, StoredHost, StoredRow, repeats_of};
 use crate::plan::rounds;
 use crate::plan::rows::{AgentReading, Row};
-use crate::plan::steady::{Repeated, StoredHost, StoredRow, repeats_of};
 use crate::schema::layout::Layout;
 use crate::session::values;
+use crate::write::transaction::Transaction;
 
 /// The registrations of the hosts in a batch.
-pub(super) type Registered = HashMap<String, StoredHost>;
+pub(crate) type Registered = HashMap<String, StoredHost>;
 
 impl Transaction {
     /// Reads the registrations that the rows may affect, and backdates the rows that replay a registered frame.
-    pub(super) async fn read_registered(
+    pub(crate) async fn read_registered(
         &mut self,
         rows: &mut [Row<'_>],
     ) -> Result<Registered, StoreError> {
@@ -41,7 +41,7 @@ impl Transaction {
     /// Brings the cached states that the batch will update to their last repeat, and closes the registrations that name
     /// their readings. The collectors that made them then look for a new base. Returns the states that are now ahead of
     /// their rows.
-    pub(super) async fn supersede<'a>(
+    pub(crate) async fn supersede<'a>(
         &mut self,
         sorted: &Deduplicated<'a>,
         registered: &Registered,

@@ -3,17 +3,17 @@
 use foldhash::HashMap;
 use sqlx::AssertSqlSafe;
 
-use super::transaction::Transaction;
 use crate::error::StoreError;
-use crate::plan::rounds;
-use crate::plan::rows::ReadingOrder;
-use crate::plan::steady::{
+use crate::plan::quiet::{
     BLOCK_READINGS, Publication, RowKey, SteadyRow, StoredHost, StoredReadings, StoredRow,
 };
-use crate::schema::steady_views::{
+use crate::plan::rounds;
+use crate::plan::rows::ReadingOrder;
+use crate::schema::quiet_views::{
     EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, steady_rows,
 };
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
+use crate::write::transaction::Transaction;
 
 const STEADY: SqlTable = table(
     "ha_steady",
@@ -41,7 +41,7 @@ const UNUSED_MICROS: i64 = 3600 * 1_000_000;
 
 impl Transaction {
     /// Reads what all collectors have registered about these hosts.
-    pub(super) async fn stored_hosts(
+    pub(crate) async fn stored_hosts(
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredHost>, StoreError> {
@@ -81,7 +81,7 @@ impl Transaction {
     }
 
     /// Reads which readings are the stored current state of these hosts.
-    pub(super) async fn stored_readings(
+    pub(crate) async fn stored_readings(
         &mut self,
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredReadings>, StoreError> {
@@ -113,7 +113,7 @@ impl Transaction {
     }
 
     /// Reads a watermark's newest arrival and its number of open rows. None if it does not exist.
-    pub(super) async fn watermark_state(
+    pub(crate) async fn watermark_state(
         &mut self,
         id: i64,
     ) -> Result<Option<(i64, i64)>, StoreError> {
@@ -127,7 +127,7 @@ impl Transaction {
     }
 
     /// Lists the open or the closed registrations of a watermark, once for each of their rows.
-    pub(super) async fn registrations(
+    pub(crate) async fn registrations(
         &mut self,
         watermark: i64,
         is_open: bool,
@@ -142,7 +142,7 @@ impl Transaction {
     }
 
     /// Closes registrations of any collector. They keep the time up to which they are known to hold.
-    pub(super) async fn close_registrations(
+    pub(crate) async fn close_registrations(
         &mut self,
         rows: &[&StoredRow],
     ) -> Result<(), StoreError> {
@@ -161,7 +161,7 @@ impl Transaction {
             .await
     }
 
-    pub(super) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
+    pub(crate) async fn delete_registrations(&mut self, keys: &[RowKey]) -> Result<(), StoreError> {
         let operation = "failed to delete outdated registrations";
         let is_same_frame =
             |a: &RowKey, b: &RowKey| (&a.observer, a.epoch) == (&b.observer, b.epoch);
@@ -187,7 +187,7 @@ impl Transaction {
         Ok(())
     }
 
-    pub(super) async fn put_publication(
+    pub(crate) async fn put_publication(
         &mut self,
         publication: &Publication,
     ) -> Result<(), StoreError> {

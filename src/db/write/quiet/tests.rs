@@ -13,11 +13,11 @@ use proptest::prelude::*;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 
-use super::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::database::with_reader;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
-use crate::plan::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::plan::steady::{Clock, Dropped, Publication, SteadyFrames};
+use crate::plan::history::downsampling::{CHECKPOINT_MICROS, period_number};
+use crate::plan::quiet::{Clock, Dropped, Publication, SteadyFrames};
+use crate::write::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
 /// Hosts report every four steps, and collectors write every three.

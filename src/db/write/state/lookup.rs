@@ -2,23 +2,23 @@
 
 use foldhash::HashMap;
 
-use super::state::{SHARED_ROUNDS, STATES};
 use super::state_rows::of_observer;
-use super::transaction::Transaction;
+use super::{SHARED_ROUNDS, STATES};
 use crate::error::StoreError;
 use crate::json;
 use crate::plan::batch::{KnownState, RoundPlace, StateKey, grouped};
-use crate::plan::downsampling::NewestSample;
+use crate::plan::history::downsampling::NewestSample;
 use crate::plan::instance_lists::{InstanceList, ListedState, concerns_list};
-use crate::plan::instance_rounds::InstanceRound;
 use crate::plan::rounds::{self, SharedRound};
 use crate::plan::rows::ReadingOrder;
+use crate::plan::state::instance_rounds::InstanceRound;
 use crate::plan::value_run::ValueRun;
 use crate::session::{FromRow, SqlRow};
+use crate::write::transaction::Transaction;
 
 impl Transaction {
     /// Reads the given states that cannot share a round. Such states are never cached.
-    pub(super) async fn read_unshared_states<'a>(
+    pub(crate) async fn read_unshared_states<'a>(
         &mut self,
         mut keys: Vec<StateKey<'a>>,
     ) -> Result<HashMap<StateKey<'a>, KnownState>, StoreError> {
@@ -41,7 +41,7 @@ impl Transaction {
     }
 
     /// Rebuilds the instance lists that are not cached. Reading the rows is far cheaper than writing them again.
-    pub(super) async fn read_instance_lists(
+    pub(crate) async fn read_instance_lists(
         &mut self,
         mut hosts: Vec<&str>,
     ) -> Result<(), StoreError> {
@@ -70,7 +70,7 @@ impl Transaction {
 
     /// Loads these observers' shared rounds into the cache, along with the states that may share a round. Observers
     /// that are already cached are skipped.
-    pub(super) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
+    pub(crate) async fn read_states(&mut self, mut unread: Vec<&str>) -> Result<(), StoreError> {
         let is_read = |observer: &&str| {
             let known = self.cache.observer(observer);
             known.is_some_and(|known| known.is_read)

@@ -15,7 +15,7 @@ const ENTRY_BYTES_MAX: usize = 255;
 
 /// Builds one `ha_change` row for each entry in the `lost_storage` metadata of a `storage_connectivity` state. Rows are
 /// built only when a loss begins or its metadata changes.
-pub(super) fn rows(
+pub(crate) fn rows(
     key: StateKey<'_>,
     before: Option<&KnownState>,
     change: &StateChange<'_, '_>,

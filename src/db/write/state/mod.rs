@@ -1,17 +1,20 @@
 //! Writes current state to the `ha_*` tables, with one function per table.
 
+mod lookup;
+mod lost_storage;
+pub(crate) mod state_rows;
+
 use std::collections::BTreeMap;
 
 use foldhash::HashSet;
 use ha_model::{UtcTime, meters};
 use sqlx::AssertSqlSafe;
 
-use super::lost_storage;
-use super::report::StoreReport;
-use super::state_rows::{
+use self::state_rows::{
     change_row, key_number, key_use_row, observer_row, of_observer, path_row, round_row,
     sample_row, shared_round_row, state_row,
 };
+use super::report::StoreReport;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::json;
@@ -19,12 +22,14 @@ use crate::plan::batch::{
     self, ByState, Deduplicated, HistoryPart, KnownState, MAX_PATHS, StateChange, StateKey,
     Windows, distinct,
 };
-use crate::plan::identity::{self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch};
 use crate::plan::instance_lists;
-use crate::plan::instance_rounds::{self, InstanceRound};
-use crate::plan::probed_host;
 use crate::plan::rounds::{self, InRound, Moved};
 use crate::plan::rows::AgentReading;
+use crate::plan::state::identity::{
+    self, CONFLICT, IdentityConflict, ObserverChange, ObserverEpoch,
+};
+use crate::plan::state::instance_rounds::{self, InstanceRound};
+use crate::plan::state::probed_host;
 use crate::schema::layout::Layout;
 use crate::session::{OnConflict, SqlTable, UpdateClauses, table, values};
 

@@ -7,18 +7,18 @@ use ha_model::{Proof, Received};
 
 use crate::json::{self, NonFinite};
 use crate::plan::batch::{KnownState, StateKey};
-use crate::plan::identity::ObserverChange;
-use crate::plan::instance_rounds::InstanceRound;
 use crate::plan::rounds::SharedRound;
 use crate::plan::rows::{self, AgentReading};
+use crate::plan::state::identity::ObserverChange;
+use crate::plan::state::instance_rounds::InstanceRound;
 use crate::plan::value_run::ValueRun;
 use crate::session::SqlColumn;
 
-pub(super) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
+pub(crate) fn of_observer(observer: &&str) -> Vec<SqlColumn> {
     vec![("observer", (*observer).into())]
 }
 
-pub(super) fn state_row(
+pub(crate) fn state_row(
     received: &Received,
     reading: &AgentReading<'_>,
     KnownState {
@@ -65,7 +65,7 @@ pub(super) fn state_row(
     ]
 }
 
-pub(super) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
+pub(crate) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn> {
     vec![
         ("key_observer", key.observer.into()),
         ("key_meter", key.meter.into()),
@@ -75,7 +75,7 @@ pub(super) fn sample_row(key: StateKey<'_>, state: &KnownState) -> Vec<SqlColumn
     ]
 }
 
-pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
+pub(crate) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<SqlColumn> {
     let newest = &change.newest;
     vec![
         ("observer", newest.observer.into()),
@@ -89,7 +89,7 @@ pub(super) fn observer_row(change: &ObserverChange<'_>, collector: &str) -> Vec<
     ]
 }
 
-pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
+pub(crate) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> {
     vec![
         ("observer", newest.observer.into()),
         ("path", path.into()),
@@ -100,7 +100,7 @@ pub(super) fn path_row(path: &str, newest: &AgentReading<'_>) -> Vec<SqlColumn> 
 }
 
 /// The key number to record in `ha_host_key` for a reading with this kind of authentication.
-pub(super) fn key_number(proof: Proof) -> Option<u32> {
+pub(crate) fn key_number(proof: Proof) -> Option<u32> {
     match proof.into() {
         // Record nothing for a legacy agent, because a row in `ha_host_key` would mark the host as upgraded.
         Authentication::Legacy => None,
@@ -109,7 +109,7 @@ pub(super) fn key_number(proof: Proof) -> Option<u32> {
     }
 }
 
-pub(super) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
+pub(crate) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
     vec![
         ("observer", host.into()),
         ("number", i64::from(number).into()),
@@ -118,7 +118,7 @@ pub(super) fn key_use_row(host: &str, number: u32, now: i64) -> Vec<SqlColumn> {
     ]
 }
 
-pub(super) fn change_row(
+pub(crate) fn change_row(
     key: StateKey<'_>,
     reading: &AgentReading<'_>,
     before: Option<&ValueRun>,
@@ -136,7 +136,7 @@ pub(super) fn change_row(
     ]
 }
 
-pub(super) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
+pub(crate) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) -> Vec<SqlColumn> {
     let SharedRound {
         first,
         observed_at,
@@ -161,7 +161,7 @@ pub(super) fn shared_round_row(observer: &str, round: i64, row: &SharedRound) ->
     ]
 }
 
-pub(super) fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
+pub(crate) fn round_row(observer: &str, round: &InstanceRound) -> Vec<SqlColumn> {
     vec![
         ("observer", observer.into()),
         ("epoch", round.order.epoch.into()),

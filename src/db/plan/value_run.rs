@@ -6,7 +6,7 @@
 //!
 //! Pure: no I/O and no clock.
 
-use super::rows::{AgentReading, ReadingOrder};
+use crate::plan::rows::{AgentReading, ReadingOrder};
 
 /// The newest reading of a state, and for how long its value has held.
 #[derive(Debug, Clone, Copy, PartialEq)]
