@@ -33,7 +33,7 @@ const RETRY_LONGEST_AT_END: Duration = Duration::from_millis(100);
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// Kept frames are accounted for at each collector heartbeat, and after this long if none arrives.
-const VOUCH_AFTER: Duration = Duration::from_millis(1100);
+const ADVANCE_AFTER: Duration = Duration::from_millis(1100);
 
 /// How many frames that were kept in vain are decoded and stored together.
 const FRAMES_PER_BATCH: usize = 512;
@@ -96,20 +96,20 @@ impl BatchWriter {
     /// Returns `None` if a write was abandoned.
     async fn store_all(&self, from: &Outlet) -> Option<()> {
         let (mut pause, mut thins) = (RETRY_FIRST, false);
-        let mut vouch_at = clock::now() + VOUCH_AFTER;
+        let mut advance_at = clock::now() + ADVANCE_AFTER;
         loop {
             let next = from.next(|| self.limits(thins));
-            let work = match tokio::time::timeout_at(vouch_at.into(), next).await {
+            let work = match tokio::time::timeout_at(advance_at.into(), next).await {
                 Ok(None) => break,
                 work => work.ok().flatten(),
             };
             let mut returned = None;
-            if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= vouch_at {
-                let Some(last) = self.vouch(from).await else {
+            if work.as_ref().is_none_or(follows_kept_frames) || clock::now() >= advance_at {
+                let Some(last) = self.advance_watermarks(from).await else {
                     record_shutdown_loss(work.as_ref().map_or(0, only_here));
                     return None;
                 };
-                (returned, vouch_at) = (last, clock::now() + VOUCH_AFTER);
+                (returned, advance_at) = (last, clock::now() + ADVANCE_AFTER);
             }
             let (batch, states) = match work {
                 Some(Work::Batch(batch)) => (Some(batch.with(returned)), None),
@@ -128,7 +128,7 @@ impl BatchWriter {
                 self.store_states(states, from, &mut pause).await;
             }
         }
-        if let Some(returned) = self.vouch(from).await? {
+        if let Some(returned) = self.advance_watermarks(from).await? {
             self.store(returned).await?;
         }
         Some(())
@@ -136,18 +136,18 @@ impl BatchWriter {
 
     /// Accounts for the kept frames, and stores those that need it after all. Their last batch is returned instead, so
     /// that it can share the next transaction.
-    async fn vouch(&self, from: &Outlet) -> Option<Option<Batch>> {
+    async fn advance_watermarks(&self, from: &Outlet) -> Option<Option<Batch>> {
         if !self.database.keeps_frames() {
             return Some(None);
         }
         let size = self.database.kept_readings();
-        let vouched = self.persist(size, 0, clock::now(), || self.database.vouch());
-        let (vouched, now) = (vouched.await?, clock::now());
+        let advanced = self.persist(size, 0, clock::now(), || self.database.advance_watermarks());
+        let (advanced, now) = (advanced.await?, clock::now());
         from.committed(now);
-        self.record_frames(vouched.arrivals.iter().map(|it| &*it.frame), now);
-        record_report(&vouched.report, &[] as &[Received], &self.health, now);
-        DROPPED.add(&["queue_full"], vouched.lost);
-        let mut chunks = vouched.returned.chunks(FRAMES_PER_BATCH);
+        self.record_frames(advanced.arrivals.iter().map(|it| &*it.frame), now);
+        record_report(&advanced.report, &[] as &[Received], &self.health, now);
+        DROPPED.add(&["queue_full"], advanced.lost);
+        let mut chunks = advanced.returned.chunks(FRAMES_PER_BATCH);
         let last = chunks.next_back();
         for frames in chunks {
             self.store(Batch::of_frames(frames, now)).await?;

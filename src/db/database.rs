@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use super::connection::ManagedConnection;
 use super::error::{StoreError, StoreErrorKind};
 use super::plan::liveness::listening::Receptions;
-use super::plan::quiet::SteadyFrames;
+use super::plan::quiet::QuietFrames;
 use super::session::{Access, DbTarget};
 use super::write::writer::Writer;
 
@@ -58,7 +58,7 @@ pub struct Database {
     history: Shared<HistorySettings>,
     is_history_sparse: Shared<bool>,
     pub(super) receptions: Arc<parking_lot::Mutex<Receptions>>,
-    pub(super) steady: Arc<parking_lot::Mutex<SteadyFrames>>,
+    pub(super) quiet_frames: Arc<parking_lot::Mutex<QuietFrames>>,
 }
 
 impl Database {
@@ -96,7 +96,7 @@ impl Database {
     pub fn new(connection: &Secret, is_written: bool) -> Result<Database, StoreError> {
         let target = DbTarget::of(connection)?;
         let history = Shared::new(HistorySettings::EVERYTHING);
-        let (is_history_sparse, receptions, steady) =
+        let (is_history_sparse, receptions, quiet_frames) =
             (Shared::new(false), Arc::default(), Arc::default());
         let writer = || {
             Writer::new(
@@ -104,7 +104,7 @@ impl Database {
                 history.clone(),
                 is_history_sparse.clone(),
                 Arc::clone(&receptions),
-                Arc::clone(&steady),
+                Arc::clone(&quiet_frames),
             )
         };
         let writer = is_written.then(|| Mutex::new(writer()));
@@ -117,7 +117,7 @@ impl Database {
             history,
             is_history_sparse,
             receptions,
-            steady,
+            quiet_frames,
         })
     }
 

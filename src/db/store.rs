@@ -12,7 +12,7 @@ use super::database::{Database, with_writer};
 use super::error::StoreError;
 use super::write::liveness::cross_check;
 use super::write::liveness::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
-use super::write::quiet::Vouched;
+use super::write::quiet::WatermarkReport;
 use super::write::report::StoreReport;
 
 /// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
@@ -29,29 +29,29 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Keeps a frame in memory if it may need no storing, and returns the frames to store. [`Database::vouch`] must
+    /// Keeps a frame in memory if it may need no storing, and returns the frames to store. [`Database::advance_watermarks`] must
     /// follow.
     #[doc(hidden)]
     pub fn keep_unchanged(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
-        self.steady.lock().keep(frame)
+        self.quiet_frames.lock().keep(frame)
     }
 
-    /// Whether [`Database::vouch`] has anything to do.
+    /// Whether [`Database::advance_watermarks`] has anything to do.
     #[doc(hidden)]
     pub fn keeps_frames(&self) -> bool {
-        self.steady.lock().has_work()
+        self.quiet_frames.lock().has_work()
     }
 
     /// The number of readings that only this process holds.
     #[doc(hidden)]
     pub fn kept_readings(&self) -> usize {
-        self.steady.lock().pending_readings()
+        self.quiet_frames.lock().pending_readings()
     }
 
     /// Records the arrival of the kept frames in the watermarks.
     #[doc(hidden)]
-    pub async fn vouch(&self) -> Result<Vouched, StoreError> {
-        self.writer()?.await.vouch().await
+    pub async fn advance_watermarks(&self) -> Result<WatermarkReport, StoreError> {
+        self.writer()?.await.advance_watermarks().await
     }
 
     /// Updates current state from these readings before their history is stored. Returns the number of states updated.

@@ -21,14 +21,14 @@ pub(crate) const STORED_EPOCH: &str = "coalesce(shared.epoch, state.epoch)";
 pub(crate) const STORED_SEQ: &str = "coalesce(shared.first_seq + state.round_place, state.seq)";
 
 /// Joins `ha_steady` to its watermarks. The order is fixed, since the planner would start from the smaller table.
-pub(crate) fn steady_rows(engine: Engine) -> String {
+pub(crate) fn registration_rows(engine: Engine) -> String {
     let join = engine.choose("CROSS JOIN", "STRAIGHT_JOIN");
     format!("ha_steady AS steady {join} ha_watermark AS mark ON mark.id = steady.watermark")
 }
 
 /// The maximum of `value` over the repeats of a state's stored reading, or 0 if it has none.
 pub(super) fn of_state(engine: Engine, value: &str) -> String {
-    let (rows, divide) = (steady_rows(engine), engine.choose("/", "DIV"));
+    let (rows, divide) = (registration_rows(engine), engine.choose("/", "DIV"));
     format!(
         "(SELECT coalesce(max({value}), 0) FROM {rows}
             WHERE steady.observer = state.observer AND steady.epoch = {STORED_EPOCH}
@@ -47,7 +47,7 @@ fn of_paths(engine: Engine, value: &str, alias: &str, condition: &str) -> String
         "(SELECT coalesce(max({value}), 0) FROM {}
             WHERE steady.observer = {alias}.observer AND steady.epoch = {alias}.epoch
                 AND steady.block = {PATH_BLOCK}{condition})",
-        steady_rows(engine)
+        registration_rows(engine)
     )
 }
 

@@ -38,7 +38,7 @@ const AFTER_FAILURE_MICROS: i64 = 500_000;
 
 /// The parts of `ha_present` that account for unchanged frames. In the plain layout they add nothing.
 #[derive(Default)]
-struct Steady {
+struct QuietTerms {
     /// The statements that create the views for the renamed tables.
     tables: String,
     received_at: String,
@@ -50,20 +50,20 @@ struct Steady {
     is_after_failure: String,
 }
 
-impl Steady {
+impl QuietTerms {
     fn of(engine: Engine, layout: Layout, stored_at: &str, stored_seen_at: &str) -> Self {
         if layout == Layout::Plain {
-            return Steady {
+            return QuietTerms {
                 received_at: stored_at.to_owned(),
                 seen_at: stored_seen_at.to_owned(),
-                ..Steady::default()
+                ..QuietTerms::default()
             };
         }
         let repeated_at = quiet_views::of_state(engine, EARLIEST);
         let received_at = greatest(engine, stored_at, &repeated_at);
         let polls = greatest(engine, "0", &quiet_views::of_state(engine, REPEATS));
         let tables = quiet_views::queries(engine);
-        Steady {
+        QuietTerms {
             tables: tables
                 .map(|(name, query)| quiet_views::create(engine, name, &query))
                 .concat(),
@@ -116,14 +116,14 @@ pub fn views(engine: Engine, layout: Layout) -> String {
         ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
     let stored_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
     let stored_seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
-    let Steady {
+    let QuietTerms {
         tables,
         received_at,
         seen_at,
         since_stored,
         polls,
         is_after_failure,
-    } = Steady::of(engine, layout, &stored_at, stored_seen_at);
+    } = QuietTerms::of(engine, layout, &stored_at, stored_seen_at);
     let states = layout.name("ha_state");
     let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
     let measured = match engine {

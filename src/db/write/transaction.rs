@@ -14,7 +14,7 @@ use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSamples;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::quarantine::bisect::BatchPart;
-use crate::plan::quiet::SteadyFrames;
+use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::{self, HeldBack, Row, RowRefusal};
 use crate::plan::seq_set::SeqSet;
 use crate::schema::layout::Layout;
@@ -75,7 +75,7 @@ pub(crate) struct Transaction {
     /// The collector's record of arrivals on each path.
     pub(crate) receptions: Arc<Mutex<Receptions>>,
     /// The unchanged frames that the collector keeps in memory.
-    pub(super) steady: Arc<Mutex<SteadyFrames>>,
+    pub(super) quiet_frames: Arc<Mutex<QuietFrames>>,
     /// The downsampling period for history.
     pub(crate) downsampling: Downsampling,
     /// The allowance for the first history samples of states.

@@ -12,7 +12,7 @@ use ha_support::log::Chain;
 use parking_lot::Mutex;
 
 use super::cache::WriterCache;
-use super::quiet::Vouched;
+use super::quiet::WatermarkReport;
 use super::report::StoreReport;
 use super::transaction::Transaction;
 use crate::connection::ManagedConnection;
@@ -21,7 +21,7 @@ use crate::plan::history::downsampling::Downsampling;
 use crate::plan::history::first_samples::FirstSamples;
 use crate::plan::liveness::listening::Receptions;
 use crate::plan::quarantine::bisect::BatchParts;
-use crate::plan::quiet::SteadyFrames;
+use crate::plan::quiet::QuietFrames;
 use crate::plan::rows::RowRefusal;
 use crate::schema;
 use crate::schema::layout::Layout;
@@ -46,7 +46,7 @@ pub(crate) struct Writer {
     pub(crate) is_history_sparse: Shared<bool>,
     is_taken_over: Option<bool>,
     receptions: Arc<Mutex<Receptions>>,
-    steady: Arc<Mutex<SteadyFrames>>,
+    quiet_frames: Arc<Mutex<QuietFrames>>,
     first_samples: FirstSamples,
     /// When the last transaction began and ended.
     began_at: Instant,
@@ -61,7 +61,7 @@ impl Writer {
         history: Shared<HistorySettings>,
         is_history_sparse: Shared<bool>,
         receptions: Arc<Mutex<Receptions>>,
-        steady: Arc<Mutex<SteadyFrames>>,
+        quiet_frames: Arc<Mutex<QuietFrames>>,
     ) -> Self {
         let now = clock::now();
         Writer {
@@ -72,7 +72,7 @@ impl Writer {
             is_history_sparse,
             is_taken_over: None,
             receptions,
-            steady,
+            quiet_frames,
             first_samples: FirstSamples::default().after(Duration::ZERO, Duration::MAX),
             began_at: now,
             ended_at: now,
@@ -111,32 +111,32 @@ impl Writer {
     }
 
     /// Accounts for the unchanged frames that are kept in memory, and returns those that must be stored after all.
-    pub(crate) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
+    pub(crate) async fn advance_watermarks(&mut self) -> Result<WatermarkReport, StoreError> {
         // A deferred commit is safe: these frames are not acknowledged, and the next collector heartbeat commits
         // synchronously.
         let transaction = self.begin_with(Durability::Deferred).await?;
-        self.vouch_in(transaction).await
+        self.advance_watermarks_in(transaction).await
     }
 
-    pub(super) async fn vouch_in(
+    pub(super) async fn advance_watermarks_in(
         &mut self,
         mut transaction: Transaction,
-    ) -> Result<Vouched, StoreError> {
+    ) -> Result<WatermarkReport, StoreError> {
         let result = if transaction.is_quiet {
-            transaction.vouch().await
+            transaction.advance_watermarks().await
         } else {
-            Ok(Vouched::default())
+            Ok(WatermarkReport::default())
         };
         let result = self.end(transaction, result).await;
-        let mut steady = self.steady.lock();
+        let mut quiet_frames = self.quiet_frames.lock();
         match result {
-            Ok(_) => steady.confirm(),
-            Err(_) => steady.abandon(),
+            Ok(_) => quiet_frames.confirm(),
+            Err(_) => quiet_frames.abandon(),
         }
-        steady.resume();
-        result.map(|vouched| Vouched {
-            returned: steady.take_returned(),
-            ..vouched
+        quiet_frames.resume();
+        result.map(|advanced| WatermarkReport {
+            returned: quiet_frames.take_returned(),
+            ..advanced
         })
     }
 
@@ -186,7 +186,7 @@ impl Writer {
         let is_quiet = layout == Layout::Quiet
             && downsampling != Downsampling::default()
             && !self.collector.is_empty();
-        self.steady
+        self.quiet_frames
             .lock()
             .configure(is_quiet.then_some(downsampling));
         match others {
@@ -213,7 +213,7 @@ impl Writer {
             is_contended: locked_at < self.contended_until,
             is_backlogged: false,
             receptions: Arc::clone(&self.receptions),
-            steady: Arc::clone(&self.steady),
+            quiet_frames: Arc::clone(&self.quiet_frames),
             downsampling,
             first_samples: self.first_samples.after(busy, idle),
         })

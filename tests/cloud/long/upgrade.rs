@@ -9,7 +9,7 @@ use crate::lab::{Lab, current_programs, wait_for};
 const PREVIOUS: &str = "6d70bce8";
 
 /// The agents whose readings follow a watermark that is current.
-const VOUCHED: &str = "SELECT count(DISTINCT observer) FROM ha_steady JOIN ha_watermark ON id = watermark, ha_clock \
+const QUIET_HOSTS: &str = "SELECT count(DISTINCT observer) FROM ha_steady JOIN ha_watermark ON id = watermark, ha_clock \
      WHERE received_at IS NULL AND oldest > now - 3000000";
 
 #[track_caller]
@@ -54,7 +54,7 @@ fn a_failover_works_after_a_rolling_upgrade_from_0_4() {
     for node in ["node-2", "node-3"] {
         lab.run(&["service", "restart", node, "agent"]);
     }
-    wait_for_rows(&lab, VOUCHED, "5");
+    wait_for_rows(&lab, QUIET_HOSTS, "5");
     lab.wait_until_protected("node-1");
     assert_eq!(lab.sql(&history), stored);
     assert_eq!(lab.sql("SELECT count(*) FROM ha_incident"), "0");

@@ -155,7 +155,7 @@ fn the_views_look_up_single_hosts_by_key_on_mariadb() {
 }
 
 #[test]
-fn unchanged_hosts_are_vouched_for_again_after_the_writer_is_killed_on_galera() {
+fn unchanged_hosts_are_quiet_again_after_the_writer_is_killed_on_galera() {
     const HOSTS: u64 = 6;
     let (mut cluster, sites) = (Cluster::start(), [Site::new(), Site::new()]);
     let url = cluster.url(&[0, 1, 2]);

@@ -199,7 +199,7 @@ impl Host {
         self.series.iter().any(|it| it.wants_base(clock))
     }
 
-    /// Returns what the new registrations vouch for. `epoch` is the host's current one.
+    /// Returns what the new registrations account for. `epoch` is the host's current one.
     pub(super) fn register(
         &mut self,
         epoch: Option<i64>,

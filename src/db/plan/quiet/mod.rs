@@ -1,4 +1,4 @@
-//! Keeps unchanged frames in memory, and decides which few rows vouch for them.
+//! Keeps unchanged frames in memory, and decides which few rows account for them.
 //!
 //! A *series* is one kind of frame of one host, on one path. Once it has repeated itself for a few seconds, the
 //! collector looks for a frame of the series that is the stored current state, its *base*. It registers the base's
@@ -17,7 +17,7 @@
 //! The receiver hands frames in as they arrive, so a slow or unavailable database interrupts no series.
 //!
 //! A registration names readings, not states. It says nothing about a state once a newer reading of it is stored, so a
-//! collector that missed a change cannot vouch for it. Every collector vouches for what it receives itself, and readers
+//! collector that missed a change cannot account for it. Every collector accounts for what it receives itself, and readers
 //! take the maximum, so losing a collector needs no takeover.
 //!
 //! Times are Unix microseconds by the database's clock, unless stated otherwise.
@@ -36,7 +36,7 @@ use self::host::Host;
 pub(crate) use self::host::{Arrival, DueSamples};
 pub(crate) use self::stored::{Repeated, StoredHost, StoredReadings, StoredRow, repeats_of};
 use self::watermark::Watermarks;
-pub(crate) use self::watermark::{Bounds, RowKey, SteadyRow, Watermark};
+pub(crate) use self::watermark::{Bounds, RegistrationRow, RowKey, Watermark};
 use super::history::downsampling::Downsampling;
 use super::rows::{AgentReading, ReadingOrder};
 
@@ -95,7 +95,7 @@ impl Dropped {
 /// What one transaction must write and record.
 #[derive(Debug, Default)]
 pub(crate) struct Publication {
-    pub(crate) rows: Vec<SteadyRow>,
+    pub(crate) rows: Vec<RegistrationRow>,
     /// The watermarks that are new, and those that have advanced.
     pub(crate) created: Vec<Watermark>,
     pub(crate) advanced: Vec<(i64, Bounds)>,
@@ -106,7 +106,7 @@ pub(crate) struct Publication {
 
 /// The frames that one collector does not store.
 #[derive(Debug, Default)]
-pub(crate) struct SteadyFrames {
+pub(crate) struct QuietFrames {
     /// None while every frame must be stored.
     downsampling: Option<Downsampling>,
     hosts: HashMap<String, Host>,
@@ -122,7 +122,7 @@ pub(crate) struct SteadyFrames {
     published_at: i64,
 }
 
-impl SteadyFrames {
+impl QuietFrames {
     /// Starts or stops keeping frames. A change of the settings begins afresh.
     pub(crate) fn configure(&mut self, downsampling: Option<Downsampling>) {
         if self.downsampling != downsampling {

@@ -9,7 +9,7 @@ use super::watermark::{self, RowKey};
 use crate::plan::batch::KnownState;
 use crate::plan::rows::{AgentReading, ReadingOrder};
 
-/// A host has stopped repeating itself if no collector has vouched for it for this long.
+/// A host has stopped repeating itself if no collector has accounted for it for this long.
 const STOPPED_MICROS: i64 = 2_000_000;
 
 /// How exactly a timestamp and a host's stored clock offset predict an arrival.
@@ -104,7 +104,7 @@ impl StoredHost {
             .collect()
     }
 
-    /// When a reading arrived first, if it is a replay of a frame that a collector has vouched for.
+    /// When a reading arrived first, if it is a replay of a frame that a collector has accounted for.
     ///
     /// The sequence numbers of such frames are recorded only every half minute, and a restarted collector does not know
     /// the host's clock. Without this, replaying the last of them would make a dead host look alive.
@@ -141,7 +141,7 @@ impl Repeated {
 
     /// The state as it would be had the repeats before the reading `next` been stored.
     pub(crate) fn apply(self, mut state: KnownState, next: &AgentReading<'_>) -> KnownState {
-        // Another collector may already have vouched for frames that follow `next`.
+        // Another collector may already have accounted for frames that follow `next`.
         let received_at = self.received_at.min(next.received_at);
         let interval = next.interval.unwrap_or(next.believed_for).max(1);
         let later_polls = (self.received_at - received_at + interval / 2) / interval

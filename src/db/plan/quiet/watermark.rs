@@ -57,7 +57,7 @@ pub(crate) struct RowKey {
 
 /// A row of `ha_steady`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct SteadyRow {
+pub(crate) struct RegistrationRow {
     pub(crate) key: RowKey,
     pub(crate) block: i64,
     pub(crate) last_seq: i64,
@@ -151,7 +151,7 @@ impl Registration {
             Written::Following(offset) => (None, offset),
             Written::Own(_) | Written::Nothing => (Some(self.received_at), self.polls),
         };
-        out.rows.extend(self.blocks().map(|block| SteadyRow {
+        out.rows.extend(self.blocks().map(|block| RegistrationRow {
             key: self.key(observer),
             block,
             last_seq: self.last_seq(),

@@ -1,4 +1,4 @@
-//! Vouches for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
+//! Accounts for the unchanged frames that a collector keeps in memory; see [`crate::plan::quiet`].
 
 mod superseded;
 mod tables;
@@ -25,9 +25,9 @@ const OWNER_WAIT_MICROS: i64 = 2_000_000;
 /// How many hosts' stored states are held in memory at once to find their bases.
 const LOOKUPS_MAX: usize = 512;
 
-/// The result of vouching.
+/// The result of advancing the watermarks.
 #[derive(Debug, Default)]
-pub struct Vouched {
+pub struct WatermarkReport {
     pub report: StoreReport,
     /// The frames that are now accounted for.
     pub arrivals: Vec<Arrival>,
@@ -46,17 +46,17 @@ impl Transaction {
     }
 
     /// Accounts for all kept frames. The caller must then resume them, and abandon the watermarks after a failure.
-    pub(super) async fn vouch(&mut self) -> Result<Vouched, StoreError> {
+    pub(super) async fn advance_watermarks(&mut self) -> Result<WatermarkReport, StoreError> {
         // No frame of the publication may have arrived after its time.
-        self.steady.lock().pause();
+        self.quiet_frames.lock().pause();
         self.now = self.session.now().await?;
         let (clock, mut publication) = (self.clock(), Publication::default());
         self.reconcile().await?;
-        let wanted = self.steady.lock().advance(clock, &mut publication);
+        let wanted = self.quiet_frames.lock().advance(clock, &mut publication);
         for hosts in wanted.chunks(LOOKUPS_MAX) {
             self.register(hosts, &mut publication).await?;
         }
-        self.steady.lock().publish(clock, &mut publication);
+        self.quiet_frames.lock().publish(clock, &mut publication);
         self.put_publication(&publication).await?;
 
         let mut report = StoreReport {
@@ -78,7 +78,7 @@ impl Transaction {
         let samples = self.put_due_samples(&mut report).await?;
         (report.thinned, report.moved) =
             (report.stored.saturating_sub(samples), report.stored as u64);
-        Ok(Vouched {
+        Ok(WatermarkReport {
             report,
             arrivals: publication.arrivals,
             returned: Vec::new(),
@@ -90,37 +90,39 @@ impl Transaction {
     /// counting the open rows is enough to detect that.
     async fn reconcile(&mut self) -> Result<(), StoreError> {
         let Some(expected) = self.expected_watermarks() else {
-            self.steady.lock().abandon();
+            self.quiet_frames.lock().abandon();
             return Ok(());
         };
         for (id, newest, rows) in expected {
             let stored = self.watermark_state(id).await?;
             let Some((_, open)) = stored.filter(|(stored, _)| *stored == newest) else {
                 // The database was restored, or has failed over to a replica that lags.
-                self.steady.lock().abandon();
+                self.quiet_frames.lock().abandon();
                 return Ok(());
             };
             if open == rows {
                 continue;
             }
             let closed = self.registrations(id, false).await?;
-            closed.iter().for_each(|key| self.steady.lock().revoke(key));
+            closed
+                .iter()
+                .for_each(|key| self.quiet_frames.lock().revoke(key));
             let expected = self.expected_watermarks().unwrap_or_default();
             if !expected.contains(&(id, newest, open)) {
                 let open = HashSet::from_iter(self.registrations(id, true).await?);
-                let mut steady = self.steady.lock();
-                let deleted = steady
+                let mut quiet_frames = self.quiet_frames.lock();
+                let deleted = quiet_frames
                     .registrations(id)
                     .into_iter()
                     .filter(|it| !open.contains(it));
-                deleted.for_each(|key| steady.revoke(&key));
+                deleted.for_each(|key| quiet_frames.revoke(&key));
             }
         }
         Ok(())
     }
 
     fn expected_watermarks(&self) -> Option<Vec<(i64, i64, i64)>> {
-        self.steady.lock().expected(self.clock())
+        self.quiet_frames.lock().expected(self.clock())
     }
 
     /// Registers the series of these hosts, and deletes the rows that this makes useless.
@@ -139,7 +141,7 @@ impl Transaction {
         let mut new_id = || i64::try_from(RandomState::new().hash_one(0) >> 24).unwrap_or_default();
         let mut useless = Vec::new();
         for name in names {
-            useless.extend(self.steady.lock().register(
+            useless.extend(self.quiet_frames.lock().register(
                 name,
                 stored.get(name).unwrap_or(&nothing),
                 readings.get(name).unwrap_or(&no_readings),
@@ -154,7 +156,7 @@ impl Transaction {
     /// Stores the history of the kept frames, and records their sequence numbers and keys. Returns the number of
     /// samples. A host's owner does this, and another collector only if the owner has not.
     async fn put_due_samples(&mut self, report: &mut StoreReport) -> Result<usize, StoreError> {
-        let hosts = self.steady.lock().sampled_hosts();
+        let hosts = self.quiet_frames.lock().sampled_hosts();
         let foreign = self.foreign_hosts(hosts.iter().map(String::as_str)).await?;
         let mut due: Vec<(&str, DueSamples)> = Vec::new();
         for host in &hosts {
@@ -174,7 +176,7 @@ impl Transaction {
                     && !is_done(it)
                     && (0..OWNER_WAIT_MICROS).contains(&(self.now - it.since))
             };
-            let samples = self.steady.lock().take_samples(host, is_deferred);
+            let samples = self.quiet_frames.lock().take_samples(host, is_deferred);
             due.extend(
                 samples
                     .filter(|it| !is_done(it))

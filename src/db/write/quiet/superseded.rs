@@ -1,4 +1,4 @@
-//! Prepares a batch for states that collectors have vouched for instead of storing them.
+//! Prepares a batch for states that collectors have accounted for instead of storing them.
 
 use foldhash::{HashMap, HashSet};
 
@@ -79,7 +79,7 @@ impl Transaction {
                     .filter(|it| it.is_open && it.covers(stored)),
             );
             let own = self
-                .steady
+                .quiet_frames
                 .lock()
                 .repeat_before(stored, reading, self.clock());
             if let Some(repeated) = own

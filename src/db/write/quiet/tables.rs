@@ -5,17 +5,17 @@ use sqlx::AssertSqlSafe;
 
 use crate::error::StoreError;
 use crate::plan::quiet::{
-    BLOCK_READINGS, Publication, RowKey, SteadyRow, StoredHost, StoredReadings, StoredRow,
+    BLOCK_READINGS, Publication, RegistrationRow, RowKey, StoredHost, StoredReadings, StoredRow,
 };
 use crate::plan::rounds;
 use crate::plan::rows::ReadingOrder;
 use crate::schema::quiet_views::{
-    EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, steady_rows,
+    EARLIEST, LATEST, REPEATS, SHARED_ROUND, STORED_EPOCH, STORED_SEQ, registration_rows,
 };
 use crate::session::{FromRow, OnConflict, SqlColumn, SqlRow, SqlTable, table, values};
 use crate::write::transaction::Transaction;
 
-const STEADY: SqlTable = table(
+const REGISTRATIONS: SqlTable = table(
     "ha_steady",
     "failed to register unchanged readings",
     OnConflict::Update(&[
@@ -64,7 +64,7 @@ impl Transaction {
             "SELECT steady.observer, steady.epoch, steady.first_seq, steady.watermark, steady.last_seq, steady.is_open, \
              mark.path, mark.believed_for, {EARLIEST}, {LATEST}, {REPEATS} FROM {} \
              WHERE steady.observer IN (*) AND steady.block * {BLOCK_READINGS} <= steady.first_seq",
-            steady_rows(self.engine)
+            registration_rows(self.engine)
         );
         let rows: Vec<StoredRow> = self
             .session
@@ -147,7 +147,7 @@ impl Transaction {
         rows: &[&StoredRow],
     ) -> Result<(), StoreError> {
         let rows = rows.iter().flat_map(|row| {
-            row.blocks().map(|block| SteadyRow {
+            row.blocks().map(|block| RegistrationRow {
                 key: row.key.clone(),
                 block,
                 last_seq: row.last_seq,
@@ -157,7 +157,10 @@ impl Transaction {
             })
         });
         self.session
-            .put(&STEADY, Vec::from_iter(rows.map(|it| steady_row(&it))))
+            .put(
+                &REGISTRATIONS,
+                Vec::from_iter(rows.map(|it| registration_row(&it))),
+            )
             .await
     }
 
@@ -223,12 +226,15 @@ impl Transaction {
             self.session.run(WATERMARKS.operation, text, values).await?;
         }
         self.session
-            .put(&STEADY, publication.rows.iter().map(steady_row))
+            .put(
+                &REGISTRATIONS,
+                publication.rows.iter().map(registration_row),
+            )
             .await
     }
 }
 
-fn steady_row(row: &SteadyRow) -> Vec<SqlColumn> {
+fn registration_row(row: &RegistrationRow) -> Vec<SqlColumn> {
     vec![
         ("observer", (&row.key.observer).into()),
         ("epoch", row.key.epoch.into()),

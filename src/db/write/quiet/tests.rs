@@ -1,4 +1,4 @@
-//! Compares collectors that vouch for unchanged frames with collectors that store every reading. Both get the same
+//! Compares collectors that account for unchanged frames with collectors that store every reading. Both get the same
 //! datagrams and faults, on real databases with a virtual clock.
 
 use std::collections::{BTreeMap, HashMap};
@@ -16,7 +16,7 @@ use sqlx::{AssertSqlSafe, Connection as _, SqliteConnection};
 use crate::database::with_reader;
 use crate::overdue::{OverdueSearch, TIMEOUT_MICROS_MIN};
 use crate::plan::history::downsampling::{CHECKPOINT_MICROS, period_number};
-use crate::plan::quiet::{Clock, Dropped, Publication, SteadyFrames};
+use crate::plan::quiet::{Clock, Dropped, Publication, QuietFrames};
 use crate::write::repeated_frames_tests::{repeated_frame, store_frames};
 use crate::{CollectorHeartbeat, Database, ListeningCollector};
 
@@ -172,9 +172,9 @@ impl Cloud {
         if self.is_quiet {
             let mut transaction = writer.begin().await.unwrap();
             transaction.ahead = ahead;
-            let vouched = writer.vouch_in(transaction).await.unwrap();
-            self.frames.1 += vouched.arrivals.len();
-            frames.extend(vouched.returned);
+            let advanced = writer.advance_watermarks_in(transaction).await.unwrap();
+            self.frames.1 += advanced.arrivals.len();
+            frames.extend(advanced.returned);
         }
         store_frames(&mut writer, &frames, |it| it.ahead = ahead).await;
         drop(writer);
@@ -465,21 +465,21 @@ async fn compare_outcomes(quiet: &mut Cloud, exact: &mut Cloud, fault: Fault, co
     );
 }
 
-/// Runs one seed, or as many as `STEADY_SEEDS` says.
+/// Runs one seed, or as many as `QUIET_SEEDS` says.
 async fn simulate_seeds(fault: Fault) {
-    let seeds = std::env::var("STEADY_SEEDS").map_or(1, |it| it.parse().unwrap());
+    let seeds = std::env::var("QUIET_SEEDS").map_or(1, |it| it.parse().unwrap());
     for seed in 0..seeds {
         simulate(seed, fault).await;
     }
 }
 
 #[tokio::test]
-async fn vouching_matches_storing_under_loss_and_reordering() {
+async fn quiet_layout_matches_storing_under_loss_and_reordering() {
     simulate_seeds(Fault::None).await;
 }
 
 #[tokio::test]
-async fn vouching_matches_storing_when_a_collector_is_killed() {
+async fn quiet_layout_matches_storing_when_a_collector_is_killed() {
     simulate_seeds(Fault::Kill).await;
 }
 
@@ -489,7 +489,7 @@ async fn replayed_frames_do_not_revive_a_host_after_the_collectors_restart() {
 }
 
 #[tokio::test]
-async fn vouching_resumes_after_a_restore() {
+async fn quiet_layout_resumes_after_a_restore() {
     simulate_seeds(Fault::Restore).await;
 }
 
@@ -509,39 +509,42 @@ fn heartbeats(seconds: i64) -> Vec<RepeatedFrame> {
     (0..seconds).map(frame).collect()
 }
 
-fn keeper() -> SteadyFrames {
-    let mut steady = SteadyFrames::default();
-    steady.configure(Some(Duration::from_secs(HISTORY_SECONDS).into()));
-    steady
+fn keeper() -> QuietFrames {
+    let mut quiet_frames = QuietFrames::default();
+    quiet_frames.configure(Some(Duration::from_secs(HISTORY_SECONDS).into()));
+    quiet_frames
 }
 
 #[test]
 fn frames_that_arrive_during_a_publication_are_taken_in_after_it() {
-    let (mut steady, frames) = (keeper(), heartbeats(2));
-    steady.pause();
+    let (mut quiet_frames, frames) = (keeper(), heartbeats(2));
+    quiet_frames.pause();
     for frame in &frames {
-        assert_eq!(steady.keep(frame.clone()), []);
+        assert_eq!(quiet_frames.keep(frame.clone()), []);
     }
-    assert!(!steady.has_work());
-    steady.resume();
-    assert_eq!(steady.take_returned(), frames);
+    assert!(!quiet_frames.has_work());
+    quiet_frames.resume();
+    assert_eq!(quiet_frames.take_returned(), frames);
 }
 
 #[test]
 fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
-    let (mut steady, frames) = (keeper(), heartbeats(100));
+    let (mut quiet_frames, frames) = (keeper(), heartbeats(100));
     for host in 0..10_000 {
-        steady.keep(RepeatedFrame {
+        quiet_frames.keep(RepeatedFrame {
             observer: host.to_string(),
             ..frames[0].clone()
         });
     }
-    let stored = frames.iter().flat_map(|it| steady.keep(it.clone())).count();
-    let kept = steady.pending_readings();
+    let stored = frames
+        .iter()
+        .flat_map(|it| quiet_frames.keep(it.clone()))
+        .count();
+    let kept = quiet_frames.pending_readings();
     let (clock, mut out) = (Clock { now: 0, ahead: 0 }, Publication::default());
-    steady.advance(clock, &mut out);
-    steady.publish(clock, &mut out);
-    let returned = steady.take_returned();
+    quiet_frames.advance(clock, &mut out);
+    quiet_frames.publish(clock, &mut out);
+    let returned = quiet_frames.take_returned();
     assert_eq!((kept, returned.last()), (4, frames.last()));
     let Dropped {
         repeats, samples, ..
@@ -551,7 +554,7 @@ fn a_large_fleet_keeps_few_frames_while_nothing_can_be_written() {
 }
 
 #[tokio::test]
-async fn vouching_resumes_after_the_clock_jumps() {
+async fn quiet_layout_resumes_after_the_clock_jumps() {
     simulate_seeds(Fault::ClockJump(JUMP_MICROS)).await;
     simulate_seeds(Fault::ClockJump(-JUMP_MICROS)).await;
 }

@@ -201,7 +201,7 @@ impl Transaction {
         let hosts = distinct(all.filter_map(|row| Some(row.reading?.observer)));
         self.read_states(hosts).await?;
         // The cache lacks the hosts of other collectors.
-        let fleet_size = self.cache.hosts().max(self.steady.lock().hosts());
+        let fleet_size = self.cache.hosts().max(self.quiet_frames.lock().hosts());
         let firsts = self.first_samples.limit(fleet_size, sorted.new.len());
         let mut history = HistoryPart::of(&sorted.new, self.downsampling, firsts);
         let polls = instance_lists::polls(sorted, deduplicated);
@@ -506,10 +506,10 @@ impl Transaction {
         &mut self,
         newest: impl Iterator<Item = (&'r str, &'r AgentReading<'r>)>,
     ) -> impl Future<Output = Result<(), StoreError>> + Send {
-        let steady = self.steady.lock();
-        let newest = newest.filter(|(path, reading)| !steady.covers_path(path, reading));
+        let quiet_frames = self.quiet_frames.lock();
+        let newest = newest.filter(|(path, reading)| !quiet_frames.covers_path(path, reading));
         let rows = Vec::from_iter(newest.map(|(path, reading)| path_row(path, reading)));
-        drop(steady);
+        drop(quiet_frames);
         async move { self.session.put(&self.layout.table(&PATHS), rows).await }
     }
 
