@@ -238,8 +238,7 @@ impl Collector {
         database.set_history(settings.database.history());
         database.set_sparse_history(settings.sparse_history);
         let database = Arc::new(database);
-        let keeper = Arc::clone(&database);
-        inlet.filter_repeats(move |frame| keeper.keep_unchanged(frame));
+        inlet.set_quiet_route(database.quiet_route());
         polling::headroom(Arc::clone(&database)).await;
         let gnocchi = gnocchi::spawn(configuration, Arc::clone(&database)).await;
         tokio::spawn(polling::fleet(Arc::clone(&database)));

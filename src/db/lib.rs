@@ -52,4 +52,5 @@ pub use self::schema::DatabaseInfo;
 pub use self::schema::conditions::HEARTBEAT_AGE_MICROS_MAX;
 pub use self::schema::switch::SwitchState;
 pub use self::write::liveness::heartbeat::{CollectorHeartbeat, Listened, ListeningCollector};
+pub use self::write::quiet::QuietRoute;
 pub use self::write::report::StoreReport;

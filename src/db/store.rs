@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use ha_model::{NovaNotification, Received};
 use ha_support::clock;
-use ha_wire::RepeatedFrame;
 
 use super::database::{Database, with_writer};
 use super::error::StoreError;
 use super::write::liveness::cross_check;
 use super::write::liveness::heartbeat::{self, CollectorHeartbeat, Listened, ListeningCollector};
-use super::write::quiet::WatermarkReport;
+use super::write::quiet::{QuietRoute, WatermarkReport};
 use super::write::report::StoreReport;
 
 /// How often the connection that checks the collector's heartbeats is reopened. An older one could lead to a server
@@ -29,11 +28,10 @@ impl Database {
         self.writer()?.await.store(&messages).await
     }
 
-    /// Keeps a frame in memory if it may need no storing, and returns the frames to store. [`Database::advance_watermarks`] must
-    /// follow.
+    /// Returns the entry to the quiet route. Its user must call [`Database::advance_watermarks`] every second.
     #[doc(hidden)]
-    pub fn keep_unchanged(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
-        self.quiet_frames.lock().keep(frame)
+    pub fn quiet_route(&self) -> QuietRoute {
+        QuietRoute(Arc::clone(&self.quiet_frames))
     }
 
     /// Whether [`Database::advance_watermarks`] has anything to do.

@@ -3,12 +3,12 @@
 //! The UDP receiver never blocks on this queue. RabbitMQ consumers wait for free space, and the writer waits until a
 //! batch or a state update is due.
 
-use std::fmt;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use ha_db::QuietRoute;
 use ha_model::Received;
 use ha_support::clock;
 use ha_support::log::now_and_then;
@@ -88,19 +88,10 @@ pub enum Work {
     States(States),
 }
 
-/// Takes each repeated frame before it is queued, and returns the frames of that host to queue instead.
-struct FrameFilter(Box<dyn Fn(RepeatedFrame) -> Vec<RepeatedFrame> + Send + Sync>);
-
-impl fmt::Debug for FrameFilter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("FrameFilter")
-    }
-}
-
 #[derive(Debug, Default)]
 struct Intake {
     senders: Senders,
-    filter: OnceLock<FrameFilter>,
+    quiet_route: OnceLock<QuietRoute>,
     state: Mutex<IntakeState>,
     /// Wakes the writer when enough messages are queued or the queue is closed.
     wake_writer: Notify,
@@ -237,15 +228,12 @@ impl Inlet {
         lost
     }
 
-    /// Passes every repeated frame through this function, which runs on the receiver's thread.
-    pub(crate) fn filter_repeats(
-        &self,
-        filter: impl Fn(RepeatedFrame) -> Vec<RepeatedFrame> + Send + Sync + 'static,
-    ) {
-        self.0.filter.get_or_init(|| FrameFilter(Box::new(filter)));
+    /// Offers every repeated frame to this route before it is queued.
+    pub(crate) fn set_quiet_route(&self, route: QuietRoute) {
+        self.0.quiet_route.get_or_init(|| route);
     }
 
-    /// Queues a frame that repeats an earlier frame. Returns the frames for which the queue has no room.
+    /// Queues a repeated frame, unless the quiet route keeps it. Returns the frames for which the queue has no room.
     pub(super) fn push_repeat(
         &self,
         frame: RepeatedFrame,
@@ -253,8 +241,8 @@ impl Inlet {
         is_urgent: bool,
         at: Instant,
     ) -> Vec<RepeatedFrame> {
-        let frames = match self.0.filter.get() {
-            Some(FrameFilter(filter)) => filter(frame),
+        let frames = match self.0.quiet_route.get() {
+            Some(route) => route.offer(frame),
             None => vec![frame],
         };
         let senders = &self.0.senders;

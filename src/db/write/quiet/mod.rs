@@ -6,16 +6,20 @@ mod tables;
 mod tests;
 
 use std::hash::{BuildHasher as _, RandomState};
+use std::sync::Arc;
 
 use foldhash::HashSet;
 use ha_wire::RepeatedFrame;
+use parking_lot::Mutex;
 
 use super::report::StoreReport;
 use super::state::state_rows::key_number;
 use super::transaction::Transaction;
 use crate::error::StoreError;
 use crate::plan::batch::StateKey;
-use crate::plan::quiet::{Arrival, Clock, DueSamples, Publication, StoredHost, StoredReadings};
+use crate::plan::quiet::{
+    Arrival, Clock, DueSamples, Publication, QuietFrames, StoredHost, StoredReadings,
+};
 use crate::plan::rows::{self, Row};
 use crate::plan::seq_set::MAX_GAPS;
 
@@ -24,6 +28,18 @@ const OWNER_WAIT_MICROS: i64 = 2_000_000;
 
 /// How many hosts' stored states are held in memory at once to find their bases.
 const LOOKUPS_MAX: usize = 512;
+
+/// The route that most readings take: an unchanged frame stays in memory, and only a watermark records its arrival.
+#[derive(Debug, Clone)]
+pub struct QuietRoute(pub(crate) Arc<Mutex<QuietFrames>>);
+
+impl QuietRoute {
+    /// Keeps a frame if it may need no storing, and returns the frames of its host that must be stored. It never waits
+    /// for the database, so the receiver's thread calls it.
+    pub fn offer(&self, frame: RepeatedFrame) -> Vec<RepeatedFrame> {
+        self.0.lock().keep(frame)
+    }
+}
 
 /// The result of advancing the watermarks.
 #[derive(Debug, Default)]

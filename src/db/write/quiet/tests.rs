@@ -165,7 +165,7 @@ impl Cloud {
         let mut frames = Vec::from_iter(
             repeats
                 .into_iter()
-                .flat_map(|it| database.keep_unchanged(it)),
+                .flat_map(|it| database.quiet_route().offer(it)),
         );
         let mut writer = database.writer().unwrap().await;
         store_frames(&mut writer, &others, |it| it.ahead = ahead).await;
