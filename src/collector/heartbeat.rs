@@ -119,7 +119,7 @@ impl Heartbeat {
                 // A collector without UDP receives nothing while RabbitMQ is disconnected, so it sends no heartbeat
                 // then.
                 HeartbeatTransport::Queue(inlet) if health.receivers.consumes_all() => {
-                    inlet.sign(number);
+                    inlet.push_heartbeat(number);
                 }
                 HeartbeatTransport::Queue(_) => {}
             }

@@ -274,12 +274,17 @@ impl Inlet {
 
     /// Queues a collector heartbeat. The writer receives the heartbeat after it has served every sender that is
     /// currently queued.
-    pub fn sign(&self, sign: u64) {
+    pub(crate) fn push_heartbeat(&self, number: u64) {
         let mut state = self.0.state.lock();
-        state.repeats.push_heartbeat(sign);
+        state.repeats.push_heartbeat(number);
         state.forward_heartbeats();
         drop(state);
         self.0.wake_writer.notify_one();
+    }
+
+    /// Queues a collector heartbeat. This is the released name of `push_heartbeat`.
+    pub fn sign(&self, sign: u64) {
+        self.push_heartbeat(sign);
     }
 
     /// Queues messages from RabbitMQ, waiting for free space if necessary. RabbitMQ retains each message until its

@@ -58,7 +58,7 @@ impl<'a> DatagramVerifier<'a> {
             let heartbeats = messages
                 .iter()
                 .filter_map(|message| message.identity.as_ref());
-            return heartbeats.for_each(|heartbeat| self.out.sign(heartbeat.seq));
+            return heartbeats.for_each(|heartbeat| self.out.push_heartbeat(heartbeat.seq));
         }
         self.count(datagram);
         let messages = self.decode(datagram, arrived);
