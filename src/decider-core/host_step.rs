@@ -18,7 +18,7 @@ use super::judge::verdict;
 use super::memory::clock_jump;
 use super::memory::state::State;
 use super::report::{Basis, Event, EventKind, PREVIEWS_MAX, Report};
-use super::survey::tenancy::{Fences, Tenancy};
+use super::survey::host_instances::{Fences, HostInstances};
 use super::turn::{Pace, Turn};
 
 /// How long `explain` waits for the listing of the host's instances and for the permission test.
@@ -45,7 +45,7 @@ pub(super) fn run(
     }
     let crashes = Vec::from_iter(state.new_crashes().filter(|one| one.host == name).cloned());
     let running_twice = state.duplicates.on(name);
-    let (watch, mut case) = context.prepare(state, name, incident.as_ref());
+    let (memory, mut case) = context.prepare(state, name, incident.as_ref());
     clock_jump::clamp_ledger(&mut case.record.ledger, context.timer.now);
     if let Some(drain) = incident.as_mut().and_then(|it| it.drain.as_mut()) {
         case.record.has_maintenance |= std::mem::take(&mut drain.has_set_maintenance);
@@ -56,8 +56,8 @@ pub(super) fn run(
     let is_inherited = incident
         .as_ref()
         .is_some_and(|it| context.is_inherited(state, it));
-    let (preflight, hosting) = (watch.preflight(), case.host.hosting.clone());
-    let survey = watch.survey().cloned();
+    let (preflight, hosting) = (memory.preflight(), case.host.hosting.clone());
+    let survey = memory.survey().cloned();
     let fences = Fences {
         records: &state.stored.hosts,
         incidents: &state.stored.incidents,
@@ -66,10 +66,10 @@ pub(super) fn run(
         finding: verdict::find(&case),
         case,
         timer: context.timer,
-        watch,
+        memory,
         facts: context.facts,
         services: &state.services,
-        surveyed: Tenancy::new(
+        surveyed: HostInstances::new(
             name,
             &hosting,
             survey.as_deref(),
@@ -125,10 +125,10 @@ pub(super) fn run(
         .powered_off
         .extend(turn.has_powered_off.then(|| name.to_owned()));
     output.listing_interval = turn.listing_interval;
-    let (case, watch, events, report) = (turn.case, turn.watch, turn.events, &mut output.report);
+    let (case, memory, events, report) = (turn.case, turn.memory, turn.events, &mut output.report);
     let is_known = incident.is_some() || context.facts.hosts.contains_key(name);
     if is_watched && is_known {
-        state.watches.insert(name.to_owned(), watch);
+        state.host_memories.insert(name.to_owned(), memory);
     } else if is_known && case.record.has_work() {
         state.unfinished.push(name.to_owned());
     }
@@ -137,7 +137,7 @@ pub(super) fn run(
     journal(report, case, id, events);
 }
 
-/// Adds the host to the report. Returns whether the host's `Watch` must be kept for the next step.
+/// Adds the host to the report. Returns whether the host's `HostMemory` must be kept for the next step.
 fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Report) -> bool {
     let (name, verdict, timer) = (&turn.case.name, turn.finding.verdict, turn.timer);
     let is_open = incident.is_some_and(|one| one.closed.is_none());
@@ -145,18 +145,21 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
     if is_troubled {
         report.verdicts.push((name.clone(), verdict));
     }
-    for checks in [&mut turn.watch.drill_since, &mut turn.watch.planning_since] {
+    for checks in [
+        &mut turn.memory.drill_since,
+        &mut turn.memory.planning_since,
+    ] {
         checks.take_if(|since| timer.age(*since) > drill::CHECKS_KEPT);
     }
-    let (watch, record) = (&turn.watch, &turn.case.record);
-    let checks = watch.explaining_since.or(watch.drill_since);
-    let is_checking = checks.or(watch.planning_since).is_some();
+    let (memory, record) = (&turn.memory, &turn.case.record);
+    let checks = memory.explaining_since.or(memory.drill_since);
+    let is_checking = checks.or(memory.planning_since).is_some();
     let is_waiting = record.has_work()
         || record.is_abandoned
-        || watch.booted_at.is_some()
+        || memory.booted_at.is_some()
         || is_checking
-        || !watch.duplicates.is_empty();
-    let journalled = watch.duplicates.iter().filter(|(_, it)| it.is_journalled);
+        || !memory.duplicates.is_empty();
+    let journalled = memory.duplicates.iter().filter(|(_, it)| it.is_journalled);
     report
         .duplicates
         .extend(journalled.map(|(id, _)| id.clone()));
@@ -169,8 +172,8 @@ fn summarize(turn: &mut Turn<'_>, incident: Option<&Incident>, report: &mut Repo
             .previews
             .extend(incident.and_then(|one| preview(turn, one)));
     }
-    // The watch is dropped when its incident closes.
-    let is_suspect = !watch.faulty_paths.is_empty() || watch.service_down_at.is_some();
+    // The host's memory is dropped when its incident closes.
+    let is_suspect = !memory.faulty_paths.is_empty() || memory.service_down_at.is_some();
     (is_troubled || is_waiting || is_suspect) && (is_open || incident.is_none())
 }
 
@@ -189,7 +192,7 @@ fn advance(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
     let mut needs = std::mem::take(&mut turn.needs);
     needs.retain(|_| incident.closed.is_none());
     let waits = std::mem::take(&mut turn.waits);
-    for reason in turn.watch.waits.update(waits, turn.timer.now) {
+    for reason in turn.memory.waits.update(waits, turn.timer.now) {
         turn.log(EventKind::Wait, format!("waiting: {reason}"));
     }
     // Ignore `cause` in the comparison, because a `Need` stored by an earlier release has none.
@@ -210,7 +213,9 @@ fn preview(turn: &Turn<'_>, incident: &Incident) -> Option<Preview> {
         host: incident.host.clone(),
         at: turn.timer.now,
         assessment: turn.case.assess(),
-        instances: turn.tenancy().map_or(Vec::new(), Tenancy::prospects),
+        instances: turn
+            .host_instances()
+            .map_or(Vec::new(), HostInstances::prospects),
     })
 }
 
@@ -250,14 +255,18 @@ fn explain(
     commands: &[&Command],
     output: &mut Output,
 ) {
-    let since = turn.watch.explaining_since.take().unwrap_or(turn.timer.now);
+    let since = turn
+        .memory
+        .explaining_since
+        .take()
+        .unwrap_or(turn.timer.now);
     for command in commands.iter().filter(|command| is_explain(command)) {
-        let is_unchecked = turn.case.stakes.is_some_and(|stakes| stakes.is_unchecked);
-        if (turn.watch.survey.is_none() || is_unchecked)
+        let is_unchecked = turn.case.impact.is_some_and(|impact| impact.is_unchecked);
+        if (turn.memory.survey.is_none() || is_unchecked)
             && turn.service().is_some()
             && turn.timer.age(since) < EXPLAIN_WAIT
         {
-            turn.watch.explaining_since = Some(since);
+            turn.memory.explaining_since = Some(since);
             if is_unchecked {
                 turn.poll_rights();
             } else {

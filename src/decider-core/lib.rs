@@ -61,9 +61,9 @@ pub use self::memory::services::{History, Listing, ServiceReport};
 pub use self::memory::state::State;
 pub use self::report::*;
 pub use self::step::{Decision, step};
+pub use self::survey::host_instances::FenceImpact;
 pub use self::survey::sampling::all_samples;
 pub use self::survey::selection::MARK_KEY;
-pub use self::survey::tenancy::Stakes;
 
 /// Maximum age of the crashes that [`Action::ListCrashes`] returns. It outlasts an ordinary outage of the database or of
 /// all deciders.

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::data::actions::{Action, LevelCheck, Outcome, Request};
 use super::data::commands::{Answer, Command, Response};
 use super::data::facts::{Facts, Host};
@@ -17,11 +19,10 @@ use super::host_step::Output;
 use super::incident::orders;
 use super::judge::census::Census;
 use super::judge::context::Context;
-use super::memory::notable::Notable;
+use super::memory::hosts_to_process::HostsToProcess;
 use super::memory::requests::Finished;
 use super::memory::state::State;
 use super::report::{Event, EventKind, Report};
-use ha_model::UtcTime;
 
 /// The interval between listings of Nova's services, unless a host requests a shorter interval.
 const IDLE_LISTING_INTERVAL: Duration = seconds(30);
@@ -66,20 +67,22 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
     };
     state.started_at.get_or_insert(now);
     let (fleet, mark) = (state.stored.fleet.clone(), state.requests.mark());
-    let notable = Notable::find(facts, state.read_at);
-    track_modes(policy, &mut state, &notable.hosts, now);
-    state.services.follow_agents(&facts.hosts, &notable.hosts);
+    let to_process = HostsToProcess::find(facts, state.read_at);
+    track_modes(policy, &mut state, &to_process.hosts, now);
+    state
+        .services
+        .follow_agents(&facts.hosts, &to_process.hosts);
     let report = &mut output.report;
     for (request, finished) in state.requests.finish(&facts.replies, policy, timer) {
         receive(policy, &mut state, facts, request, finished, report);
     }
     state.returns.expire(policy.domain_grace, timer);
     let (rebooted, has_backlog) =
-        boots::track_boots(policy, &mut state.stored, facts, &notable.hosts, report);
+        boots::track_boots(policy, &mut state.stored, facts, &to_process.hosts, report);
     if !has_backlog {
         state.read_at = Some(facts.decider.read_at);
     }
-    let mut agenda = agenda(policy, &state, facts, &notable.hosts, now, &mut output);
+    let mut agenda = agenda(policy, &state, facts, &to_process.hosts, now, &mut output);
     state.unfinished.clear();
     defer_surplus(&mut state, &mut agenda, &mut output.report);
     for name in rebooted {
@@ -89,8 +92,8 @@ pub fn step(policy: &Policy, mut state: State, facts: &Facts, now: UtcTime) -> D
         let context = Context {
             policy,
             facts,
-            decider: notable.with_usable_standbys(&facts.decider),
-            census: Census::take(facts, &notable, &state, timer),
+            decider: to_process.with_usable_standbys(&facts.decider),
+            census: Census::take(facts, &to_process, &state, timer),
             timer,
         };
         for (name, commands) in &agenda {
@@ -173,9 +176,9 @@ fn receive(
         }
         _ => {}
     }
-    if let Some(watch) = state.watches.get_mut(&request.host) {
+    if let Some(memory) = state.host_memories.get_mut(&request.host) {
         let finished = finished.narrow(|outcome| Some(outcome.clone()));
-        watch.record(request.action, finished, mark);
+        memory.record(request.action, finished, mark);
     }
 }
 
@@ -205,7 +208,7 @@ fn agenda<'a>(
     policy: &Policy,
     state: &State,
     facts: &'a Facts,
-    notable: &[(&String, &Host)],
+    to_process: &[(&String, &Host)],
     now: UtcTime,
     output: &mut Output,
 ) -> BTreeMap<String, Vec<&'a Command>> {
@@ -219,9 +222,9 @@ fn agenda<'a>(
                     .get(*name)
                     .is_some_and(|it| it.is_abandoned)
     };
-    let names = notable.iter().filter(needs_turn).map(|(name, _)| *name);
+    let names = to_process.iter().filter(needs_turn).map(|(name, _)| *name);
     let names = names
-        .chain(state.watches.keys())
+        .chain(state.host_memories.keys())
         .chain(state.stored.incidents.keys());
     let names = names
         .chain(&state.services.evacuable)
@@ -262,13 +265,13 @@ fn defer_surplus(
     }
     state.rotation = (state.rotation + 1) % steps;
     let mut incidents = state.stored.incidents.iter().peekable();
-    let mut watches = state.watches.iter().peekable();
+    let mut host_memories = state.host_memories.iter().peekable();
     let (all, mut kept) = (std::mem::take(agenda), Vec::new());
     for (index, (name, commands)) in all.into_iter().enumerate() {
         let is_urgent = !commands.is_empty() || seek(&mut incidents, &name).is_some();
         if is_urgent || index / TURNS_MAX == state.rotation {
             kept.push((name, commands));
-        } else if let Some(verdict) = seek(&mut watches, &name).and_then(|it| it.verdict()) {
+        } else if let Some(verdict) = seek(&mut host_memories, &name).and_then(|it| it.verdict()) {
             report.verdicts.push((name, verdict));
         }
     }

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::data::actions::{Action, GuestList, Power, Request};
 use super::data::causes::Cause;
 use super::data::cloud::Service;
@@ -15,13 +17,12 @@ use super::data::records::{Closure, Ending, FleetRecord, Incident, Need, NeedCod
 use super::data::timer::{POWER_AGE_MAX, Timer, seconds, service_retry};
 use super::judge::case::{Case, IncidentView};
 use super::judge::verdict::Finding;
+use super::memory::host_memory::{Attempt, FenceRound, HostMemory};
 use super::memory::requests::{Finished, Requests};
 use super::memory::services::Services;
 use super::memory::waits::Waits;
-use super::memory::watch::{Attempt, FenceRound, Watch};
 use super::report::EventKind;
-use super::survey::tenancy::Tenancy;
-use ha_model::UtcTime;
+use super::survey::host_instances::HostInstances;
 
 /// Maximum number of concurrent routine reads of one kind. This keeps a mass outage from overloading Nova or the
 /// decider's host. Additional reads wait for a later step.
@@ -66,12 +67,12 @@ pub(super) struct Turn<'a> {
     pub(super) case: Case,
     pub(super) finding: Finding,
     pub(super) timer: Timer,
-    pub(super) watch: Box<Watch>,
+    pub(super) memory: Box<HostMemory>,
     /// The facts about the whole fleet. A storage fence searches them for addresses that another host also uses.
     pub(super) facts: &'a Facts,
     pub(super) services: &'a Services,
-    /// The survey with which the turn began. Use [`Self::tenancy`], since a phase may discard it.
-    pub(super) surveyed: Option<Tenancy<'a>>,
+    /// The survey with which the turn began. Use [`Self::host_instances`], since a phase may discard it.
+    pub(super) surveyed: Option<HostInstances<'a>>,
     /// The open incidents of all other hosts.
     pub(super) other_incidents: &'a BTreeMap<String, Incident>,
     pub(super) fleet: &'a mut FleetRecord,
@@ -125,17 +126,17 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn enter(&mut self, incident: &mut Incident, phase: Phase, why: &str) {
-        self.watch.phase_mark = self.requests.mark();
+        self.memory.phase_mark = self.requests.mark();
         if (incident.phase, phase) != (Phase::Fenced, Phase::Evacuating) {
-            self.watch.read_mark = self.watch.phase_mark;
+            self.memory.read_mark = self.memory.phase_mark;
         }
         (incident.phase, incident.phase_since) = (phase, self.timer.now);
-        self.watch.round = FenceRound::default();
-        self.watch.settled_survey = None;
-        self.watch.waits = Waits::default();
+        self.memory.round = FenceRound::default();
+        self.memory.settled_survey = None;
+        self.memory.waits = Waits::default();
         self.refresh(Some(incident));
         // Keep the answers to moves across the phase change, because they determine whether a request may be retried.
-        self.watch.attempts.retain(|action, attempt| {
+        self.memory.attempts.retain(|action, attempt| {
             *attempt == Attempt::Pending || action.moved_instance().is_some()
         });
         self.log(EventKind::Phase, format!("{phase}: {why}"));
@@ -171,7 +172,9 @@ impl<'a> Turn<'a> {
             self.has_powered_off |= self.case.power != Some(Power::Off);
         }
         self.log(EventKind::Action, what);
-        self.watch.attempts.insert(action.clone(), Attempt::Pending);
+        self.memory
+            .attempts
+            .insert(action.clone(), Attempt::Pending);
         self.send(action);
         true
     }
@@ -197,11 +200,11 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn is_pending(&self, action: &Action) -> bool {
-        self.watch.attempts.get(action) == Some(&Attempt::Pending)
+        self.memory.attempts.get(action) == Some(&Attempt::Pending)
     }
 
     pub(super) fn ended(&self, action: &Action) -> Option<&Finished<()>> {
-        match self.watch.attempts.get(action)? {
+        match self.memory.attempts.get(action)? {
             Attempt::Ended(finished, _) => Some(finished),
             Attempt::Pending => None,
         }
@@ -234,48 +237,48 @@ impl<'a> Turn<'a> {
     pub(super) fn is_due<T>(&self, last: Option<&Finished<T>>, pace: Pace) -> bool {
         last.is_none_or(|last| {
             self.timer.age(last.at) >= pace.interval()
-                || matches!(pace, Pace::Urgent(_)) && last.id <= self.watch.read_mark
+                || matches!(pace, Pace::Urgent(_)) && last.id <= self.memory.read_mark
         })
     }
 
-    /// The result of a read that was sent after `Watch::read_mark` and answered within `age_max`.
+    /// The result of a read that was sent after `HostMemory::read_mark` and answered within `age_max`.
     fn fresh<'r, T>(&self, read: Option<&'r Finished<T>>, age_max: Duration) -> Option<&'r T> {
         let is_fresh = |read: &&Finished<T>| {
-            read.id > self.watch.read_mark && self.timer.age(read.at) <= age_max
+            read.id > self.memory.read_mark && self.timer.age(read.at) <= age_max
         };
         read.filter(is_fresh)?.result.as_ref().ok()
     }
 
     pub(super) fn poll_power(&mut self, level: &str, pace: Pace) {
-        if self.is_due(self.watch.power.get(level), pace) {
+        if self.is_due(self.memory.power.get(level), pace) {
             let level = level.to_owned();
             self.read(Action::PowerStatus { level }, pace);
         }
     }
 
     pub(super) fn fresh_power(&self, level: &str) -> Option<Power> {
-        self.fresh(self.watch.power.get(level), POWER_AGE_MAX)
+        self.fresh(self.memory.power.get(level), POWER_AGE_MAX)
             .copied()
     }
 
     pub(super) fn poll_bmc_log(&mut self, pace: Pace) {
         let case = &self.case;
         if let Some(mark) = case.record.valid_log_mark(&case.host, &case.devices)
-            && self.is_due(self.watch.bmc_log.as_ref(), pace)
+            && self.is_due(self.memory.bmc_log.as_ref(), pace)
         {
             self.read(mark.read(), pace);
         }
     }
 
     pub(super) fn poll_blocklist(&mut self, cluster: &str, pace: Pace) {
-        if self.is_due(self.watch.blocked.as_ref(), pace) {
+        if self.is_due(self.memory.blocked.as_ref(), pace) {
             let cluster = cluster.to_owned();
             self.read(Action::ReadBlocklist { cluster }, pace);
         }
     }
 
     pub(super) fn fresh_blocklist(&self) -> Option<&BTreeSet<IpAddr>> {
-        self.fresh(self.watch.blocked.as_ref(), POWER_AGE_MAX)
+        self.fresh(self.memory.blocked.as_ref(), POWER_AGE_MAX)
     }
 
     pub(super) fn poll_survey(&mut self, pace: Pace) {
@@ -291,8 +294,8 @@ impl<'a> Turn<'a> {
         traced: Vec<String>,
     ) {
         let nova_host = self.service().map(|it| it.host.clone());
-        if nova_host.is_some() && self.is_due(self.watch.survey.as_ref(), pace) {
-            instances.extend(self.watch.duplicates.keys().cloned());
+        if nova_host.is_some() && self.is_due(self.memory.survey.as_ref(), pace) {
+            instances.extend(self.memory.duplicates.keys().cloned());
             self.read(
                 Action::Survey {
                     nova_host,
@@ -305,7 +308,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn poll_guests(&mut self) {
-        if self.is_due(self.watch.guests.as_ref(), Pace::URGENT) {
+        if self.is_due(self.memory.guests.as_ref(), Pace::URGENT) {
             self.read(Action::ListGuests, Pace::URGENT);
         }
     }
@@ -314,7 +317,7 @@ impl<'a> Turn<'a> {
     pub(super) fn guests_since(&self, since: UtcTime) -> Option<&GuestList> {
         let age_max = self.timer.age(since).min(NOVA_AGE_MAX);
         let read = self
-            .watch
+            .memory
             .guests
             .as_ref()
             .filter(|it| self.timer.age(it.sent_at) <= age_max);
@@ -322,28 +325,28 @@ impl<'a> Turn<'a> {
     }
 
     /// The latest survey.
-    pub(super) fn tenancy(&self) -> Option<Tenancy<'a>> {
-        self.watch.survey().and(self.surveyed)
+    pub(super) fn host_instances(&self) -> Option<HostInstances<'a>> {
+        self.memory.survey().and(self.surveyed)
     }
 
     /// The latest survey, if it is recent enough to act on.
-    pub(super) fn fresh_tenancy(&self) -> Option<Tenancy<'a>> {
-        self.fresh(self.watch.survey.as_ref(), NOVA_AGE_MAX)
+    pub(super) fn fresh_host_instances(&self) -> Option<HostInstances<'a>> {
+        self.fresh(self.memory.survey.as_ref(), NOVA_AGE_MAX)
             .and(self.surveyed)
     }
 
     /// Periodically retests the permissions that the host's instances need.
     pub(super) fn poll_rights(&mut self) {
-        let preflight = self.watch.preflight();
+        let preflight = self.memory.preflight();
         let mut rights = preflight.iter().flat_map(|it| it.rights.values());
-        let interval = if self.case.stakes.is_some_and(|stakes| stakes.is_unchecked) {
+        let interval = if self.case.impact.is_some_and(|impact| impact.is_unchecked) {
             URGENT_INTERVAL
         } else if rights.all(|access| *access == Access::Granted) {
             GRANTED_INTERVAL
         } else {
             DENIED_INTERVAL
         };
-        if self.is_due(self.watch.rights.as_ref(), Pace::Routine(interval)) {
+        if self.is_due(self.memory.rights.as_ref(), Pace::Routine(interval)) {
             self.check_rights(false);
         }
     }
@@ -351,7 +354,7 @@ impl<'a> Turn<'a> {
     /// Tests the permissions that the host's instances need, if the host has instances. A drill tests additional
     /// permissions, and does so even on an empty host.
     pub(super) fn check_rights(&mut self, is_drill: bool) {
-        let samples = self.tenancy().map(|it| it.samples(is_drill));
+        let samples = self.host_instances().map(|it| it.samples(is_drill));
         let samples = samples.unwrap_or_default();
         if is_drill || !samples.is_empty() {
             self.read(Action::CheckRights { samples }, Pace::URGENT);
@@ -359,7 +362,7 @@ impl<'a> Turn<'a> {
     }
 
     pub(super) fn are_rights_recent(&self) -> bool {
-        let checked = self.watch.rights.as_ref();
+        let checked = self.memory.rights.as_ref();
         checked.is_some_and(|it| self.timer.age(it.at) <= 2 * GRANTED_INTERVAL)
     }
 

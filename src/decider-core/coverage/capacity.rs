@@ -3,14 +3,15 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ha_model::{HostNames, Resolved};
+
 use super::headroom::Member;
 use super::input::Cloud;
 use super::instance::Resident;
 use super::reasons::{Finding, Protection, Reason, worst};
 use crate::memory::targets::matching_reserves;
-use crate::survey::tenancy::ranks;
+use crate::survey::host_instances::ranks;
 use crate::{Host, Policy, Resources, Service, name_list};
-use ha_model::{HostNames, Resolved};
 
 /// Maximum number of target hosts considered, emptiest first. This bounds the work per instance. Free capacity on other
 /// hosts is ignored.

@@ -7,9 +7,9 @@ use super::reasons::{Finding, Reason};
 use super::rehearsal::Rehearsal;
 use crate::judge::gates;
 use crate::judge::verdict;
-use crate::{Case, Cause, Gate, GateReport, Host, Incident, Mode, Stakes, Storage, Verdict};
+use crate::{Case, Cause, FenceImpact, Gate, GateReport, Host, Incident, Mode, Storage, Verdict};
 
-pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) -> Vec<Finding> {
+pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, impact: FenceImpact) -> Vec<Finding> {
     let input = rehearsal.input;
     let mut findings = Vec::new();
     if input.facts.decider.is_stopped {
@@ -31,7 +31,7 @@ pub(super) fn findings(rehearsal: &Rehearsal<'_>, name: &str, stakes: Stakes) ->
     if input.policy.mode_of(&host.cluster) == Mode::Approve {
         findings.push(Reason::ApproveMode.because("the cluster is in approve mode"));
     }
-    let case = rehearsal.death(name, host, stakes);
+    let case = rehearsal.death(name, host, impact);
     findings.extend(no_incident(&case));
     let closed = closed_gates(&case, Verdict::FailedDead);
     findings.extend(closed.iter().filter_map(|gate| of_gate(&case, gate)));

@@ -1,7 +1,7 @@
 //! Finds the conditions that would prevent the evacuation of an instance from a fenced host.
 //!
-//! A [`Tenancy`] searches its lists linearly for every instance. To keep this fast, each instance gets a separate
-//! `Tenancy` that holds only that instance's records.
+//! A [`HostInstances`] searches its lists linearly for every instance. To keep this fast, each instance gets a separate
+//! `HostInstances` that holds only that instance's records.
 
 use std::collections::{BTreeMap, HashMap};
 use std::slice;
@@ -14,9 +14,9 @@ use crate::guests::guard::blocker;
 use crate::memory::storage_loss::LostDisks;
 use crate::memory::targets::{Fit, Targets};
 use crate::survey::disks;
+use crate::survey::host_instances::{Exclusion, Fences, HostInstances};
 use crate::survey::obstacle::Obstacle;
-use crate::survey::tenancy::{Exclusion, Fences, Tenancy};
-use crate::{Access, Guest, Migration, Server, Stakes};
+use crate::{Access, FenceImpact, Guest, Migration, Server};
 
 /// An instance and the findings about it.
 pub(super) struct Resident<'a> {
@@ -52,11 +52,11 @@ impl<'a> Reports<'a> {
         &self,
         host: &str,
         workloads: &[&'w Workload],
-    ) -> (Vec<Resident<'w>>, Stakes) {
+    ) -> (Vec<Resident<'w>>, FenceImpact) {
         let own = self.by_host.get(host).into_iter().flatten();
         let mut strays: HashMap<&str, &Guest> = own.map(|it| (&*it.instance, *it)).collect();
-        let (mut residents, mut stakes) = (Vec::new(), Stakes::default());
-        let empty = Tenancy {
+        let (mut residents, mut impact) = (Vec::new(), FenceImpact::default());
+        let empty = HostInstances {
             host,
             nova_host: "",
             policy: &self.input.policy,
@@ -72,26 +72,26 @@ impl<'a> Reports<'a> {
         for workload in workloads {
             let server = &workload.server;
             let guests = self.by_instance.get(&*server.id).into_iter().flatten();
-            let tenancy = Tenancy {
+            let host_instances = HostInstances {
                 nova_host: server.host.as_deref().unwrap_or_default(),
                 servers: slice::from_ref(server),
                 migrations: &self.migrations_of(server),
                 guests: &Vec::from_iter(guests.copied().cloned()),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(&self.lost, None));
+            add(&mut impact, host_instances.impact(&self.lost, None));
             strays.remove(&*server.id);
-            let findings = self.findings(workload, tenancy);
+            let findings = self.findings(workload, host_instances);
             residents.push(Resident { workload, findings });
         }
         for guest in strays.into_values() {
-            let tenancy = Tenancy {
+            let host_instances = HostInstances {
                 guests: slice::from_ref(guest),
                 ..empty
             };
-            add(&mut stakes, tenancy.stakes(&self.lost, None));
+            add(&mut impact, host_instances.impact(&self.lost, None));
         }
-        (residents, stakes)
+        (residents, impact)
     }
 
     /// Returns the migrations from or to the instance's host, which are the only ones that a failover lists.
@@ -105,17 +105,17 @@ impl<'a> Reports<'a> {
         rows.copied().cloned().collect()
     }
 
-    fn findings(&self, workload: &Workload, tenancy: Tenancy<'_>) -> Vec<Finding> {
+    fn findings(&self, workload: &Workload, host_instances: HostInstances<'_>) -> Vec<Finding> {
         let server = &workload.server;
-        let mut findings = match tenancy.exclusion(server) {
+        let mut findings = match host_instances.exclusion(server) {
             Some(Exclusion::OptedOut(why)) => {
                 return vec![Reason::OptedOut.because(why.to_string())];
             }
             Some(Exclusion::Ineligible(obstacle)) => vec![ineligible(&obstacle)],
-            None => self.risks(server, tenancy),
+            None => self.risks(server, host_instances),
         };
         let Input { state, facts, .. } = self.input;
-        let blocked = blocker(server, tenancy, None);
+        let blocked = blocker(server, host_instances, None);
         findings.extend(blocked.map(|why| Reason::InstanceBlocked.because(why)));
         if state
             .stored
@@ -125,20 +125,20 @@ impl<'a> Reports<'a> {
             findings.push(Reason::Flapping.because("it was evacuated twice within an hour"));
         }
         findings.extend(never_started(workload));
-        findings.extend(autostart(server, tenancy));
+        findings.extend(autostart(server, host_instances));
         findings
     }
 
     /// Returns a finding if the instance would depend on its host's Ceph level, which does not release it.
-    fn outside_ceph(&self, server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
+    fn outside_ceph(&self, server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
         let Input { facts, state, .. } = self.input;
-        let host = facts.hosts.get(tenancy.host)?;
-        let devices = facts.devices.get(tenancy.host)?;
-        let record = state.stored.hosts.get(tenancy.host)?;
+        let host = facts.hosts.get(host_instances.host)?;
+        let devices = facts.devices.get(host_instances.host)?;
+        let record = state.stored.hosts.get(host_instances.host)?;
         let WithoutBmc::Ceph(monitors) = WithoutBmc::of(host, devices, record) else {
             return None;
         };
-        let why = unfenced_instance(Some(server), tenancy.own_guest(&server.id), monitors)?;
+        let why = unfenced_instance(Some(server), host_instances.own_guest(&server.id), monitors)?;
         Some(match devices.sole_storage() {
             Some(_) => Reason::NeedsPowerLevel
                 .because(format!("its host has only a Ceph level, and {why}")),
@@ -149,13 +149,13 @@ impl<'a> Reports<'a> {
     }
 
     /// Returns the risks of evacuating an eligible instance.
-    fn risks(&self, server: &Server, tenancy: Tenancy<'_>) -> Vec<Finding> {
-        let (preflight, guest) = (&self.input.preflight, tenancy.own_guest(&server.id));
+    fn risks(&self, server: &Server, host_instances: HostInstances<'_>) -> Vec<Finding> {
+        let (preflight, guest) = (&self.input.preflight, host_instances.own_guest(&server.id));
         let rebuilt = disks::obstacle(server, guest).map(|obstacle| {
             let message = format!("{obstacle}; a local disk would be rebuilt from the image");
             Reason::DiskRebuilt.because(message)
         });
-        let mut rights = tenancy.rights(server);
+        let mut rights = host_instances.rights(server);
         let right = rights.find_map(|right| preflight.rights.get(&right)?.problem(right));
         let groups = preflight.groups.as_ref().err().map(|why| {
             Reason::GroupsUnverified.because(format!("server groups could not be listed: {why}"))
@@ -164,19 +164,23 @@ impl<'a> Reports<'a> {
             rebuilt,
             right.map(|problem| Reason::RightUnverified.because(problem)),
             groups,
-            self.outside_ceph(server, tenancy),
-            guest.and_then(|guest| storage_of_targets(server, guest, tenancy)),
+            self.outside_ceph(server, host_instances),
+            guest.and_then(|guest| storage_of_targets(server, guest, host_instances)),
         ];
         findings.into_iter().flatten().collect()
     }
 }
 
-fn storage_of_targets(server: &Server, guest: &Guest, tenancy: Tenancy<'_>) -> Option<Finding> {
+fn storage_of_targets(
+    server: &Server,
+    guest: &Guest,
+    host_instances: HostInstances<'_>,
+) -> Option<Finding> {
     if guest.nova_storage.is_none() && server.image.is_some() {
         let message = "its agent is too old to report which storage another host would need";
         return Some(Reason::TargetsUnverified.because(message));
     }
-    let first = |fit| tenancy.candidates().that(fit, guest).next();
+    let first = |fit| host_instances.candidates().that(fit, guest).next();
     let stores = || Vec::from_iter(guest.shared_stores().cloned()).join(", ");
     if let Some(target) = first(Fit::Lacks) {
         let message = format!("{} does not have its storage, {}", target.host, stores());
@@ -203,10 +207,10 @@ fn ineligible(obstacle: &Obstacle) -> Finding {
     reason.because(obstacle.to_string())
 }
 
-fn autostart(server: &Server, tenancy: Tenancy<'_>) -> Option<Finding> {
+fn autostart(server: &Server, host_instances: HostInstances<'_>) -> Option<Finding> {
     let message =
         "libvirt starts it when its host boots, so it would run twice after an evacuation";
-    let guest = tenancy.own_guest(&server.id)?;
+    let guest = host_instances.own_guest(&server.id)?;
     guest
         .starts_on_boot
         .then(|| Reason::StartsOnBoot.because(message))
@@ -219,7 +223,7 @@ fn never_started(workload: &Workload) -> Option<Finding> {
     never_launched.then(|| Reason::InstanceState.because(message))
 }
 
-fn add(total: &mut Stakes, part: Stakes) {
+fn add(total: &mut FenceImpact, part: FenceImpact) {
     // The failure is only simulated, so duplicates and incoming migrations do not count.
     total.instances += part.instances;
     total.recoverable += part.recoverable;

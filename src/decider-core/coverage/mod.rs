@@ -28,6 +28,8 @@ mod settings;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use ha_model::{HostNames, Resolved};
+
 pub use self::blockers::Blocker;
 pub use self::blockers::blockers;
 use self::capacity::Spare;
@@ -42,7 +44,6 @@ pub use super::Resources;
 use super::memory::targets::Targets;
 use super::survey::sampling;
 use super::{Guest, Incident, Mode, Policy, Right, Samples, Service, match_services};
-use ha_model::{HostNames, Resolved};
 
 /// Selects the sample instances on which the decider's permissions are tested for a report.
 pub fn samples(cloud: &Cloud, guests: &[Guest], policy: &Policy) -> Samples {
@@ -79,7 +80,7 @@ pub fn assess(input: &Input) -> Coverage {
     let mut clusters: BTreeMap<String, Vec<_>> = BTreeMap::new();
     let row = |name: String| {
         let workloads = workloads.remove(&name).unwrap_or_default();
-        let (mut residents, stakes) = reports.review(&name, &workloads);
+        let (mut residents, impact) = reports.review(&name, &workloads);
         if let Some(spare) = &spare {
             if let Some(host) = facts
                 .hosts
@@ -91,7 +92,7 @@ pub fn assess(input: &Input) -> Coverage {
             }
             spare.place(&name, &mut residents, &input.policy);
         }
-        let findings = host::findings(&rehearsal, &name, stakes);
+        let findings = host::findings(&rehearsal, &name, impact);
         host_row(input, name, findings, residents)
     };
     let hosts = Vec::from_iter(names.into_iter().map(row));

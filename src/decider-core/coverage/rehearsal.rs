@@ -5,15 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use ha_model::{UtcTime, is_same_host};
+
 use super::input::Input;
 use crate::judge::census::Census;
-use crate::memory::notable::Notable;
+use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::targets::{Targets, matching_reserves};
 use crate::{
-    Case, Decider, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView, Peers, Policy,
-    ProbeResult, Service, Stakes, Timer,
+    Case, Decider, FenceImpact, Heartbeat, History, Host, KdumpWait, Listing, Mode, NovaView,
+    Peers, Policy, ProbeResult, Service, Timer,
 };
-use ha_model::{UtcTime, is_same_host};
 
 /// A time so early that every waiting period has elapsed.
 const LONG_AGO: UtcTime = UtcTime::from_unix_micros(0);
@@ -43,7 +44,7 @@ impl<'a> Rehearsal<'a> {
             now: facts.decider.read_at,
             continuous_since: LONG_AGO,
         };
-        let notable = Notable::find(facts, None);
+        let to_process = HostsToProcess::find(facts, None);
         Rehearsal {
             policy: Policy {
                 mode: Mode::Auto,
@@ -53,9 +54,9 @@ impl<'a> Rehearsal<'a> {
             decider: Decider {
                 continuous_since: LONG_AGO,
                 is_stopped: false,
-                ..notable.with_usable_standbys(&facts.decider)
+                ..to_process.with_usable_standbys(&facts.decider)
             },
-            census: Census::take(facts, &notable, state, timer),
+            census: Census::take(facts, &to_process, state, timer),
             reserved: services.iter().filter(|(_, it)| it.is_reserved()).collect(),
             targets,
             input,
@@ -64,7 +65,7 @@ impl<'a> Rehearsal<'a> {
         }
     }
 
-    pub(super) fn death(&self, name: &str, host: &Host, stakes: Stakes) -> Case {
+    pub(super) fn death(&self, name: &str, host: &Host, impact: FenceImpact) -> Case {
         let Input { facts, state, .. } = self.input;
         let mut decider = self.decider.clone();
         if is_same_host(&decider.host, name)
@@ -85,7 +86,7 @@ impl<'a> Rehearsal<'a> {
             power: None,
             crash: None,
             answered_at: None,
-            stakes: Some(stakes),
+            impact: Some(impact),
             misplaced: 0,
             kdump: KdumpWait::Over,
             auto_since: None,

@@ -27,7 +27,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
         return None;
     }
     let lasting = turn
-        .watch
+        .memory
         .faulty_paths
         .lasting(case.policy.drain_after, timer);
     let paths = BTreeSet::from_iter(lasting.filter(|it| is_own_fault(turn, it)).cloned());

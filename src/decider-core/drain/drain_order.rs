@@ -15,14 +15,14 @@ pub(crate) fn start(
     if let Some(why) = refusal(turn, order, incident.as_ref()) {
         return Response::Refused(why);
     }
-    if turn.watch.planning_since.is_none() {
-        turn.watch.planning_since = Some(turn.timer.now);
-        (turn.watch.survey, turn.watch.rights, turn.watch.room) = (None, None, None);
+    if turn.memory.planning_since.is_none() {
+        turn.memory.planning_since = Some(turn.timer.now);
+        (turn.memory.survey, turn.memory.rights, turn.memory.room) = (None, None, None);
     }
     let Some(mut report) = drain_plan::check(turn, order.moves_stopped) else {
         return Response::Pending;
     };
-    turn.watch.planning_since = None;
+    turn.memory.planning_since = None;
     if order.is_dry_run || report.problem.is_some() {
         return Response::Drain(Box::new(report));
     }

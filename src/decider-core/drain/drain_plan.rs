@@ -3,17 +3,18 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use ha_model::{HostNames, Resolved};
+
 use crate::guests::instances::Change;
 use crate::memory::requests::Finished;
+use crate::survey::host_instances::HostInstances;
 use crate::survey::obstacle::Obstacle;
 use crate::survey::sampling;
-use crate::survey::tenancy::Tenancy;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, DrainProspect, DrainReport, InstanceState as State, Preflight, Resources, Right,
     Server, seconds,
 };
-use ha_model::{HostNames, Resolved};
 
 /// Maximum age of the listings and tests on which a plan is based.
 const CHECK_AGE_MAX: Duration = seconds(30);
@@ -21,11 +22,11 @@ const CHECK_AGE_MAX: Duration = seconds(30);
 /// Refreshes the host's instances, the rights and the free capacity. Returns the plan once all have arrived.
 pub(crate) fn check(turn: &mut Turn<'_>, moves_stopped: bool) -> Option<DrainReport> {
     turn.service()?;
-    let has_room = is_recent(turn, turn.watch.room.as_ref());
+    let has_room = is_recent(turn, turn.memory.room.as_ref());
     if !has_room {
         turn.read(Action::MeasureRoom, Pace::URGENT);
     }
-    if !is_recent(turn, turn.watch.survey.as_ref()) {
+    if !is_recent(turn, turn.memory.survey.as_ref()) {
         turn.poll_survey(Pace::URGENT);
         return None;
     }
@@ -38,18 +39,18 @@ fn is_recent<T>(turn: &Turn<'_>, read: Option<&Finished<T>>) -> bool {
 
 /// Keeps the test of the rights that the surveyed instances need up to date. Returns whether there is a result.
 pub(crate) fn test_rights(turn: &mut Turn<'_>) -> bool {
-    let Some(tenancy) = turn.tenancy() else {
+    let Some(host_instances) = turn.host_instances() else {
         return true;
     };
-    let residents = tenancy
+    let residents = host_instances
         .residents()
-        .map(|it| (it, tenancy.own_guest(&it.id)));
+        .map(|it| (it, host_instances.own_guest(&it.id)));
     let samples = sampling::drain_samples(residents, &turn.case.policy);
     let is_complete = turn
-        .watch
+        .memory
         .preflight()
         .is_none_or(|tested| samples.keys().all(|it| tested.rights.contains_key(it)));
-    let is_tested = is_complete && is_recent(turn, turn.watch.rights.as_ref());
+    let is_tested = is_complete && is_recent(turn, turn.memory.rights.as_ref());
     if !is_tested {
         turn.read(Action::CheckRights { samples }, Pace::URGENT);
     }
@@ -61,16 +62,16 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         host: turn.case.name.clone(),
         ..DrainReport::default()
     };
-    let Some(tenancy) = turn.tenancy() else {
+    let Some(host_instances) = turn.host_instances() else {
         let error = turn.case.nova.error.as_deref().unwrap_or("no answer");
         report.problem = Some(format!("Nova does not list the host's instances: {error}"));
         return report;
     };
-    let mut servers = Vec::from_iter(tenancy.residents());
+    let mut servers = Vec::from_iter(host_instances.residents());
     servers.sort_by_key(|it| Reverse(it.size.memory_mb));
-    let mut room = free_capacity(turn, tenancy);
+    let mut room = free_capacity(turn, host_instances);
     for server in servers {
-        let mut outcome = tenancy.drain_outcome(server, moves_stopped);
+        let mut outcome = host_instances.drain_outcome(server, moves_stopped);
         if let (State::Planned, Ok(room)) = (outcome.0, &mut room)
             && !room.iter_mut().any(|free| free.take(server.size))
         {
@@ -90,14 +91,17 @@ fn report(turn: &Turn<'_>, moves_stopped: bool) -> DrainReport {
         .any(|it| it.state != State::OptedOut);
     report.unknown_capacity = room.err().filter(|_| must_move);
     let warning = |it: &Preflight| it.objection(Right::CleanUp)?.problem(Right::CleanUp);
-    report.warning = tenancy.preflight.filter(|_| must_move).and_then(warning);
+    report.warning = host_instances
+        .preflight
+        .filter(|_| must_move)
+        .and_then(warning);
     report.problem = problem(turn, must_move);
     report
 }
 
 /// Returns what prevents the whole drain.
 fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
-    let tested = match &turn.watch.rights.as_ref()?.result {
+    let tested = match &turn.memory.rights.as_ref()?.result {
         Ok(tested) => tested,
         Err(failure) => return Some(format!("the decider's rights are untested: {failure}")),
     };
@@ -108,15 +112,18 @@ fn problem(turn: &Turn<'_>, must_move: bool) -> Option<String> {
 }
 
 /// The free resources of each host of the cluster that could receive instances, or why they are unknown.
-fn free_capacity(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Result<Vec<Resources>, String> {
+fn free_capacity(
+    turn: &Turn<'_>,
+    host_instances: HostInstances<'_>,
+) -> Result<Vec<Resources>, String> {
     let read = turn
-        .watch
+        .memory
         .room
         .as_ref()
         .ok_or("Placement has not answered")?;
     let free = read.result.as_ref().map_err(ToString::to_string)?;
     let providers = HostNames::from_iter(free.keys().map(String::as_str));
-    let targets = tenancy.candidates().all().filter(|target| {
+    let targets = host_instances.candidates().all().filter(|target| {
         let host = turn.facts.hosts.get(&target.agent);
         host.is_none_or(|it| it.is_healthy() && it.cluster == turn.case.host.cluster)
     });
@@ -127,7 +134,7 @@ fn free_capacity(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Result<Vec<Resources>
     Ok(room.collect())
 }
 
-impl Tenancy<'_> {
+impl HostInstances<'_> {
     /// Returns `planned` for an instance to move, `opted_out` for one that may stay because it does not run, and
     /// `ineligible` for one that cannot move.
     pub(crate) fn drain_outcome(self, server: &Server, moves_stopped: bool) -> Change {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use super::{degradation, drain_plan, migrating};
 use crate::host::{observing, wanted};
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Drain, DrainReport, Ending, EventKind, Incident, InstanceState, Mode, NeedCode, Phase,
@@ -225,7 +225,7 @@ fn empty(turn: &mut Turn<'_>, incident: &mut Incident, drain: &Drain) {
 /// The `drained` phase: waits for the operator, unless a guest starts on the host.
 fn keep_empty(turn: &mut Turn<'_>, incident: &mut Incident) {
     let listed_at = turn
-        .watch
+        .memory
         .guests
         .as_ref()
         .map_or(incident.phase_since, |it| it.at);
@@ -248,7 +248,10 @@ fn report_starts(turn: &mut Turn<'_>, incident: &Incident) {
         return;
     }
     turn.poll_survey(Pace::Routine(REVIEW_INTERVAL));
-    let starting = turn.tenancy().into_iter().flat_map(Tenancy::residents);
+    let starting = turn
+        .host_instances()
+        .into_iter()
+        .flat_map(HostInstances::residents);
     let starting = starting.filter(|it| it.is_starting() || it.vm_state == "active");
     let names = Vec::from_iter(starting.map(|it| it.name.as_str()));
     if !names.is_empty() {

@@ -14,7 +14,7 @@ use super::drain_plan;
 use crate::guests::guard::blocker;
 use crate::guests::instances::Change;
 use crate::guests::{dispatch, evacuating, instances, ledger};
-use crate::survey::tenancy::{Tenancy, ranks};
+use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Guest, Hold, Incident, Instance, InstanceState as State, Migration, NeedCode, Phase,
@@ -51,20 +51,20 @@ pub(crate) fn advance(
     moves_stopped: bool,
 ) -> Option<bool> {
     evacuating::take_answers(turn, incident);
-    let is_empty = turn.fresh_tenancy().map(|tenancy| {
-        follow(turn, incident, tenancy, moves_stopped);
-        halt_on_error(incident, tenancy);
-        request(turn, incident, tenancy);
-        let is_arriving = |row: &Migration| match tenancy.server(&row.instance) {
-            Some(server) => server.task_state.is_some() && !tenancy.is_here(server),
-            None => !turn.watch.surveyed.contains(&row.instance),
+    let is_empty = turn.fresh_host_instances().map(|host_instances| {
+        follow(turn, incident, host_instances, moves_stopped);
+        halt_on_error(incident, host_instances);
+        request(turn, incident, host_instances);
+        let is_arriving = |row: &Migration| match host_instances.server(&row.instance) {
+            Some(server) => server.task_state.is_some() && !host_instances.is_here(server),
+            None => !turn.memory.surveyed.contains(&row.instance),
         };
-        let is_awaited = tenancy.open_arrivals().any(is_arriving);
+        let is_awaited = host_instances.open_arrivals().any(is_arriving);
         if is_awaited {
             turn.wait("a migration to the host is in progress");
         }
         incident.instances.values().all(Instance::is_settled)
-            && !tenancy.own_guests().any(Guest::is_active)
+            && !host_instances.own_guests().any(Guest::is_active)
             && !is_awaited
     });
     let quiet_for = turn.timer.age(incident.changed_at());
@@ -84,16 +84,16 @@ pub(crate) fn confirm_cold(turn: &mut Turn<'_>, incident: &mut Incident) -> bool
         return false;
     }
     evacuating::take_answers(turn, incident);
-    if let Some(tenancy) = turn.fresh_tenancy() {
-        follow_requests(turn, incident, tenancy);
+    if let Some(host_instances) = turn.fresh_host_instances() {
+        follow_requests(turn, incident, host_instances);
     }
     incident.any_instance(is_cold)
 }
 
 /// Halts the drain if one of its migrations has left an instance in error, since the next may do the same.
-fn halt_on_error(incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn halt_on_error(incident: &mut Incident, host_instances: HostInstances<'_>) {
     let is_broken = |(id, one): (&String, &Instance)| {
-        let server = tenancy.server(id)?;
+        let server = host_instances.server(id)?;
         (one.requested_at.is_some() && !one.is_settled() && server.is_idle_in_error())
             .then_some(server)
     };
@@ -126,19 +126,24 @@ pub(crate) fn retry_all(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>, moves_stopped: bool) {
+fn follow(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+    moves_stopped: bool,
+) {
     let timer = turn.timer;
-    for server in tenancy.residents() {
+    for server in host_instances.residents() {
         incident.add_instance(server, 0, timer.now);
     }
-    follow_requests(turn, incident, tenancy);
-    for server in tenancy.residents() {
+    follow_requests(turn, incident, host_instances);
+    for server in host_instances.residents() {
         let instance = incident.instances.get_mut(&server.id);
         let is_open = |it: &&mut Instance| !it.is_in_flight() && it.state != State::Refused;
         let Some(instance) = instance.filter(is_open) else {
             continue;
         };
-        let outcome = tenancy.drain_outcome(server, moves_stopped);
+        let outcome = host_instances.drain_outcome(server, moves_stopped);
         let is_delayed = outcome.0 == State::Planned && !instance.may_migrate(timer);
         let change = Some(outcome).filter(|_| !is_delayed);
         instances::apply(turn, &server.id, instance, change);
@@ -146,19 +151,23 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>, mo
 }
 
 /// Follows the instances that are being migrated, have left or were deleted.
-fn follow_requests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn follow_requests(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
     let mut unconfirmed = Vec::new();
     for (id, instance) in &mut incident.instances {
-        let change = match tenancy.server(id).filter(|it| it.host.is_some()) {
-            None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
+        let change = match host_instances.server(id).filter(|it| it.host.is_some()) {
+            None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
             None => Some((State::Deleted, String::new())),
-            Some(server) if !tenancy.is_here(server) => {
+            Some(server) if !host_instances.is_here(server) => {
                 let is_own = instance.is_in_flight() && instance.is_cold;
                 unconfirmed.extend((is_own && server.vm_state == "resized").then(|| id.clone()));
                 instance.follow_elsewhere(server)
             }
             Some(server) if instance.is_in_flight() => {
-                instance.follow_in_flight(server, tenancy, turn.timer)
+                instance.follow_in_flight(server, host_instances, turn.timer)
             }
             Some(_) => None,
         };
@@ -193,10 +202,10 @@ impl Instance {
     fn follow_in_flight(
         &mut self,
         server: &Server,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
         timer: Timer,
     ) -> Option<Change> {
-        let newest = tenancy.last_migration_of(&server.id);
+        let newest = host_instances.last_migration_of(&server.id);
         let Some(row) = newest.filter(|row| row.id > self.migration_floor) else {
             let is_lost = server.task_state.is_none() && timer.held(self.since) >= TRACE_TIMEOUT;
             self.failures += u32::from(is_lost);
@@ -226,7 +235,7 @@ impl Instance {
 }
 
 /// Requests the next migration, unless one is running.
-fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn request(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let is_left = incident.any_instance(|it| !it.is_settled());
     let is_halted = incident.drain.as_ref().is_some_and(|it| it.halt.is_some());
     let is_busy = |it: &Instance| {
@@ -235,7 +244,7 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     if !is_left || is_halted || incident.any_instance(is_busy) || !drain_plan::test_rights(turn) {
         return;
     }
-    if tenancy.preflight.is_none() {
+    if host_instances.preflight.is_none() {
         return turn.wait("the decider's rights have not been tested");
     }
     // The failover needs the capacity, and Nova's scheduler may not know yet that its host has failed.
@@ -247,20 +256,20 @@ fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     if is_failing_over {
         return turn.wait("another host is being failed over");
     }
-    let ranks = ranks(tenancy.residents(), &turn.case.policy);
-    let mut servers = Vec::from_iter(tenancy.residents());
+    let ranks = ranks(host_instances.residents(), &turn.case.policy);
+    let mut servers = Vec::from_iter(host_instances.residents());
     servers.sort_by_key(|it| ranks.get(it.id.as_str()));
     for server in servers {
-        let target = dispatch::choose_target(turn, incident, &server.id, &[], tenancy);
+        let target = dispatch::choose_target(turn, incident, &server.id, &[], host_instances);
         let timer = turn.timer;
         let instance = incident.instances.get_mut(&server.id);
         let is_due = |it: &&mut Instance| {
             it.state == State::Planned && timer.age(it.since) >= RETRY_PAUSE * it.refusals
         };
         if let Some(instance) = instance.filter(is_due)
-            && migrate(turn, server, instance, tenancy, target)
+            && migrate(turn, server, instance, host_instances, target)
         {
-            let earlier = tenancy.unsuccessful_live_migration(&server.id);
+            let earlier = host_instances.unsuccessful_live_migration(&server.id);
             if earlier.is_some_and(|row| row.destination.is_some()) {
                 turn.fleet.record_leftovers(&server.id);
             }
@@ -274,13 +283,14 @@ fn migrate(
     turn: &mut Turn<'_>,
     server: &Server,
     instance: &mut Instance,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     target: Option<String>,
 ) -> bool {
     let (id, now) = (&server.id, turn.timer.now);
-    let is_left_over = tenancy.open_migrations(server).next().is_none() && instance.failures > 0;
+    let is_left_over =
+        host_instances.open_migrations(server).next().is_none() && instance.failures > 0;
     let hold = match server.task() {
-        "" => blocker(server, tenancy, Some(now)),
+        "" => blocker(server, host_instances, Some(now)),
         "migrating" if is_left_over => Some(format!(
             "Nova has left its task state at migrating; if the guest runs here, run `openstack server set --state active {id}`"
         )),
@@ -290,7 +300,7 @@ fn migrate(
         return false;
     }
     let is_live = server.vm_state != "stopped";
-    let survey = turn.watch.survey.as_ref();
+    let survey = turn.memory.survey.as_ref();
     if !is_live && survey.is_none_or(|it| turn.timer.age(it.at) >= COLD_SURVEY_AGE_MAX) {
         return false;
     }
@@ -304,7 +314,7 @@ fn migrate(
     if is_sent {
         (instance.state, instance.since, instance.is_cold) = (State::Requested, now, !is_live);
         instance.requested_at.get_or_insert(now);
-        instance.migration_floor = tenancy.last_migration_of(id).map_or(0, |row| row.id);
+        instance.migration_floor = host_instances.last_migration_of(id).map_or(0, |row| row.id);
     }
     is_sent
 }
@@ -329,7 +339,7 @@ fn report_stall(turn: &mut Turn<'_>, incident: &Incident, quiet_for: Duration) {
     }
     let names = name_list(&Vec::from_iter(left.iter().map(|it| it.name.as_str())));
     let message = match left.iter().find(|it| !it.detail.is_empty()) {
-        _ if turn.watch.survey().is_none() => "Nova does not list the host's instances".to_owned(),
+        _ if turn.memory.survey().is_none() => "Nova does not list the host's instances".to_owned(),
         _ if left.is_empty() => {
             "a migration to the host is open, or its agent reports a guest that Nova does not have there".to_owned()
         }

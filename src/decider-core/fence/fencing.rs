@@ -3,16 +3,17 @@
 
 use std::time::Duration;
 
+use ha_model::UnknownReason;
+
 use super::ceph_clients;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::gates::FLAPPING_PERIOD;
-use crate::memory::watch::Attempt;
+use crate::memory::host_memory::Attempt;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, DeviceProblem, EventKind, FailureKind, Fence, FencedBy, Goal, Heartbeat, Incident,
     NeedCode, PastFence, Phase, Power, Verdict, between, seconds,
 };
-use ha_model::UnknownReason;
 
 /// Minimum interval between the two "off" readings that confirm a fence.
 const CONFIRM_GAP: Duration = seconds(2);
@@ -31,7 +32,7 @@ const CONFIRMATION_AGE_MAX: Duration = seconds(60);
 
 /// Escalates the incident to an operator once every fence level has failed.
 pub(crate) fn report_failure(turn: &mut Turn<'_>, incident: &Incident) {
-    if turn.watch.round.has_failed {
+    if turn.memory.round.has_failed {
         let cause = match turn.case.levels().next() {
             Some(_) => "no fence device has confirmed that the host is off; retrying every minute",
             None if turn.case.devices.sole_storage().is_some() => {
@@ -58,7 +59,7 @@ pub(crate) fn try_power(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// The first verified power level that has not failed in this round. A deferred one comes last.
 pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
     let levels = turn.case.levels().filter(|level| !has_failed(turn, level));
-    let deferred = turn.watch.round.deferred.as_ref();
+    let deferred = turn.memory.round.deferred.as_ref();
     levels.min_by_key(|level| Some(*level) == deferred).cloned()
 }
 
@@ -67,7 +68,7 @@ pub(crate) fn next_level(turn: &Turn<'_>) -> Option<String> {
 pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
     let since = turn.case.host.silent_since()?;
     let level = turn.case.levels().next()?;
-    let is_unresponsive = match turn.watch.power.get(level) {
+    let is_unresponsive = match turn.memory.power.get(level) {
         Some(reading) => reading.result.is_err(),
         None => turn.timer.held(since) >= ANSWER_WAIT,
     };
@@ -75,11 +76,11 @@ pub(crate) fn unresponsive_level(turn: &Turn<'_>) -> Option<String> {
 }
 
 pub(crate) fn has_failed(turn: &Turn<'_>, level: &str) -> bool {
-    turn.watch.round.failed.iter().any(|it| it == level)
+    turn.memory.round.failed.iter().any(|it| it == level)
 }
 
 fn pause(turn: &mut Turn<'_>) {
-    let round = &mut turn.watch.round;
+    let round = &mut turn.memory.round;
     round.has_failed = true;
     let exhausted_at = *round.exhausted_at.get_or_insert(turn.timer.now);
     if turn.timer.age(exhausted_at) >= ROUND_PAUSE {
@@ -92,7 +93,7 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
     let off = Action::PowerOff {
         level: level.clone(),
     };
-    let Some(Attempt::Ended(ended, mark)) = turn.watch.attempts.get(&off).cloned() else {
+    let Some(Attempt::Ended(ended, mark)) = turn.memory.attempts.get(&off).cloned() else {
         let is_sent = turn.act(off, format!("powering off through {level}"));
         if is_sent && !incident.levels_off.contains(&level) {
             incident.levels_off.push(level);
@@ -130,9 +131,9 @@ fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: String) {
         let why = format!("{level} did not power the host off: {failure}");
         return turn.abort_drill(incident, why);
     }
-    turn.watch.attempts.remove(&off);
-    turn.watch.round.off_at = None;
-    turn.watch.round.failed.push(level);
+    turn.memory.attempts.remove(&off);
+    turn.memory.round.off_at = None;
+    turn.memory.round.failed.push(level);
 }
 
 /// Why a fence is not confirmed yet.
@@ -145,10 +146,10 @@ enum Unconfirmed {
 /// Polls the level's power state, and returns why the fence is not confirmed yet. Readings with a request ID up to
 /// `mark` predate the power-off and are ignored.
 fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> {
-    let reading = turn.watch.power.get(level).cloned();
+    let reading = turn.memory.power.get(level).cloned();
     let reading = reading.filter(|it| it.id > mark);
     // The first of the two readings may be older, if the host had lost its power by itself.
-    let off_since = turn.watch.off_since.get(level).copied();
+    let off_since = turn.memory.off_since.get(level).copied();
     let interval = match (&reading, off_since) {
         (Some(it), Some(first)) if between(first, it.sent_at) < CONFIRM_GAP => {
             CONFIRM_GAP.saturating_sub(between(first, it.at))
@@ -161,12 +162,12 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
         return Some(Unconfirmed::Reading);
     };
     if reading.result != Ok(Power::Off) {
-        turn.watch.round.off_at = None;
+        turn.memory.round.off_at = None;
         let error = reading.result.err();
         let why = error.map_or("it reports power on".to_owned(), |error| error.message);
         return Some(Unconfirmed::Contradicted(why));
     }
-    let off_at = *turn.watch.round.off_at.get_or_insert(reading.at);
+    let off_at = *turn.memory.round.off_at.get_or_insert(reading.at);
     let first = off_since.map_or(off_at, |since| since.min(off_at));
     let obstacle = match &turn.case.host.heartbeat {
         Heartbeat::Alive => "heartbeats continue",
@@ -183,7 +184,7 @@ fn obstacle(turn: &mut Turn<'_>, level: &str, mark: u64) -> Option<Unconfirmed> 
 /// Marks a device as wrong if it reports off while the host is running. The device may control another machine, which
 /// must not be powered off again.
 fn distrust_if_contradicted(turn: &mut Turn<'_>, level: &str) {
-    let off_for = turn.watch.round.off_at.map(|at| turn.timer.held(at));
+    let off_for = turn.memory.round.off_at.map(|at| turn.timer.held(at));
     if turn.case.host.is_alive() && off_for >= Some(CONFIRM_TIMEOUT / 2) {
         let problem = DeviceProblem::off(true);
         if let Some(change) = turn.case.record.set_problem(level, Some(problem)) {
@@ -211,7 +212,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
         drill.failure = Some(format!("{} did not confirm the fence", drill.level));
     }
     // Once its outlets are on again, the host may still have to be powered on through its BMC.
-    if let (FencedBy::Level(_), Some(skipped)) = (&by, &turn.watch.round.deferred)
+    if let (FencedBy::Level(_), Some(skipped)) = (&by, &turn.memory.round.deferred)
         && !incident.levels_off.contains(skipped)
     {
         incident.levels_off.insert(0, skipped.clone());
@@ -230,7 +231,7 @@ pub(crate) fn confirm(turn: &mut Turn<'_>, incident: &mut Incident, by: FencedBy
     entries
         .filter(|it| it.goal == Goal::Running)
         .for_each(|it| it.set(Goal::Start, at));
-    turn.watch.confirmed_at = Some(at);
+    turn.memory.confirmed_at = Some(at);
     let why = match &by {
         FencedBy::Level(level) => {
             format!("{level} reported off twice, and heartbeats and pings have stopped")
@@ -258,7 +259,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
         .case
         .nova
         .report()
-        .is_some_and(|it| it.after.id > turn.watch.phase_mark);
+        .is_some_and(|it| it.after.id > turn.memory.phase_mark);
     let was_off = incident.fence.is_some() && !incident.is_storage_fenced();
     if turn.case.host.is_alive() {
         Some("its heartbeats arrive".to_owned())
@@ -275,7 +276,7 @@ pub(crate) fn evidence_of_running(turn: &Turn<'_>, incident: &Incident) -> Optio
 /// Returns the incident to the `fencing` phase, in which no further evacuations are requested.
 pub(crate) fn repeat(turn: &mut Turn<'_>, incident: &mut Incident, why: &str) {
     incident.fence = None;
-    turn.watch.off_since.clear();
+    turn.memory.off_since.clear();
     turn.enter(incident, Phase::Fencing, why);
 }
 
@@ -298,7 +299,7 @@ impl Turn<'_> {
     /// Whether a device, Ceph or an operator has just confirmed the fence to this leader. The host cannot have been
     /// returned to service since.
     pub(crate) fn is_fence_recent(&self) -> bool {
-        self.watch
+        self.memory
             .confirmed_at
             .is_some_and(|at| self.timer.age(at) < CONFIRMATION_AGE_MAX)
     }

@@ -8,19 +8,20 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use ha_model::UnknownReason;
+
 use super::blocklist::{unfenced_disk, unfenced_instance};
 use super::fencing;
 use super::fencing::CONFIRM_TIMEOUT;
 use crate::judge::case::EVIDENCE_AGE_MAX;
 use crate::judge::identity::UNLISTED_CLIENTS;
-use crate::memory::watch::Attempt;
-use crate::survey::tenancy::Tenancy;
+use crate::memory::host_memory::Attempt;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Approval, Blocklist, Cause, CephCluster, EventKind, FencedBy, Hold, Incident, NeedCode,
     POWER_AGE_MAX, Phase, StorageLevel, backoff, seconds,
 };
-use ha_model::UnknownReason;
 
 /// How long a round waits for Ceph to mark the daemons of a host as down, which usually takes under 30 s from the fault.
 const DAEMON_WAIT: Duration = seconds(30);
@@ -38,7 +39,7 @@ impl Incident {
 /// Returns the storage level if it is the next to try. A drill uses it only if that is the level under test.
 pub(crate) fn due_level(turn: &Turn<'_>, incident: &Incident) -> Option<StorageLevel> {
     let level = turn.case.devices.storage.as_ref()?;
-    let (round, next) = (&turn.watch.round, fencing::next_level(turn));
+    let (round, next) = (&turn.memory.round, fencing::next_level(turn));
     let is_next = match &incident.drill {
         Some(drill) => drill.level == level.id,
         None => round.is_storage_first || next.is_none() || next == round.deferred,
@@ -57,7 +58,7 @@ pub(crate) fn is_drilled(turn: &Turn<'_>, incident: &Incident) -> bool {
 /// Inspects the cluster, blocklists the host, and reads the blocklist back.
 pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) {
     let sent = incident.blocklist.as_ref().map(Blocklist::adding);
-    let attempt = sent.as_ref().and_then(|it| turn.watch.attempts.get(it));
+    let attempt = sent.as_ref().and_then(|it| turn.memory.attempts.get(it));
     let result = match attempt.cloned() {
         None => send(turn, incident, level),
         Some(Attempt::Pending) => Ok(()),
@@ -68,15 +69,15 @@ pub(crate) fn try_level(turn: &mut Turn<'_>, incident: &mut Incident, level: &St
     };
     if let Err(why) = result {
         if let Some(action) = &sent {
-            turn.watch.attempts.remove(action);
+            turn.memory.attempts.remove(action);
         }
         let message = format!("{} did not fence the host: {why}", level.id);
         if incident.drill.is_some() && incident.blocklist.is_none() {
             return turn.abort_drill(incident, message);
         }
         turn.log(EventKind::ActionFailed, message);
-        turn.watch.round.awaits_ceph_since = None;
-        turn.watch.round.failed.push(level.id.clone());
+        turn.memory.round.awaits_ceph_since = None;
+        turn.memory.round.failed.push(level.id.clone());
     }
 }
 
@@ -86,7 +87,7 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     };
     let is_off = incident.fence.is_some() && !incident.is_storage_fenced();
-    let last_attempt = turn.watch.round.reinforced_at;
+    let last_attempt = turn.memory.round.reinforced_at;
     if !is_off || !turn.is_fence_recent() || !turn.timer.is_due(last_attempt, REINFORCE_INTERVAL) {
         return;
     }
@@ -98,7 +99,7 @@ pub(crate) fn reinforce(turn: &mut Turn<'_>, incident: &mut Incident) {
     let result = send(turn, incident, &level);
     let adding = incident.blocklist.as_ref().map(Blocklist::adding);
     if result.is_err() || adding.is_some_and(|action| turn.is_pending(&action)) {
-        turn.watch.round.reinforced_at = Some(turn.timer.now);
+        turn.memory.round.reinforced_at = Some(turn.timer.now);
     }
     if let (Err(why), None) = (result, last_attempt) {
         let message = format!("{} did not blocklist the host: {why}", level.id);
@@ -110,11 +111,11 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     if !turn.may_act() {
         return Ok(());
     }
-    let (timer, mark) = (turn.timer, turn.watch.phase_mark);
-    let inspection = turn.watch.ceph.take();
+    let (timer, mark) = (turn.timer, turn.memory.phase_mark);
+    let inspection = turn.memory.ceph.take();
     let Some(read) = inspection.filter(|it| it.id > mark && timer.age(it.at) <= POWER_AGE_MAX)
     else {
-        if turn.watch.round.awaits_ceph_since.is_some() {
+        if turn.memory.round.awaits_ceph_since.is_some() {
             turn.wait("Ceph has not marked the host's monitor or OSD as down");
         }
         let cluster = level.cluster.clone();
@@ -130,7 +131,7 @@ fn send(turn: &mut Turn<'_>, incident: &mut Incident, level: &StorageLevel) -> R
     let daemon = clients.intersection(&cluster.daemons).next();
     if let Some(address) = daemon.filter(|_| incident.blocklist.is_none()) {
         turn.wait("Ceph has not marked the host's monitor or OSD as down");
-        let since = *turn.watch.round.awaits_ceph_since.get_or_insert(timer.now);
+        let since = *turn.memory.round.awaits_ceph_since.get_or_insert(timer.now);
         return if timer.age(since) < DAEMON_WAIT {
             Ok(())
         } else {
@@ -187,8 +188,8 @@ fn refusal(
 }
 
 fn releases_nothing(turn: &Turn<'_>, cluster: &CephCluster) -> bool {
-    turn.tenancy().is_some_and(|tenancy| {
-        let mut guests = tenancy.own_guests();
+    turn.host_instances().is_some_and(|host_instances| {
+        let mut guests = host_instances.own_guests();
         guests.all(|guest| unfenced_disk(Some(guest), &cluster.monitors).is_some())
     })
 }
@@ -205,8 +206,8 @@ fn read_back(
     let Some((blocklist, level)) = incident.blocklist.as_ref().zip(level) else {
         return Ok(());
     };
-    turn.watch.blocked.take_if(|read| read.id <= mark);
-    let obstacle = match turn.watch.blocked.as_ref().map(|read| &read.result) {
+    turn.memory.blocked.take_if(|read| read.id <= mark);
+    let obstacle = match turn.memory.blocked.as_ref().map(|read| &read.result) {
         Some(Err(failure)) => failure.message.clone(),
         Some(Ok(blocked)) => match blocklist.addresses.difference(blocked).next() {
             Some(address) => format!("{address} is not in the blocklist"),
@@ -235,11 +236,11 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         let why = format!("{address} is not in the blocklist of ceph {cluster}");
         fencing::repeat(turn, incident, &why);
         // Try the storage level first, because the host may be writing now and the power levels have already failed.
-        turn.watch.round.is_storage_first = true;
+        turn.memory.round.is_storage_first = true;
         return false;
     }
     if turn.fresh_blocklist().is_some() {
-        turn.watch.confirmed_at = Some(turn.timer.now);
+        turn.memory.confirmed_at = Some(turn.timer.now);
     }
     let is_waiting = incident.any_instance(|one| one.is_held_by(None));
     let interval = if is_waiting {
@@ -249,8 +250,8 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     };
     turn.poll_blocklist(&blocklist.cluster, Pace::Urgent(interval));
 
-    let is_unreadable = matches!(&turn.watch.blocked, Some(read) if read.result.is_err());
-    let mut attempts = turn.watch.attempts.keys();
+    let is_unreadable = matches!(&turn.memory.blocked, Some(read) if read.result.is_err());
+    let mut attempts = turn.memory.attempts.keys();
     let is_underway = attempts.any(|action| matches!(action, Action::PowerOff { .. }));
     // A drill evacuates a running host, as a real failure may require.
     let is_rehearsing = is_drilled(turn, incident) && incident.phase != Phase::Evacuated;
@@ -258,7 +259,7 @@ pub(crate) fn maintain(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
         || incident.any_instance(|one| one.is_held_by(Some(Hold::Withheld)))
         || is_waiting && is_unreadable;
     let is_running = turn.case.host.responds();
-    if incident.phase == Phase::Evacuated && is_running && turn.watch.round.has_failed {
+    if incident.phase == Phase::Evacuated && is_running && turn.memory.round.has_failed {
         let message = "the host is blocklisted but still running, and its copies of the evacuated guests may use the network; power it off";
         turn.need(NeedCode::FenceFailed, message);
     }
@@ -313,8 +314,12 @@ pub(crate) fn holds(turn: &Turn<'_>, incident: &Incident) -> bool {
 }
 
 /// Returns the reason why the instance is unsafe to evacuate despite the storage fence, if any.
-pub(crate) fn withholds(blocklist: &Blocklist, tenancy: Tenancy<'_>, id: &str) -> Option<String> {
-    let (server, guest) = (tenancy.server(id), tenancy.own_guest(id));
+pub(crate) fn withholds(
+    blocklist: &Blocklist,
+    host_instances: HostInstances<'_>,
+    id: &str,
+) -> Option<String> {
+    let (server, guest) = (host_instances.server(id), host_instances.own_guest(id));
     let why = unfenced_instance(server, guest, &blocklist.monitors)?;
     Some(format!("not released by the storage fence: {why}"))
 }

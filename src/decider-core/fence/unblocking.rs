@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{Guest, Incident, InstanceState, name_list, seconds};
 
@@ -36,17 +36,17 @@ pub(crate) fn lift(
     if host.boot_id.is_none() || host.boot_id == blocklist.boot_id {
         return Some("the host has not rebooted since it was blocklisted; reboot it".to_owned());
     }
-    let tenancy = turn.tenancy()?;
+    let host_instances = turn.host_instances()?;
     // Someone may have evacuated a guest by hand. The next survey reads it by its ID.
     let is_unread = |it: &Guest| {
-        tenancy.server(&it.instance).is_none()
+        host_instances.server(&it.instance).is_none()
             && !incident.instances.contains_key(&it.instance)
-            && !turn.watch.surveyed.contains(&it.instance)
+            && !turn.memory.surveyed.contains(&it.instance)
     };
-    if tenancy.own_guests().any(is_unread) {
+    if host_instances.own_guests().any(is_unread) {
         return None;
     }
-    let leftovers = leftovers(incident, tenancy);
+    let leftovers = leftovers(incident, host_instances);
     if !leftovers.is_empty() {
         let names = name_list(&leftovers);
         return is_settled.then(|| {
@@ -63,12 +63,14 @@ pub(crate) fn lift(
 
 /// Returns the libvirt domains that remain on the host although their instances have moved away. Stopped domains are
 /// included, because they could start on boot.
-fn leftovers<'a>(incident: &Incident, tenancy: Tenancy<'a>) -> Vec<&'a str> {
-    let has_left = |id: &&str| match (tenancy.server(id), incident.instances.get(*id)) {
-        (Some(server), _) => !tenancy.is_here(server),
+fn leftovers<'a>(incident: &Incident, host_instances: HostInstances<'a>) -> Vec<&'a str> {
+    let has_left = |id: &&str| match (host_instances.server(id), incident.instances.get(*id)) {
+        (Some(server), _) => !host_instances.is_here(server),
         // The `Ineligible` state here marks a guest that Nova never listed, so that guest has not moved away.
         (None, instance) => instance.is_some_and(|it| it.state != InstanceState::Ineligible),
     };
-    let ids = tenancy.own_guests().map(|guest| guest.instance.as_str());
+    let ids = host_instances
+        .own_guests()
+        .map(|guest| guest.instance.as_str());
     ids.filter(has_left).collect()
 }

@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::reconciler::Progress;
 use super::{ledger, reconciler};
 use crate::turn::{Pace, Turn};
 use crate::{Crash, Entry, EventKind, Goal, HostRecord, Incident, PastCrash, Timer, seconds};
-use ha_model::UtcTime;
 
 /// The period of the rate limit.
 const RATE_PERIOD: Duration = seconds(3600);
@@ -79,25 +80,25 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: Option<&Incident>) {
         return;
     }
     ledger::survey(turn, incident, Pace::URGENT);
-    let tenancy = turn.fresh_tenancy();
+    let host_instances = turn.fresh_host_instances();
     for (id, mut entry) in std::mem::take(&mut turn.case.record.ledger) {
-        let is_read = turn.watch.surveyed.contains(&id)
+        let is_read = turn.memory.surveyed.contains(&id)
             && turn
-                .watch
+                .memory
                 .survey
                 .as_ref()
                 .is_some_and(|it| it.sent_at >= entry.since);
-        let tenancy = tenancy.filter(|_| is_read);
-        let server = tenancy.and_then(|it| it.server(&id));
-        let progress = match (server, tenancy) {
-            (Some(server), Some(tenancy)) => {
-                reconciler::reconcile(turn, None, server, tenancy, &mut entry)
+        let host_instances = host_instances.filter(|_| is_read);
+        let server = host_instances.and_then(|it| it.server(&id));
+        let progress = match (server, host_instances) {
+            (Some(server), Some(host_instances)) => {
+                reconciler::reconcile(turn, None, server, host_instances, &mut entry)
             }
             (None, Some(_)) => Progress::Stuck("Nova does not have it".to_owned()),
             (_, None) => Progress::Waiting("Nova has not listed it"),
         };
         let age = timer.held(
-            turn.watch
+            turn.memory
                 .healthy_since
                 .map_or(entry.since, |at| at.max(entry.since)),
         );

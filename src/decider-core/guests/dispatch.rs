@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::guard;
 use crate::fence::{fencing, storage_fence};
 use crate::memory::targets::{Fit, Target};
-use crate::survey::tenancy::{Tenancy, ranks};
+use crate::survey::host_instances::{HostInstances, ranks};
 use crate::turn::Turn;
 use crate::{
     Action, FleetRecord, Goal, Hold, Incident, Instance, InstanceState as State, Server, Timer,
     between, seconds,
 };
-use ha_model::UtcTime;
 
 /// The increment of the linear backoff before a refused request is retried.
 const REFUSAL_PAUSE: Duration = seconds(10);
@@ -57,23 +58,28 @@ impl FleetRecord {
     }
 }
 
-pub(crate) fn request(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
-    let ranks = ranks(tenancy.servers.iter(), tenancy.policy);
+pub(crate) fn request(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
+    let ranks = ranks(host_instances.servers.iter(), host_instances.policy);
     let planned = incident.instances.iter();
     let planned = planned.filter(|(_, one)| one.state == State::Planned);
     let mut planned = Vec::from_iter(planned.map(|(id, _)| (ranks.get(id.as_str()), id.clone())));
     planned.sort();
     for (_, id) in planned {
-        let Some((server, instance)) = tenancy.server(&id).zip(incident.instances.get(&id)) else {
+        let Some((server, instance)) = host_instances.server(&id).zip(incident.instances.get(&id))
+        else {
             continue;
         };
         let mut instance = instance.clone();
-        let hold = find_hold(turn, incident, server, &instance, tenancy);
+        let hold = find_hold(turn, incident, server, &instance, host_instances);
         let is_free = instance.set_hold(turn, &id, hold);
-        if let Some(reason) = wait(turn, incident, server, &instance, tenancy) {
+        if let Some(reason) = wait(turn, incident, server, &instance, host_instances) {
             turn.waits.extend(is_free.then(|| reason.to_owned()));
-        } else if is_free && clean_up(turn, &id, &instance, tenancy) {
-            evacuate(turn, incident, server, &mut instance, tenancy);
+        } else if is_free && clean_up(turn, &id, &instance, host_instances) {
+            evacuate(turn, incident, server, &mut instance, host_instances);
         }
         incident.instances.insert(id, instance);
     }
@@ -84,13 +90,19 @@ fn evacuate(
     incident: &mut Incident,
     server: &Server,
     instance: &mut Instance,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) {
     let (id, now) = (&server.id, turn.timer.now);
     // A named target may be full, which would put a stopped instance in error.
     let may_name = instance.errors + instance.refusals == 0 && server.vm_state != "stopped";
-    let avoided = may_name.then(|| avoided_hosts(turn, id, tenancy));
-    let target = choose_target(turn, incident, id, &avoided.unwrap_or_default(), tenancy);
+    let avoided = may_name.then(|| avoided_hosts(turn, id, host_instances));
+    let target = choose_target(
+        turn,
+        incident,
+        id,
+        &avoided.unwrap_or_default(),
+        host_instances,
+    );
     let to = target
         .as_ref()
         .map_or(String::new(), |host| format!(" to {host}"));
@@ -107,7 +119,7 @@ fn evacuate(
     }
     (instance.state, instance.since) = (State::Requested, now);
     instance.requested_at.get_or_insert(now);
-    (instance.migration_floor, instance.target) = (tenancy.last_evacuation_of(id), target);
+    (instance.migration_floor, instance.target) = (host_instances.last_evacuation_of(id), target);
     if let Some(entry) = incident.ledger.get_mut(id) {
         entry.evacuate(server, now);
     }
@@ -115,11 +127,16 @@ fn evacuate(
 
 /// Removes the leftovers of a live migration before each evacuation, and returns whether that is over. If it fails, the
 /// evacuation is still requested, because there may be no leftovers.
-fn clean_up(turn: &mut Turn<'_>, id: &str, instance: &Instance, tenancy: Tenancy<'_>) -> bool {
+fn clean_up(
+    turn: &mut Turn<'_>,
+    id: &str,
+    instance: &Instance,
+    host_instances: HostInstances<'_>,
+) -> bool {
     // Leftovers outlast a later migration, but the survey lists only the migrations from and to this host.
     let suspects_earlier_host = turn.fleet.leftovers.iter().any(|it| it == id)
-        || instance.failures > 0 && tenancy.was_migrated(id);
-    if tenancy.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
+        || instance.failures > 0 && host_instances.was_migrated(id);
+    if host_instances.unsuccessful_live_migration(id).is_none() && !suspects_earlier_host {
         return true;
     }
     let action = Action::RemoveLeftovers {
@@ -127,7 +144,7 @@ fn clean_up(turn: &mut Turn<'_>, id: &str, instance: &Instance, tenancy: Tenancy
     };
     if turn.ended(&action).is_some() {
         // A retry of the evacuation repeats the removal.
-        turn.watch.attempts.remove(&action);
+        turn.memory.attempts.remove(&action);
         return true;
     }
     let name = &instance.name;
@@ -141,7 +158,7 @@ fn find_hold(
     incident: &Incident,
     server: &Server,
     instance: &Instance,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> Option<(Hold, String)> {
     let blocklist = incident.blocklist.as_ref();
     let blocklist = blocklist.filter(|_| incident.is_storage_fenced());
@@ -150,11 +167,13 @@ fn find_hold(
         && turn
             .fleet
             .is_repeated(&server.id, Some(incident.id), turn.timer.now);
-    if let Some(why) = blocklist.and_then(|it| storage_fence::withholds(it, tenancy, &server.id)) {
+    if let Some(why) =
+        blocklist.and_then(|it| storage_fence::withholds(it, host_instances, &server.id))
+    {
         Some((Hold::Withheld, why))
-    } else if let Some(why) = guard::objection_after_fence(turn, incident, server, tenancy) {
+    } else if let Some(why) = guard::objection_after_fence(turn, incident, server, host_instances) {
         Some((Hold::Busy, why))
-    } else if !tenancy.is_here(server) {
+    } else if !host_instances.is_here(server) {
         Some((Hold::Busy, "Nova no longer has it on this host".to_owned()))
     } else if turn.case.nova.targets == 0 {
         Some((Hold::NoTarget, "no other host is up and enabled".to_owned()))
@@ -170,7 +189,7 @@ fn wait(
     incident: &Incident,
     server: &Server,
     instance: &Instance,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> Option<&'static str> {
     let (policy, timer) = (&turn.case.policy, turn.timer);
     let is_fenced = if incident.is_storage_fenced() {
@@ -185,7 +204,7 @@ fn wait(
         .filter(|one| one.is_in_flight() && timer.is_within(one.since, SLOT_TIME_MAX));
     if !is_fenced {
         Some("the fence has not been confirmed again")
-    } else if !turn.are_rights_recent() || !tenancy.is_checked(server) {
+    } else if !turn.are_rights_recent() || !host_instances.is_checked(server) {
         Some("the decider's rights have not been tested")
     } else if incident
         .ledger
@@ -195,9 +214,9 @@ fn wait(
         Some("Nova has not shown who has stopped an instance")
     } else if timer.age(instance.since) < REFUSAL_PAUSE * instance.refusals {
         Some("a refused request is repeated after a pause")
-    } else if fenced_for < Some(policy.nfs_lease) && tenancy.has_nfs_disk(&server.id) {
+    } else if fenced_for < Some(policy.nfs_lease) && host_instances.has_nfs_disk(&server.id) {
         Some("the host's NFS locks have not expired")
-    } else if awaits_higher_priority(turn, incident, server, tenancy) {
+    } else if awaits_higher_priority(turn, incident, server, host_instances) {
         Some("an instance with a higher priority is not running yet")
     } else if is_group_moving(turn, incident, instance) {
         Some("another member of a server group is moving")
@@ -213,7 +232,7 @@ fn awaits_higher_priority(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> bool {
     let policy = &turn.case.policy;
     let Some(limit) = policy.priority_wait else {
@@ -226,7 +245,7 @@ fn awaits_higher_priority(
                 .requested_at
                 .map_or(one.state == State::Planned, |at| turn.timer.age(at) < limit)
     };
-    let mut others = tenancy.servers.iter();
+    let mut others = host_instances.servers.iter();
     others.any(|other| {
         incident.instances.get(&other.id).is_some_and(is_coming)
             && incident.goal(&other.id) == Some(Goal::Start)
@@ -248,11 +267,15 @@ fn is_group_moving(turn: &Turn<'_>, incident: &Incident, instance: &Instance) ->
 }
 
 /// The candidates to avoid: failed destinations, and hosts in maintenance, whose reboot would leave the guest down.
-fn avoided_hosts<'a>(turn: &Turn<'_>, id: &str, tenancy: Tenancy<'a>) -> Vec<&'a String> {
-    let (failed, hosts) = (tenancy.failed_destinations(id), &turn.facts.hosts);
+fn avoided_hosts<'a>(
+    turn: &Turn<'_>,
+    id: &str,
+    host_instances: HostInstances<'a>,
+) -> Vec<&'a String> {
+    let (failed, hosts) = (host_instances.failed_destinations(id), &turn.facts.hosts);
     let is_excused = |it: &Target| hosts.get(&it.agent).is_some_and(|it| it.excuse.is_some());
     let is_avoided = |it: &&Target| is_excused(it) || failed.contains(&&it.host);
-    let avoided = tenancy.candidates().all().filter(is_avoided);
+    let avoided = host_instances.candidates().all().filter(is_avoided);
     avoided.map(|it| &it.host).collect()
 }
 
@@ -263,9 +286,9 @@ pub(crate) fn choose_target(
     incident: &Incident,
     id: &str,
     avoided: &[&String],
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> Option<String> {
-    let (candidates, guest) = (tenancy.candidates(), tenancy.own_guest(id)?);
+    let (candidates, guest) = (host_instances.candidates(), host_instances.own_guest(id)?);
     let must_name = candidates.are_mixed(guest);
     if !must_name && avoided.is_empty() {
         return None;
@@ -279,7 +302,7 @@ pub(crate) fn choose_target(
     };
     let rank = |target: &&Target| {
         let is_it = |host: &Option<String>| host.as_ref() == Some(&target.host);
-        let attempts = tenancy
+        let attempts = host_instances
             .evacuations_of(id)
             .filter(|row| is_it(&row.destination));
         let arrivals = incident.instances.values().filter(|one| is_it(&one.target));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::ledger;
 use crate::memory::duplicates::{Sighting, Standing};
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Duplicates, EventKind, Guest, Incident, Migration, Server, backoff, between, seconds};
 
@@ -28,7 +28,7 @@ struct Copies<'a> {
 
 /// Follows the host's duplicates, and sets `Case::misplaced`.
 pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Duplicates) {
-    let mut known = std::mem::take(&mut turn.watch.duplicates);
+    let mut known = std::mem::take(&mut turn.memory.duplicates);
     for (id, hosts) in listed {
         let same = known.remove(&id).filter(|it| it.hosts == hosts);
         let mut sighting = same.unwrap_or(Sighting {
@@ -37,16 +37,16 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
             ..Sighting::default()
         });
         follow(turn, &id, &mut sighting);
-        turn.watch.duplicates.insert(id, sighting);
+        turn.memory.duplicates.insert(id, sighting);
     }
     let ages = turn
-        .watch
+        .memory
         .duplicates
         .values()
         .map(|it| turn.timer.age(it.since));
     if let Some(age) = ages.min() {
         let is_new = |it: &Sighting| it.standing.is_none() && !it.is_journalled;
-        let interval = if turn.watch.duplicates.values().any(is_new) {
+        let interval = if turn.memory.duplicates.values().any(is_new) {
             Duration::ZERO
         } else {
             backoff(age)
@@ -57,30 +57,30 @@ pub(crate) fn track(turn: &mut Turn<'_>, incident: Option<&Incident>, listed: Du
 
 fn follow(turn: &mut Turn<'_>, id: &String, sighting: &mut Sighting) {
     let timer = turn.timer;
-    let surveyed_at = turn.watch.survey.as_ref().map(|it| it.sent_at);
-    let is_surveyed = turn.watch.surveyed.contains(id)
+    let surveyed_at = turn.memory.survey.as_ref().map(|it| it.sent_at);
+    let is_surveyed = turn.memory.surveyed.contains(id)
         && surveyed_at.is_some_and(|at| timer.age(at) <= timer.age(sighting.since));
-    let Some(tenancy) = turn.tenancy().filter(|_| is_surveyed) else {
+    let Some(host_instances) = turn.host_instances().filter(|_| is_surveyed) else {
         if sighting.standing.is_none() && timer.age(sighting.since) >= NOVA_WAIT {
             journal(turn, sighting, id, "Nova has not shown which copy is right");
         }
         return;
     };
-    let Some(server) = tenancy.server(id) else {
+    let Some(server) = host_instances.server(id) else {
         return journal(turn, sighting, id, "Nova does not know the instance");
     };
-    let Some(copies) = Copies::find(server, tenancy) else {
+    let Some(copies) = Copies::find(server, host_instances) else {
         sighting.standing = None;
         return;
     };
-    let standing = copies.standing(turn, tenancy);
+    let standing = copies.standing(turn, host_instances);
     let same = sighting
         .standing
         .take()
         .filter(|(old, at)| *old == standing && *at <= timer.now);
     let since = same.map_or(timer.now, |(_, since)| since);
     let has_listed = |guest: &Guest| {
-        let listed_at = tenancy.polled_at.get(&guest.host);
+        let listed_at = host_instances.polled_at.get(&guest.host);
         listed_at.is_some_and(|at| between(since, *at) >= LIST_DELAY)
     };
     let is_confirmed = has_listed(copies.own) && has_listed(copies.other);
@@ -111,11 +111,15 @@ fn journal(turn: &mut Turn<'_>, sighting: &mut Sighting, label: &str, detail: &s
 }
 
 impl<'a> Copies<'a> {
-    fn find(server: &'a Server, tenancy: Tenancy<'a>) -> Option<Self> {
-        let own = tenancy.own_guest(&server.id).filter(|it| it.is_running())?;
-        let other = tenancy.copies(&server.id).find(|it| it.is_running())?;
+    fn find(server: &'a Server, host_instances: HostInstances<'a>) -> Option<Self> {
+        let own = host_instances
+            .own_guest(&server.id)
+            .filter(|it| it.is_running())?;
+        let other = host_instances
+            .copies(&server.id)
+            .find(|it| it.is_running())?;
         // Nova leaves the record of an evacuation unclaimed if it reuses an older one.
-        let rows = tenancy
+        let rows = host_instances
             .migrations_of(&server.id)
             .filter(|row| !row.is_unclaimed());
         Some(Copies {
@@ -126,15 +130,15 @@ impl<'a> Copies<'a> {
         })
     }
 
-    fn standing(&self, turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Standing {
-        if tenancy.is_here(self.server) {
+    fn standing(&self, turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Standing {
+        if host_instances.is_here(self.server) {
             return Standing::AtHome;
         }
         if let Some(why) = self.cloned_agent(turn) {
             return Standing::InDoubt(why);
         }
         let has_left =
-            |row: &Migration| row.has_succeeded() && tenancy.is_host(row.source.as_deref());
+            |row: &Migration| row.has_succeeded() && host_instances.is_host(row.source.as_deref());
         match (self.migration, &self.server.host) {
             (Some(row), _) if !has_left(row) => {
                 Standing::InDoubt(format!("migration {} is {}", row.id, row.status))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{dispatch, guard, instance_needs, instances, ledger, reconciler};
 use crate::fence::fencing;
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Entry, FencedBy, Goal, Hold, Incident, Instance, InstanceState as State, Phase, Server,
@@ -24,22 +24,22 @@ const REVIEW_INTERVAL: Duration = seconds(15);
 
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_forced_down: bool) {
     take_answers(turn, incident);
-    let tenancy = turn.fresh_tenancy();
-    if let Some(tenancy) = tenancy {
-        ledger::enter_guests(turn, incident, tenancy);
-        plan(turn, incident, tenancy);
-        follow(turn, incident, tenancy);
+    let host_instances = turn.fresh_host_instances();
+    if let Some(host_instances) = host_instances {
+        ledger::enter_guests(turn, incident, host_instances);
+        plan(turn, incident, host_instances);
+        follow(turn, incident, host_instances);
     }
     reconciler::advance(turn, incident);
-    if let Some(tenancy) = tenancy {
+    if let Some(host_instances) = host_instances {
         if is_forced_down {
-            dispatch::request(turn, incident, tenancy);
+            dispatch::request(turn, incident, host_instances);
         }
-        if is_complete(turn, incident, tenancy) {
+        if is_complete(turn, incident, host_instances) {
             return turn.enter(incident, Phase::Evacuated, &summary(incident));
         }
     }
-    if turn.watch.survey().is_none() {
+    if turn.memory.survey().is_none() {
         turn.wait("Nova has not listed the host's instances");
     }
     poll(turn, incident);
@@ -89,7 +89,7 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_by_level =
         matches!(&incident.fence, Some(fence) if matches!(fence.by, FencedBy::Level(_)));
     let is_unreadable = turn
-        .watch
+        .memory
         .power
         .get(&level)
         .is_some_and(|reading| reading.result.is_err());
@@ -102,10 +102,10 @@ fn poll(turn: &mut Turn<'_>, incident: &mut Incident) {
 /// Applies the answers to evacuation and migration requests.
 pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_move = |action: &&Action| action.moved_instance().is_some();
-    for action in Vec::from_iter(turn.watch.attempts.keys().filter(is_move).cloned()) {
+    for action in Vec::from_iter(turn.memory.attempts.keys().filter(is_move).cloned()) {
         let result = turn.ended(&action).map(|ended| ended.result.clone());
         if let Some((id, result)) = action.moved_instance().zip(result) {
-            turn.watch.attempts.remove(&action);
+            turn.memory.attempts.remove(&action);
             if let Some(instance) = incident.instances.get_mut(id) {
                 let change = instance.answered(result);
                 instances::apply(turn, id, instance, change);
@@ -114,21 +114,21 @@ pub(crate) fn take_answers(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
 }
 
-fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn plan(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let now = turn.timer.now;
     // A failure has interrupted these migrations of a drain.
     incident.instances.retain(|_, one| !one.is_cold);
     let floor = *incident
         .migration_floor
-        .get_or_insert(tenancy.last_evacuation());
-    for server in tenancy.residents() {
-        let unresolved = tenancy.unresolved_evacuation(server);
+        .get_or_insert(host_instances.last_evacuation());
+    for server in host_instances.residents() {
+        let unresolved = host_instances.unresolved_evacuation(server);
         let floor = unresolved.map_or(floor, |row| floor.min(row.id.saturating_sub(1)));
         incident.add_instance(server, floor, now);
     }
-    for guest in tenancy.own_guests().filter(|it| it.is_active()) {
+    for guest in host_instances.own_guests().filter(|it| it.is_active()) {
         let id = &guest.instance;
-        let is_missing = turn.watch.surveyed.contains(id) && tenancy.server(id).is_none();
+        let is_missing = turn.memory.surveyed.contains(id) && host_instances.server(id).is_none();
         if is_missing && !incident.instances.contains_key(id) && !incident.ledger.contains_key(id) {
             let mut instance = Instance::new("unknown to Nova", 0, floor, now);
             instance.hold = Some(Hold::Unlisted);
@@ -139,28 +139,28 @@ fn plan(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
     }
 }
 
-fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn follow(turn: &mut Turn<'_>, incident: &mut Incident, host_instances: HostInstances<'_>) {
     let targets = turn.case.nova.targets;
     let has_new_target = turn
-        .watch
+        .memory
         .targets
         .replace(targets)
         .is_some_and(|it| targets > it);
-    let staying = tenancy
+    let staying = host_instances
         .residents()
-        .filter(|it| stays(turn, incident, it, tenancy));
+        .filter(|it| stays(turn, incident, it, host_instances));
     let staying = BTreeSet::from_iter(staying.map(|it| &it.id));
     for (id, instance) in &mut incident.instances {
-        let change = match tenancy.server(id) {
+        let change = match host_instances.server(id) {
             Some(_) if staying.contains(id) => Some((
                 State::OptedOut,
                 "it is in error and was not running, and an evacuation would start it".to_owned(),
             )),
             Some(server) => {
                 instance.hold.take_if(|hold| *hold == Hold::Unlisted);
-                instance.follow(server, tenancy, turn.timer)
+                instance.follow(server, host_instances, turn.timer)
             }
-            None if instance.is_settled() || !turn.watch.surveyed.contains(id) => None,
+            None if instance.is_settled() || !turn.memory.surveyed.contains(id) => None,
             None if instance.hold == Some(Hold::Unlisted) => None,
             None => Some((State::Deleted, String::new())),
         };
@@ -169,38 +169,54 @@ fn follow(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
             .reserves
             .iter()
             .any(|it| it.is_untried_by(instance));
-        if instance.is_retry_due(id, tenancy, has_new_target || has_reserve, turn.timer) {
-            let change = instance.retry(id, tenancy);
+        if instance.is_retry_due(
+            id,
+            host_instances,
+            has_new_target || has_reserve,
+            turn.timer,
+        ) {
+            let change = instance.retry(id, host_instances);
             instances::apply(turn, id, instance, change);
         }
     }
 }
 
 /// Whether an instance stays on its host, because it should not run and Nova cannot evacuate it without starting it.
-fn stays(turn: &Turn<'_>, incident: &Incident, server: &Server, tenancy: Tenancy<'_>) -> bool {
+fn stays(
+    turn: &Turn<'_>,
+    incident: &Incident,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> bool {
     let is_untouched = |it: &Instance| {
         it.requested_at.is_none() && matches!(it.state, State::Planned | State::OptedOut)
     };
     incident.goal(&server.id) == Some(Goal::Off)
         && server.is_idle_in_error()
         && incident.instances.get(&server.id).is_some_and(is_untouched)
-        && guard::objection_after_fence(turn, incident, server, tenancy).is_none()
+        && guard::objection_after_fence(turn, incident, server, host_instances).is_none()
 }
 
 /// Whether two successive surveys show nothing left to do.
-fn is_complete(turn: &mut Turn<'_>, incident: &Incident, tenancy: Tenancy<'_>) -> bool {
+fn is_complete(
+    turn: &mut Turn<'_>,
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> bool {
     let is_accounted =
-        |id: &String| incident.instances.contains_key(id) || turn.watch.surveyed.contains(id);
+        |id: &String| incident.instances.contains_key(id) || turn.memory.surveyed.contains(id);
     let is_settled = !incident.owes_evacuated_guests()
-        && tenancy.own_guests().all(|it| is_accounted(&it.instance));
+        && host_instances
+            .own_guests()
+            .all(|it| is_accounted(&it.instance));
     let id = turn
-        .watch
+        .memory
         .survey
         .as_ref()
         .map(|it| it.id)
         .filter(|_| is_settled);
-    let first = turn.watch.settled_survey.or(id).filter(|_| is_settled);
-    turn.watch.settled_survey = first;
+    let first = turn.memory.settled_survey.or(id).filter(|_| is_settled);
+    turn.memory.settled_survey = first;
     first != id
 }
 

@@ -1,9 +1,10 @@
 //! The start guard, which clears every evacuation, start, reboot and clean-up. It keeps a disk from having two writers.
 
-use crate::survey::tenancy::Tenancy;
+use ha_model::{UtcTime, is_same_host};
+
+use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{Guest, GuestState, Incident, Migration, Server};
-use ha_model::{UtcTime, is_same_host};
 
 /// Returns why a guest of this instance may run or may be about to start somewhere, if that cannot be ruled out.
 /// `down_since` is a time by which the guest was down on the turn's host, or cut off from its storage.
@@ -11,31 +12,34 @@ pub(crate) fn objection(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     down_since: UtcTime,
 ) -> Option<String> {
     let instance = incident.and_then(|it| it.instances.get(&server.id));
     let given_up = instance.map_or(0, |it| it.given_up);
     let is_blocklisted = incident.is_some_and(Incident::is_storage_fenced);
-    let home = tenancy.guest_at_home(server);
+    let home = host_instances.guest_at_home(server);
     // An instance leaves only a fenced host, so that host's outdated report shows no copy.
-    let left_behind = tenancy.own_guest(&server.id).filter(|it| {
-        !tenancy.is_here(server) && it.is_current && it.is_active() && !is_blocklisted
+    let left_behind = host_instances.own_guest(&server.id).filter(|it| {
+        !host_instances.is_here(server) && it.is_current && it.is_active() && !is_blocklisted
     });
-    let mut copies = tenancy.copies(&server.id).filter(|it| Some(*it) != home);
+    let mut copies = host_instances
+        .copies(&server.id)
+        .filter(|it| Some(*it) != home);
     if let Some(copy) = copies.next().or(left_behind) {
         return Some(describe(copy));
     }
     // A host that is only blocklisted can still complete a live migration.
     let ended_at = Some(down_since).filter(|_| !is_blocklisted);
-    unfinished_work(server, tenancy, given_up, ended_at).or_else(|| {
+    unfinished_work(server, host_instances, given_up, ended_at).or_else(|| {
         let is_unchecked = |host: &&String| {
-            !tenancy.has_listed(host, down_since) && may_run_guests(turn, host, tenancy)
+            !host_instances.has_listed(host, down_since)
+                && may_run_guests(turn, host, host_instances)
         };
         // A host without an agent never lists its guests. A rollback that Nova and the source agree on has to do.
         let is_rolled_back =
             server.vm_state == "active" && home.is_some_and(|it| it.state == GuestState::Running);
-        let mut hosts = tenancy
+        let mut hosts = host_instances
             .stray_hosts(server, given_up)
             .filter(|it| !is_rolled_back || has_agent(turn, it));
         let host = hosts.find(is_unchecked)?;
@@ -50,23 +54,23 @@ pub(crate) fn objection_after_fence(
     turn: &Turn<'_>,
     incident: &Incident,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> Option<String> {
     let since = incident
         .fence
         .as_ref()
         .map_or(incident.phase_since, |it| it.at);
-    objection(turn, Some(incident), server, tenancy, since)
+    objection(turn, Some(incident), server, host_instances, since)
 }
 
 /// Returns what forbids moving an instance whose host is running.
 pub(crate) fn blocker(
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     ended_at: Option<UtcTime>,
 ) -> Option<String> {
-    let copy = tenancy.copies(&server.id).next().map(describe);
-    copy.or_else(|| unfinished_work(server, tenancy, 0, ended_at))
+    let copy = host_instances.copies(&server.id).next().map(describe);
+    copy.or_else(|| unfinished_work(server, host_instances, 0, ended_at))
 }
 
 fn describe(copy: &Guest) -> String {
@@ -82,13 +86,14 @@ fn describe(copy: &Guest) -> String {
 /// time after which the source host cannot have handed a guest over.
 fn unfinished_work(
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     given_up: u64,
     ended_at: Option<UtcTime>,
 ) -> Option<String> {
     let is_given_up = |row: &Migration| row.is_evacuation() && row.id <= given_up;
-    let is_cut_short = |row| ended_at.is_some_and(|at| tenancy.is_cut_short(row, server, at));
-    let open = || tenancy.open_migrations(server);
+    let is_cut_short =
+        |row| ended_at.is_some_and(|at| host_instances.is_cut_short(row, server, at));
+    let open = || host_instances.open_migrations(server);
     if let Some(row) = open().find(|row| !is_given_up(row) && !is_cut_short(row)) {
         return Some(format!("migration {} is {}", row.id, row.status));
     }
@@ -100,21 +105,21 @@ fn unfinished_work(
 
 /// Whether a host may run guests. It does not if it is fenced or if Nova no longer lists it. A service that is forced
 /// down counts only if the host has no agent, or was fenced and has stayed silent.
-fn may_run_guests(turn: &Turn<'_>, nova_host: &str, tenancy: Tenancy<'_>) -> bool {
+fn may_run_guests(turn: &Turn<'_>, nova_host: &str, host_instances: HostInstances<'_>) -> bool {
     let mut services = turn.services.by_host.iter();
     let Some((name, history)) = services.find(|(_, it)| is_same_host(&it.service.host, nova_host))
     else {
         // The services of a cell that is down are missing too.
         return has_agent(turn, nova_host);
     };
-    let record = tenancy.fences.records.get(name);
+    let record = host_instances.fences.records.get(name);
     let was_fenced = record.is_some_and(|it| !it.fences.is_empty());
     let is_gone = turn
         .facts
         .hosts
         .get(name)
         .is_none_or(|it| was_fenced && it.is_silent());
-    !(tenancy.is_fenced_off(nova_host) || history.service.is_forced_down && is_gone)
+    !(host_instances.is_fenced_off(nova_host) || history.service.is_forced_down && is_gone)
 }
 
 fn has_agent(turn: &Turn<'_>, nova_host: &str) -> bool {

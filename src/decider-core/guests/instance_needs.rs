@@ -32,7 +32,7 @@ pub(crate) fn list(turn: &mut Turn<'_>, incident: &Incident) {
         }
     }
     let is_unlisted = turn
-        .watch
+        .memory
         .survey
         .as_ref()
         .is_some_and(|survey| survey.result.is_err());

@@ -14,16 +14,17 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::memory::targets::Fit;
 use crate::survey::disks;
 use crate::survey::disks::Comparison;
-use crate::survey::tenancy::{Exclusion, Tenancy};
+use crate::survey::host_instances::{Exclusion, HostInstances};
 use crate::turn::Turn;
 use crate::{
     EventKind, Failure, FailureKind, Hold, Incident, Instance, InstanceState as State, Migration,
     Server, Timer, between, seconds,
 };
-use ha_model::UtcTime;
 
 /// Maximum number of retries of a refused, unsent or failed request.
 const RETRIES_MAX: u32 = 3;
@@ -142,20 +143,20 @@ impl Instance {
     pub(crate) fn is_retry_due(
         &self,
         id: &str,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
         has_new_target: bool,
         timer: Timer,
     ) -> bool {
         let age = timer.age(self.since);
         match self.state {
             State::NoCapacity => {
-                let is_time = age >= CAPACITY_RETRY || self.has_untried_target(id, tenancy);
+                let is_time = age >= CAPACITY_RETRY || self.has_untried_target(id, host_instances);
                 has_new_target || is_time && self.errors < ERRORS_MAX
             }
             State::Failed => {
                 self.awaits_retry
                     && age >= FAILURE_PAUSE * self.failures
-                    && tenancy.has_no_copy(id, self.since)
+                    && host_instances.has_no_copy(id, self.since)
             }
             _ => false,
         }
@@ -163,9 +164,12 @@ impl Instance {
 
     /// Whether a suitable target remains untried. If the decider names the target, the scheduler considers only that
     /// host.
-    fn has_untried_target(&self, id: &str, tenancy: Tenancy<'_>) -> bool {
-        let (candidates, tried) = (tenancy.candidates(), self.errors as usize);
-        match tenancy.own_guest(id).filter(|it| candidates.are_mixed(it)) {
+    fn has_untried_target(&self, id: &str, host_instances: HostInstances<'_>) -> bool {
+        let (candidates, tried) = (host_instances.candidates(), self.errors as usize);
+        match host_instances
+            .own_guest(id)
+            .filter(|it| candidates.are_mixed(it))
+        {
             Some(guest) => candidates.that(Fit::Has, guest).nth(tried).is_some(),
             // The request named a target only to avoid another.
             None => tried == 1 && self.target.is_some(),
@@ -173,8 +177,8 @@ impl Instance {
     }
 
     /// Plans a retry. The instance's earlier evacuations are marked as abandoned, so that they do not block the retry.
-    pub(crate) fn retry(&mut self, id: &str, tenancy: Tenancy<'_>) -> Option<Change> {
-        self.given_up = tenancy.last_evacuation_of(id);
+    pub(crate) fn retry(&mut self, id: &str, host_instances: HostInstances<'_>) -> Option<Change> {
+        self.given_up = host_instances.last_evacuation_of(id);
         (self.migration_floor, self.awaits_retry) = (self.given_up, false);
         Some((State::Planned, String::new()))
     }
@@ -185,13 +189,20 @@ impl Instance {
         matches!(self.state, State::Moved | State::DiskReplaced) && !self.are_disks_accepted
     }
 
-    fn compare_disks(&mut self, server: &Server, tenancy: Tenancy<'_>) -> Option<Change> {
-        let (old, new) = (tenancy.own_guest(&server.id), tenancy.guest_at_home(server));
+    fn compare_disks(
+        &mut self,
+        server: &Server,
+        host_instances: HostInstances<'_>,
+    ) -> Option<Change> {
+        let (old, new) = (
+            host_instances.own_guest(&server.id),
+            host_instances.guest_at_home(server),
+        );
         let host = server
             .host
             .as_deref()
             .filter(|_| !self.are_disks_accepted)?;
-        match disks::compare(old, new, tenancy.policy) {
+        match disks::compare(old, new, host_instances.policy) {
             Comparison::Kept => self.are_disks_accepted = true,
             Comparison::Pending => {}
             Comparison::Replaced(how) => {
@@ -205,24 +216,24 @@ impl Instance {
     pub(crate) fn follow(
         &mut self,
         server: &Server,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
             State::Recovered | State::Deleted => return None,
             _ if server.vm_state == "soft-delete" => return Some((State::Deleted, String::new())),
             State::DiskReplaced => return None,
-            State::Moved => return self.compare_disks(server, tenancy),
+            State::Moved => return self.compare_disks(server, host_instances),
             _ => {}
         }
 
-        if let Some(group) = tenancy.preflight.and_then(|it| it.group(&server.id)) {
+        if let Some(group) = host_instances.preflight.and_then(|it| it.group(&server.id)) {
             self.group = Some(group.id.clone());
         }
-        let rows = tenancy.evacuations_of(&server.id);
+        let rows = host_instances.evacuations_of(&server.id);
         let rows = rows.filter(|row| row.id > self.migration_floor);
         let newest = rows.max_by_key(|row| row.id);
-        if tenancy.has_moved(server, newest) {
+        if host_instances.has_moved(server, newest) {
             self.destination.clone_from(&server.host);
             let host = server.host.as_deref().unwrap_or_default();
             return Some((State::Moved, format!("on {host}")));
@@ -230,8 +241,8 @@ impl Instance {
         use State::{Ineligible, OptedOut, Planned, Refused};
         let is_attempted = !matches!(self.state, Planned | Ineligible | OptedOut | Refused);
         match newest.filter(|row| is_attempted || row.status != "error") {
-            Some(row) => Some(self.follow_migration(row, server, tenancy)),
-            None => self.follow_without_migration(server, tenancy, timer),
+            Some(row) => Some(self.follow_migration(row, server, host_instances)),
+            None => self.follow_without_migration(server, host_instances, timer),
         }
     }
 
@@ -239,7 +250,7 @@ impl Instance {
         &mut self,
         row: &Migration,
         server: &Server,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
     ) -> Change {
         if row.destination.is_some() {
             self.target.clone_from(&row.destination);
@@ -263,7 +274,7 @@ impl Instance {
             _ => return (State::Moving, String::new()),
         };
         self.failures += u32::from(self.state != State::Failed);
-        let has_copy = tenancy.copies(&server.id).next().is_some();
+        let has_copy = host_instances.copies(&server.id).next().is_some();
         self.awaits_retry = has_ended && self.failures <= RETRIES_MAX && !has_copy;
         (State::Failed, detail)
     }
@@ -271,7 +282,7 @@ impl Instance {
     fn follow_without_migration(
         &self,
         server: &Server,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
         timer: Timer,
     ) -> Option<Change> {
         match self.state {
@@ -288,7 +299,7 @@ impl Instance {
                 Some((State::Unanswered, detail.to_owned()))
             }
             State::Planned | State::Ineligible | State::OptedOut => {
-                Some(match tenancy.exclusion(server) {
+                Some(match host_instances.exclusion(server) {
                     Some(Exclusion::OptedOut(_)) => (State::OptedOut, String::new()),
                     Some(Exclusion::Ineligible(it)) => {
                         (State::Ineligible, format!("{it}; {}", it.remedy()))

@@ -12,10 +12,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::survey::tenancy::Tenancy;
+use ha_model::UtcTime;
+
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{Entry, Goal, Guest, Incident, InstanceState as State, Mode, Phase, Server, seconds};
-use ha_model::UtcTime;
 
 /// Delay before the action history of an evacuating instance is read. The history can show an error that the migration
 /// record does not.
@@ -37,7 +38,11 @@ impl Incident {
 }
 
 /// Enters the host's instances and guests in the ledger, until the host begins to return to service.
-pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy: Tenancy<'_>) {
+pub(crate) fn enter_guests(
+    turn: &mut Turn<'_>,
+    incident: &mut Incident,
+    host_instances: HostInstances<'_>,
+) {
     let now = turn.timer.now;
     let running = match incident.fenced_at {
         Some(_) => Goal::Start,
@@ -50,10 +55,14 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
             .ledger
             .extend(restarts.map(|id| (id, Entry::new(Goal::Start, now))));
     }
-    let is_active_here = |it: &Server| tenancy.own_guest(&it.id).is_some_and(Guest::is_active);
-    let servers = tenancy.servers.iter();
-    for server in servers.filter(|it| tenancy.is_here(it) || is_active_here(it)) {
-        let goal = if tenancy.was_running(server, incident.failed_at, &turn.case.record) {
+    let is_active_here = |it: &Server| {
+        host_instances
+            .own_guest(&it.id)
+            .is_some_and(Guest::is_active)
+    };
+    let servers = host_instances.servers.iter();
+    for server in servers.filter(|it| host_instances.is_here(it) || is_active_here(it)) {
+        let goal = if host_instances.was_running(server, incident.failed_at, &turn.case.record) {
             running
         } else {
             Goal::Off
@@ -62,11 +71,13 @@ pub(crate) fn enter_guests(turn: &mut Turn<'_>, incident: &mut Incident, tenancy
         let entry = entry.or_insert(Entry::new(goal, now));
         let instance = incident.instances.get(&server.id);
         let is_requested = instance.is_some_and(|it| it.requested_at.is_some());
-        let is_wanted_again = tenancy.is_here(server)
-            && (server.is_starting() || !is_requested && tenancy.is_in_use(server));
+        let is_wanted_again = host_instances.is_here(server)
+            && (server.is_starting() || !is_requested && host_instances.is_in_use(server));
         match entry.goal {
             Goal::Off | Goal::Stop if is_wanted_again => entry.set(running, now),
-            Goal::Off if is_requested && tenancy.is_here(server) => entry.evacuate(server, now),
+            Goal::Off if is_requested && host_instances.is_here(server) => {
+                entry.evacuate(server, now);
+            }
             Goal::Running | Goal::Start if server.is_unwanted() => entry.set(Goal::Off, now),
             _ => {}
         }
@@ -88,11 +99,11 @@ pub(crate) fn take_reboot(incident: &mut Incident, stopped: BTreeSet<String>, no
 /// Updates the ledger of a host that has come back without a fence. Only a reboot or a crash has stopped a guest.
 pub(crate) fn take_return(turn: &Turn<'_>, incident: &mut Incident, has_rebooted: bool) {
     // If restarts are enabled, the host's own ledger has the crashes.
-    let tenancy = turn
-        .tenancy()
+    let host_instances = turn
+        .host_instances()
         .filter(|_| turn.case.policy.crash_restarts_per_hour == 0);
     let has_crashed = |id: &str| {
-        tenancy
+        host_instances
             .and_then(|it| it.own_guest(id))
             .is_some_and(|it| it.has_crashed)
     };
@@ -129,15 +140,15 @@ impl Entry {
 /// Requests a survey of the host. It also reads by ID every instance that the incident or the agent knows, because a
 /// listing can be incomplete, and the history of those whose state alone decides nothing.
 pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pace) {
-    let (timer, tenancy) = (turn.timer, turn.tenancy());
+    let (timer, host_instances) = (turn.timer, turn.host_instances());
     let instances = || incident.into_iter().flat_map(|it| &it.instances);
     let entries = || {
         let owed = incident.into_iter().flat_map(|it| &it.ledger);
         let all = owed.chain(&turn.case.record.ledger);
         all.filter(|(_, it)| it.should_run() || it.is_due())
     };
-    let guests = tenancy.iter().flat_map(|it| it.own_guests());
-    let incoming = tenancy.iter().flat_map(|it| it.open_arrivals());
+    let guests = host_instances.iter().flat_map(|it| it.own_guests());
+    let incoming = host_instances.iter().flat_map(|it| it.open_arrivals());
     let others = guests
         .map(|it| &it.instance)
         .chain(incoming.map(|it| &it.instance));
@@ -146,7 +157,7 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
     let reviewed = instances().filter(|(_, one)| one.is_under_review(timer));
     let mut reviewed = Vec::from_iter(reviewed.map(|(id, _)| id));
     if instances().any(|(_, one)| one.is_in_flight()) {
-        keep_next(&mut reviewed, &turn.watch.surveyed);
+        keep_next(&mut reviewed, &turn.memory.surveyed);
     }
     let unsettled = instances().filter(|(_, one)| !one.is_settled());
     let watched = unsettled
@@ -154,7 +165,7 @@ pub(crate) fn survey(turn: &mut Turn<'_>, incident: Option<&Incident>, pace: Pac
         .chain(entries().map(|(id, _)| id));
     let further = BTreeSet::from_iter(watched.chain(reviewed).chain(untracked));
 
-    let server = |id: &str| tenancy.and_then(|it| it.server(id));
+    let server = |id: &str| host_instances.and_then(|it| it.server(id));
     let evacuated = instances().filter(|(_, one)| match one.state {
         _ if incident.is_some_and(Incident::is_drain) => false,
         State::Moving => timer.age(one.since) >= TRACE_AFTER,

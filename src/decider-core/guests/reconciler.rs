@@ -6,16 +6,17 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::instances::Change;
 use super::{guard, instances};
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::Turn;
 use crate::{
     Action, Entry, EventKind, Goal, Guest, GuestState, Host, Incident, Instance,
     InstanceState as State, Mode, NeedCode, Phase, Right, Server, Storage, Timer, between,
     name_list, seconds, service_retry,
 };
-use ha_model::UtcTime;
 
 /// How long an agent must have seen a guest running.
 const RUNNING_PERIOD: Duration = seconds(30);
@@ -61,7 +62,7 @@ pub(crate) enum Progress {
 
 /// Advances the guests that have left the host and, in `releasing`, those that have stayed.
 pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
-    let Some(tenancy) = turn.fresh_tenancy() else {
+    let Some(host_instances) = turn.fresh_host_instances() else {
         let known = incident.needs.iter().filter(|_| incident.owes_guests());
         return turn
             .needs
@@ -69,14 +70,14 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     };
     let mut problems = Vec::new();
     for (id, mut entry) in incident.ledger.clone() {
-        let Some(server) = tenancy.server(&id) else {
-            if turn.watch.surveyed.contains(&id) {
+        let Some(server) = host_instances.server(&id) else {
+            if turn.memory.surveyed.contains(&id) {
                 entry.set(Goal::Off, turn.timer.now);
                 incident.ledger.insert(id, entry);
             }
             continue;
         };
-        let is_here = tenancy.is_here(server);
+        let is_here = host_instances.is_here(server);
         let instance = incident.instances.get(&id);
         let is_moving = incident.phase == Phase::Evacuating
             && instance.is_some_and(|it| !it.is_settled() && it.state != State::Moved);
@@ -88,7 +89,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         } else {
             instance.map_or(entry.since, |it| it.since)
         };
-        let progress = reconcile(turn, Some(incident), server, tenancy, &mut entry);
+        let progress = reconcile(turn, Some(incident), server, host_instances, &mut entry);
         let problem = match progress {
             Progress::Reached => None,
             Progress::Stuck(why) => Some((why, Duration::ZERO)),
@@ -105,7 +106,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         let overdue = problem.filter(|(_, limit)| between(since, turn.timer.now) >= *limit);
         problems.extend(overdue.map(|(why, _)| (server.name.as_str(), why)));
         if let Some(instance) = incident.instances.get_mut(&id).filter(|_| !is_here) {
-            let change = instance.follow_guest(&entry, server, tenancy);
+            let change = instance.follow_guest(&entry, server, host_instances);
             instances::apply(turn, &id, instance, change);
         }
         incident.ledger.insert(id, entry);
@@ -125,12 +126,14 @@ pub(crate) fn reconcile(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
     let (timer, id) = (turn.timer, &server.id);
     let instance = incident.and_then(|it| it.instances.get(id));
-    let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+    let guest = host_instances
+        .guest_at_home(server)
+        .filter(|it| it.is_current);
     let is_recovered = instance.is_some_and(|it| it.is_under_review(timer));
     if is_recovered
         && entry.goal == Goal::Done
@@ -146,7 +149,7 @@ pub(crate) fn reconcile(
             Goal::Off
         }
         _ if instance.is_some_and(|it| it.state == State::DiskReplaced) => Goal::Off,
-        Goal::Stop if server.vm_state == "stopped" || tenancy.is_here(server) => Goal::Off,
+        Goal::Stop if server.vm_state == "stopped" || host_instances.is_here(server) => Goal::Off,
         Goal::Stop => return stop(turn, server, entry),
         Goal::Running | Goal::Start => match guest {
             Some(guest) if guest.is_active() => match has_run(server, guest, entry, timer) {
@@ -161,7 +164,7 @@ pub(crate) fn reconcile(
                 turn.log(EventKind::Instance, message);
                 Goal::Off
             }
-            _ => return start(turn, incident, server, tenancy, entry),
+            _ => return start(turn, incident, server, host_instances, entry),
         },
     };
     entry.set(goal, timer.now);
@@ -201,7 +204,7 @@ fn was_halted_unseen(
     let known_at = entry.started_at.max(moved_at).unwrap_or(since);
     let settled_at = known_at.max(since).max(incident.opened_at);
     !guest.has_crashed
-        && guest.since < turn.watch.since
+        && guest.since < turn.memory.since
         && guest
             .ran_until
             .is_some_and(|at| between(settled_at, at) > SETTLED_AFTER)
@@ -222,18 +225,20 @@ fn start(
     turn: &mut Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
     entry: &mut Entry,
 ) -> Progress {
     let (timer, instance) = (turn.timer, server.id.clone());
-    if let Some(progress) = readiness(turn, incident, server, tenancy) {
+    if let Some(progress) = readiness(turn, incident, server, host_instances) {
         return progress;
     }
     let down_since = incident.map_or(entry.since, |it| it.phase_since.max(entry.since));
-    if let Some(why) = guard::objection(turn, incident, server, tenancy, down_since) {
+    if let Some(why) = guard::objection(turn, incident, server, host_instances, down_since) {
         return Progress::Blocked(why);
     }
-    let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+    let guest = host_instances
+        .guest_at_home(server)
+        .filter(|it| it.is_current);
     let died_at = guest
         .map(|it| it.since)
         .filter(|it| entry.started_at.is_some_and(|at| *it > at));
@@ -249,7 +254,7 @@ fn start(
 
     if is_restart
         && !entry.is_approved
-        && let Some(why) = restart_refusal(turn, server, tenancy)
+        && let Some(why) = restart_refusal(turn, server, host_instances)
     {
         return Progress::Stuck(why);
     }
@@ -261,7 +266,7 @@ fn start(
         "stopped" => (Action::Start { instance }, "starting", start_retry),
         // Nova starts an instance that is active or in error only with a hard reboot.
         state if state == "error" || state == "active" && has_crashed => {
-            if let Some(progress) = reboot_rights(turn, server, tenancy) {
+            if let Some(progress) = reboot_rights(turn, server, host_instances) {
                 return progress;
             }
             (Action::Reboot { instance }, "rebooting", REBOOT_RETRY)
@@ -295,15 +300,19 @@ fn readiness(
     turn: &Turn<'_>,
     incident: Option<&Incident>,
     server: &Server,
-    tenancy: Tenancy<'_>,
+    host_instances: HostInstances<'_>,
 ) -> Option<Progress> {
     let (id, home) = (&server.id, server.host.as_deref().unwrap_or_default());
     let mut services = turn.services.by_host.iter();
     let service = services.find(|(_, it)| it.service.host.eq_ignore_ascii_case(home));
-    if !tenancy.is_here(server) {
+    if !host_instances.is_here(server) {
         let is_taken_over = service.is_some_and(|(name, _)| {
-            let owed = tenancy.fences.incidents.get(name).map(|it| &it.ledger);
-            let crashed = tenancy.fences.records.get(name).map(|it| &it.ledger);
+            let owed = host_instances
+                .fences
+                .incidents
+                .get(name)
+                .map(|it| &it.ledger);
+            let crashed = host_instances.fences.records.get(name).map(|it| &it.ledger);
             let mut entries = owed.into_iter().chain(crashed).filter_map(|it| it.get(id));
             entries.any(Entry::should_run)
         });
@@ -329,14 +338,18 @@ fn readiness(
     (!is_ready).then_some(Progress::Waiting(why))
 }
 
-fn restart_refusal(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<String> {
+fn restart_refusal(
+    turn: &Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
     let policy = &turn.case.policy;
     let restarts = turn.case.record.restarts(&server.id, turn.timer);
     if let Some(why) = server.opt_out(policy) {
         Some(why.to_string())
     } else if turn.case.mode() == Mode::Observe {
         Some("the cluster is in observe mode".to_owned())
-    } else if tenancy.is_here(server) && turn.case.host.is_in_maintenance() {
+    } else if host_instances.is_here(server) && turn.case.host.is_in_maintenance() {
         Some("its host is in maintenance".to_owned())
     } else if policy.crash_restarts_per_hour == 0 {
         Some("its guest has died, and crash_restarts_per_hour is 0".to_owned())
@@ -348,21 +361,26 @@ fn restart_refusal(turn: &Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Op
 
 /// Returns what makes a hard reboot unsafe. In a reboot, Nova deletes the block device mapping of every volume that the
 /// requester cannot see in Cinder.
-fn reboot_rights(turn: &mut Turn<'_>, server: &Server, tenancy: Tenancy<'_>) -> Option<Progress> {
+fn reboot_rights(
+    turn: &mut Turn<'_>,
+    server: &Server,
+    host_instances: HostInstances<'_>,
+) -> Option<Progress> {
     if server.volumes.is_empty() {
         return None;
     }
-    let age = turn.watch.rights.as_ref().map(|it| turn.timer.age(it.at));
+    let age = turn.memory.rights.as_ref().map(|it| turn.timer.age(it.at));
     if age.is_none_or(|it| it > RIGHTS_AGE_MAX) {
         turn.check_rights(false);
     }
-    let rights = tenancy.rights(server);
+    let rights = host_instances.rights(server);
     let mut rights = rights.filter(|it| matches!(it, Right::Volumes | Right::Keys));
-    let missing = rights.find_map(|right| match tenancy.preflight?.rights.get(&right) {
+    let missing = rights.find_map(|right| match host_instances.preflight?.rights.get(&right) {
         Some(access) => access.problem(right),
         None => Some(format!("the right to {} was not tested", right.verb())),
     });
-    let is_tested = tenancy.preflight.is_some() && age.is_some_and(|it| it <= RIGHTS_AGE_MAX);
+    let is_tested =
+        host_instances.preflight.is_some() && age.is_some_and(|it| it <= RIGHTS_AGE_MAX);
     let waiting = Progress::Waiting("the decider's rights have not been tested");
     missing
         .map(Progress::Stuck)
@@ -379,13 +397,15 @@ impl Instance {
         &mut self,
         entry: &Entry,
         server: &Server,
-        tenancy: Tenancy<'_>,
+        host_instances: HostInstances<'_>,
     ) -> Option<Change> {
         if !matches!(self.state, State::Moved | State::Recovered) || !self.are_disks_accepted {
             return None;
         }
         let host = server.host.as_deref()?;
-        let guest = tenancy.guest_at_home(server).filter(|it| it.is_current);
+        let guest = host_instances
+            .guest_at_home(server)
+            .filter(|it| it.is_current);
         let running = guest
             .filter(|it| it.state == GuestState::Running && Some(it.since) > entry.io_error_at);
         match (entry.goal, guest) {

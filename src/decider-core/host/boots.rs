@@ -80,10 +80,10 @@ impl Turn<'_> {
 /// Returns the guests that a reboot has stopped, if any. Each reboot is reported once.
 pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
     if !turn.has_new_boot() || !turn.case.host.is_alive() {
-        turn.watch.booted_at = None;
+        turn.memory.booted_at = None;
         return None;
     }
-    let booted_at = *turn.watch.booted_at.get_or_insert(turn.timer.now);
+    let booted_at = *turn.memory.booted_at.get_or_insert(turn.timer.now);
     let is_overdue = turn.timer.age(booted_at) >= LIST_WAIT;
     let list = turn.guests_since(booted_at);
     let Some(list) = list.filter(|it| it.is_complete || is_overdue) else {
@@ -99,6 +99,6 @@ pub(crate) fn stopped_guests(turn: &mut Turn<'_>) -> Option<BTreeSet<String>> {
     let inactive = list.guests.iter().filter(|it| !it.is_active());
     turn.case.record.relisted_at = inactive.map(|it| it.since).max();
     turn.case.record.boot_id = turn.case.host.boot_id.clone();
-    turn.watch.booted_at = None;
+    turn.memory.booted_at = None;
     (!stopped.is_empty()).then_some(stopped)
 }

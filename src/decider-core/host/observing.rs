@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use crate::judge::census::has_lost_storage;
-use crate::memory::watch::Watch;
+use crate::memory::host_memory::HostMemory;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Devices, EventKind, Excuse, Heartbeat, Host, Incident, KdumpWait, Phase, Power,
     ProbeResult, Storage, Verdict, backoff, seconds,
 };
-use ha_model::UtcTime;
 
 /// A verdict that opens no incident is journalled only after it has lasted this long, so that brief interruptions leave
 /// no entries.
@@ -24,7 +25,7 @@ const SERVICE_DOWN_INTERVAL: Duration = seconds(30);
 /// How long that continues after its service is up or its excuse has ended, since it may have been evacuated before.
 const SERVICE_DOWN_SLACK: Duration = seconds(90);
 
-impl Watch {
+impl HostMemory {
     /// Records this step's evidence that the host is running.
     pub(crate) fn observe(&mut self, host: &Host, now: UtcTime) {
         if host.answers_pings() {
@@ -94,19 +95,19 @@ impl Watch {
 /// journalled when the incident opens.
 pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let (verdict, now) = (turn.finding.verdict, turn.timer.now);
-    let watch = &mut turn.watch;
-    let lasting = watch.verdict.filter(|(old, _)| *old == verdict);
+    let memory = &mut turn.memory;
+    let lasting = memory.verdict.filter(|(old, _)| *old == verdict);
     let since = lasting.map_or(now, |(_, since)| since);
-    watch.verdict = Some((verdict, since));
-    watch.healthy_since = match verdict {
-        Verdict::Healthy => watch.healthy_since.or(Some(now)),
-        Verdict::Suspect => watch.healthy_since,
+    memory.verdict = Some((verdict, since));
+    memory.healthy_since = match verdict {
+        Verdict::Healthy => memory.healthy_since.or(Some(now)),
+        Verdict::Suspect => memory.healthy_since,
         _ => None,
     };
     if turn.services.is_evacuable(&turn.case.name) || turn.case.host.excuse.is_some() {
-        watch.service_down_at = Some(now);
+        memory.service_down_at = Some(now);
     } else {
-        watch
+        memory
             .service_down_at
             .take_if(|at| turn.timer.age(*at) > SERVICE_DOWN_SLACK);
     }
@@ -116,7 +117,7 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
     let is_due =
         verdict.is_failure() || verdict == Verdict::Healthy || turn.timer.age(since) >= LOG_AFTER;
     let is_wanted = incident.map_or(!verdict.is_failure(), |it| it.phase == Phase::Failed);
-    if is_due && std::mem::replace(&mut watch.logged, verdict) != verdict && is_wanted {
+    if is_due && std::mem::replace(&mut memory.logged, verdict) != verdict && is_wanted {
         let message = format!("{verdict}: {}", turn.finding.evidence);
         turn.log(EventKind::Verdict, message);
     }
@@ -125,11 +126,11 @@ pub(crate) fn note_verdict(turn: &mut Turn<'_>, incident: Option<&Incident>) {
 /// Reads what the verdict table and the gates need about a host that has not been fenced. The survey for an incident is
 /// left to the caller, at the returned pace.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Option<Pace> {
-    let is_idle = turn.case.record.ledger.is_empty() && turn.watch.duplicates.is_empty();
+    let is_idle = turn.case.record.ledger.is_empty() && turn.memory.duplicates.is_empty();
     if turn.case.host.excuse.is_some() && incident.is_none() && is_idle {
-        turn.watch
+        turn.memory
             .survey
-            .take_if(|_| turn.watch.explaining_since.is_none());
+            .take_if(|_| turn.memory.explaining_since.is_none());
     }
     let verdict = turn.finding.verdict;
     let is_silent = turn.case.host.is_silent() && verdict != Verdict::NotEvaluated;
@@ -137,12 +138,12 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         return None;
     }
     if !(is_silent || verdict.is_failure() || incident.is_some()) {
-        if turn.watch.service_down_at.is_some() && turn.case.host.excuse.is_none() {
+        if turn.memory.service_down_at.is_some() && turn.case.host.excuse.is_none() {
             turn.poll_survey(Pace::Routine(SERVICE_DOWN_INTERVAL));
         }
         return None;
     }
-    let since = turn.case.trouble_since().unwrap_or(turn.watch.since);
+    let since = turn.case.trouble_since().unwrap_or(turn.memory.since);
     // The wait for a stale service begins with the first listing of this leader, or when the reports resume.
     let unreported = turn
         .case
@@ -156,7 +157,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     let since = since.max(start.unwrap_or(since));
     let pace = Pace::Routine(backoff(turn.timer.held(since)));
     turn.poll_services(pace);
-    if verdict == Verdict::Unknown && !turn.watch.is_empty {
+    if verdict == Verdict::Unknown && !turn.memory.is_empty {
         // Poll at Nova's report interval, because the next service reports may decide the verdict.
         turn.poll_services(Pace::Routine(turn.case.policy.nova_report_interval));
     }
@@ -164,11 +165,11 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
     let is_service_down = turn.service().is_some_and(|service| !service.is_up);
     if incident.is_some() {
         turn.poll_rights();
-    } else if is_service_down || turn.watch.survey().is_none() {
+    } else if is_service_down || turn.memory.survey().is_none() {
         turn.poll_survey(pace);
     }
     let is_gone = is_silent && !turn.case.host.answers_pings();
-    if is_gone && incident.is_none() && turn.watch.rights.is_none() {
+    if is_gone && incident.is_none() && turn.memory.rights.is_none() {
         // Test the rights during the grace period, so that the fence need not wait for them.
         turn.poll_rights();
     }
@@ -183,7 +184,7 @@ pub(crate) fn gather(turn: &mut Turn<'_>, incident: Option<&mut Incident>) -> Op
         await_kdump(turn, incident);
     } else {
         // A power reading from an earlier outage must not be used in the next one.
-        turn.watch.power.clear();
+        turn.memory.power.clear();
     }
     Some(pace)
 }
@@ -199,7 +200,7 @@ fn await_kdump(turn: &mut Turn<'_>, incident: Option<&mut Incident>) {
                 let message = format!("the host is writing a crash dump; waiting up to {limit} s");
                 turn.log(EventKind::Kdump, message);
             }
-            let last = turn.watch.kdump.as_ref().map(|it| turn.timer.age(it.at));
+            let last = turn.memory.kdump.as_ref().map(|it| turn.timer.age(it.at));
             if last >= Some(KDUMP_PAUSE) && turn.timer.held(since) < turn.case.policy.kdump_max {
                 turn.read(Action::AwaitKdump, Pace::URGENT);
             }

@@ -78,8 +78,8 @@ fn service_goal(turn: &Turn<'_>, incident: &Incident) -> ServiceGoal {
 /// Whether someone has enabled the host of a drain, which ends the drain. That includes a drain from a backup.
 pub(crate) fn is_taken_back(turn: &Turn<'_>, incident: &Incident) -> bool {
     let was_disabled = incident.drain.as_ref().is_some_and(|it| it.was_disabled);
-    let is_outdated = incident.phase_since < turn.watch.since
-        && between(incident.changed_at(), turn.watch.since) >= OUTDATED_AFTER;
+    let is_outdated = incident.phase_since < turn.memory.since
+        && between(incident.changed_at(), turn.memory.since) >= OUTDATED_AFTER;
     (was_disabled || is_outdated) && turn.fresh_service().is_some_and(|it| it.is_enabled)
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
         return is_set;
     }
     if turn.ended(&end).is_some_and(|it| it.result.is_ok()) {
-        turn.watch.attempts.remove(&end);
+        turn.memory.attempts.remove(&end);
         turn.case.record.has_maintenance = false;
     }
     if turn.case.record.has_maintenance && !turn.is_pending(&start) {
@@ -110,10 +110,10 @@ pub(crate) fn set_maintenance(turn: &mut Turn<'_>, is_wanted: bool) -> bool {
 /// Whether a recent reading shows no active guest on the host. The incident's record is not enough, since it may come
 /// from a backup.
 fn is_seen_empty(turn: &mut Turn<'_>) -> bool {
-    if let Some(tenancy) = turn.fresh_tenancy() {
-        return !tenancy.own_guests().any(Guest::is_active);
+    if let Some(host_instances) = turn.fresh_host_instances() {
+        return !host_instances.own_guests().any(Guest::is_active);
     }
-    if let Some(list) = turn.guests_since(turn.watch.since) {
+    if let Some(list) = turn.guests_since(turn.memory.since) {
         return !list.guests.iter().any(Guest::is_active);
     }
     turn.read(Action::ListGuests, Pace::URGENT);
@@ -141,7 +141,7 @@ fn disable(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 fn force_down(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     // Unless this decider confirmed the fence itself, require that Nova shows the service as down. The incident may
     // have been restored from a backup after its host returned to service.
-    let is_down = |service: &&Service| turn.watch.confirmed_at.is_some() || !service.is_up;
+    let is_down = |service: &&Service| turn.memory.confirmed_at.is_some() || !service.is_up;
     let service = turn.service().filter(is_down);
     if service.is_some() {
         disable(turn, incident);
@@ -195,7 +195,7 @@ fn restore(turn: &mut Turn<'_>, incident: &Incident) -> bool {
 pub(crate) fn power_on(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_off = |it: &&Action| matches!(it, Action::PowerOff { .. });
     if turn
-        .watch
+        .memory
         .attempts
         .keys()
         .filter(is_off)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::fence::blocklist::unfenced_instance;
 use crate::judge::gates;
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Command, Drill, DrillCheck, DrillOrder, DrillReport, EventKind, Gate, GateReport,
@@ -44,13 +44,13 @@ pub(crate) fn order(
     if !gather(turn) {
         return Response::Pending;
     }
-    turn.watch.drill_since = None;
-    let (tenancy, devices) = (turn.tenancy(), &turn.case.devices);
+    turn.memory.drill_since = None;
+    let (host_instances, devices) = (turn.host_instances(), &turn.case.devices);
     let index = order.level.checked_sub(1);
     let level = index.and_then(|it| devices.all_levels().nth(it)).cloned();
     let mut report = DrillReport {
-        checks: checks(turn, order, level.as_ref(), tenancy),
-        instances: tenancy.map_or(Vec::new(), Tenancy::prospects),
+        checks: checks(turn, order, level.as_ref(), host_instances),
+        instances: host_instances.map_or(Vec::new(), HostInstances::prospects),
         host: name.clone(),
         is_storage_level: level.iter().any(|it| devices.is_storage_level(it)),
         level: level.clone(),
@@ -74,10 +74,10 @@ pub(crate) fn order(
 
 /// Refreshes the device checks, the instance list and the Nova permissions. Returns whether all results have arrived.
 fn gather(turn: &mut Turn<'_>) -> bool {
-    if turn.watch.drill_since.is_none() {
-        (turn.watch.survey, turn.watch.rights) = (None, None);
+    if turn.memory.drill_since.is_none() {
+        (turn.memory.survey, turn.memory.rights) = (None, None);
     }
-    let since = *turn.watch.drill_since.get_or_insert(turn.timer.now);
+    let since = *turn.memory.drill_since.get_or_insert(turn.timer.now);
     let has_devices = turn.case.devices.all_levels().next().is_none()
         || turn.case.record.checked_at > Some(since);
     if !has_devices {
@@ -87,19 +87,19 @@ fn gather(turn: &mut Turn<'_>) -> bool {
     if turn.service().is_none() {
         return has_devices;
     }
-    if turn.watch.survey.is_none() {
+    if turn.memory.survey.is_none() {
         turn.poll_survey(Pace::URGENT);
-    } else if turn.watch.rights.is_none() {
+    } else if turn.memory.rights.is_none() {
         turn.check_rights(true);
     }
-    has_devices && turn.watch.rights.is_some()
+    has_devices && turn.memory.rights.is_some()
 }
 
 fn checks(
     turn: &Turn<'_>,
     order: &DrillOrder,
     level: Option<&String>,
-    tenancy: Option<Tenancy<'_>>,
+    host_instances: Option<HostInstances<'_>>,
 ) -> Vec<DrillCheck> {
     let mode = match turn.case.mode() {
         Mode::Observe => Err("the cluster is in observe mode".to_owned()),
@@ -115,9 +115,12 @@ fn checks(
     }));
     checks.push(("fence_device", device(turn, order, level)));
     checks.push(("rights", rights(turn)));
-    checks.push(("instances", instances(turn, &order.instances, tenancy)));
+    checks.push((
+        "instances",
+        instances(turn, &order.instances, host_instances),
+    ));
     if level.is_some_and(|it| turn.case.devices.is_storage_level(it)) {
-        checks.extend(tenancy.map(|it| ("disks", disks(turn, it))));
+        checks.extend(host_instances.map(|it| ("disks", disks(turn, it))));
     }
     let check = |(name, result): (&str, Checked)| DrillCheck {
         name: name.to_owned(),
@@ -173,9 +176,9 @@ fn device(turn: &Turn<'_>, order: &DrillOrder, level: Option<&String>) -> Checke
 }
 
 /// Checks that the storage level would release every instance.
-fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
-    for server in tenancy.residents() {
-        let guest = tenancy.own_guest(&server.id);
+fn disks(turn: &Turn<'_>, host_instances: HostInstances<'_>) -> Checked {
+    for server in host_instances.residents() {
+        let guest = host_instances.own_guest(&server.id);
         if let Some(why) = unfenced_instance(Some(server), guest, &turn.case.record.ceph_monitors) {
             return Err(format!("{} would not be released: {why}", server.name));
         }
@@ -185,7 +188,7 @@ fn disks(turn: &Turn<'_>, tenancy: Tenancy<'_>) -> Checked {
 
 fn rights(turn: &Turn<'_>) -> Checked {
     let rights = turn
-        .watch
+        .memory
         .rights
         .as_ref()
         .ok_or("Nova lists no service for this host")?;
@@ -205,14 +208,18 @@ fn rights(turn: &Turn<'_>) -> Checked {
     })
 }
 
-fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) -> Checked {
-    let tenancy = tenancy.ok_or("the host's instances could not be listed")?;
+fn instances(
+    turn: &Turn<'_>,
+    named: &[String],
+    host_instances: Option<HostInstances<'_>>,
+) -> Checked {
+    let host_instances = host_instances.ok_or("the host's instances could not be listed")?;
     let fits = |server: &Server, name: &String| {
         server.id.eq_ignore_ascii_case(name) || server.name == *name
     };
     let mut chosen = BTreeSet::new();
     for name in named {
-        let found = Vec::from_iter(tenancy.residents().filter(|it| fits(it, name)));
+        let found = Vec::from_iter(host_instances.residents().filter(|it| fits(it, name)));
         let count = found.len();
         match found[..] {
             [] => return Err(format!("{name} is not on this host")),
@@ -224,9 +231,9 @@ fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) ->
             }
         };
     }
-    only(tenancy, &chosen)?;
-    for server in tenancy.residents() {
-        if let Some(why) = tenancy.exclusion(server) {
+    only(host_instances, &chosen)?;
+    for server in host_instances.residents() {
+        if let Some(why) = host_instances.exclusion(server) {
             return Err(format!("{} would stay down: {why}", server.name));
         }
     }
@@ -238,10 +245,12 @@ fn instances(turn: &Turn<'_>, named: &[String], tenancy: Option<Tenancy<'_>>) ->
 }
 
 /// Fails if the host has an instance or an active guest that is not in `chosen`.
-fn only(tenancy: Tenancy<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
-    let servers = tenancy.residents().filter(|it| !chosen.contains(&it.id));
-    let guests = tenancy.own_guests().filter(|it| it.is_active());
-    let strays = guests.filter(|it| tenancy.resident(&it.instance).is_none());
+fn only(host_instances: HostInstances<'_>, chosen: &BTreeSet<String>) -> Result<(), String> {
+    let servers = host_instances
+        .residents()
+        .filter(|it| !chosen.contains(&it.id));
+    let guests = host_instances.own_guests().filter(|it| it.is_active());
+    let strays = guests.filter(|it| host_instances.resident(&it.instance).is_none());
     let others = servers
         .map(|it| &it.name)
         .chain(strays.map(|it| &it.instance));
@@ -263,17 +272,17 @@ pub(crate) fn prepare(turn: &mut Turn<'_>, incident: &mut Incident, drill: &Dril
         .fresh_service()
         .is_some_and(|it| it.is_disabled_for(incident.id))
     {
-        turn.watch.survey = None;
+        turn.memory.survey = None;
         return;
     }
     turn.poll_survey(Pace::URGENT);
-    let Some(tenancy) = turn.fresh_tenancy() else {
+    let Some(host_instances) = turn.fresh_host_instances() else {
         return;
     };
     let is_ready = turn.finding.verdict == Verdict::Healthy
         && turn.may_act()
         && relevant_gates(turn).all(|gate| gate.is_open);
-    match only(tenancy, &drill.instances).and_then(|()| cluster(turn, 1)) {
+    match only(host_instances, &drill.instances).and_then(|()| cluster(turn, 1)) {
         Err(why) => turn.abort_drill(incident, why),
         Ok(_) if is_ready => turn.enter(incident, Phase::Fencing, CLOSED),
         Ok(_) => {}

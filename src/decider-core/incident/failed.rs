@@ -28,20 +28,20 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
         incident.returned_at = None;
         consider_fencing(turn, incident);
     } else {
-        turn.watch.held_by.clear();
+        turn.memory.held_by.clear();
         consider_cancelling(turn, incident);
     }
 }
 
 /// Reads the evidence about a host that has not been fenced, and enters its guests in the ledger.
 pub(crate) fn gather(turn: &mut Turn<'_>, incident: &mut Incident) {
-    if let Some(tenancy) = turn.tenancy() {
+    if let Some(host_instances) = turn.host_instances() {
         incident
             .migration_floor
-            .get_or_insert(tenancy.last_evacuation());
-        ledger::enter_guests(turn, incident, tenancy);
+            .get_or_insert(host_instances.last_evacuation());
+        ledger::enter_guests(turn, incident, host_instances);
         let lost = turn.case.host.lost_disks();
-        turn.case.stakes = Some(tenancy.stakes(&lost, Some(incident)));
+        turn.case.impact = Some(host_instances.impact(&lost, Some(incident)));
     }
     if let Some(pace) = observing::gather(turn, Some(incident)) {
         ledger::survey(turn, Some(incident), pace);
@@ -74,8 +74,8 @@ impl Turn<'_> {
         incident.reserves.retain(|it| !it.is_released);
         (incident.approval, incident.fenced_at) = (None, None);
         (incident.kdump_at, incident.migration_floor) = (None, None);
-        self.watch.survey = None;
-        self.case.stakes = None;
+        self.memory.survey = None;
+        self.case.impact = None;
         self.enter(incident, Phase::Failed, why);
     }
 }
@@ -104,7 +104,7 @@ fn consider_fencing(turn: &mut Turn<'_>, incident: &mut Incident) {
     let why = duplication.unwrap_or("the grace period has ended and all gates are open");
     if turn.may_act() {
         turn.enter(incident, Phase::Fencing, why);
-        turn.watch.round.deferred = fencing::unresponsive_level(turn);
+        turn.memory.round.deferred = fencing::unresponsive_level(turn);
     }
 }
 
@@ -118,7 +118,7 @@ fn is_evidence_fresh(turn: &mut Turn<'_>, incident: &Incident) -> bool {
         turn.poll_power(level, Pace::URGENT);
     }
     turn.fresh_service().is_some()
-        && turn.fresh_tenancy().is_some()
+        && turn.fresh_host_instances().is_some()
         && level.is_none_or(|level| turn.fresh_power(&level) == Some(Power::Off))
 }
 
@@ -147,8 +147,8 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
         return false;
     }
     let closed = Vec::from_iter(assessment.closed_gates().map(|gate| gate.gate));
-    if closed != turn.watch.held_by {
-        turn.watch.held_by = closed;
+    if closed != turn.memory.held_by {
+        turn.memory.held_by = closed;
         let describe = |gate: &GateReport| format!("{} ({})", gate.gate, gate.detail);
         let reasons = Vec::from_iter(assessment.closed_gates().map(describe)).join(", ");
         let message = format!("not fencing; closed gates: {reasons}");
@@ -158,7 +158,7 @@ fn log_hold(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) -
 }
 
 fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment) {
-    if turn.case.stakes.is_some_and(|stakes| stakes.instances == 0) {
+    if turn.case.impact.is_some_and(|impact| impact.instances == 0) {
         // Do not escalate for an empty host: fencing it has no benefit, and monitoring already reports its failure.
         return;
     }
@@ -202,7 +202,7 @@ fn list_needs(turn: &mut Turn<'_>, incident: &Incident, assessment: &Assessment)
 
 fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
     let is_healthy = turn.case.host.is_healthy();
-    let Some(healthy_since) = turn.watch.healthy_since.filter(|_| is_healthy) else {
+    let Some(healthy_since) = turn.memory.healthy_since.filter(|_| is_healthy) else {
         return;
     };
     let returned_at = *incident.returned_at.get_or_insert(healthy_since);
@@ -212,7 +212,7 @@ fn consider_cancelling(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     let is_observing = turn.case.mode() == Mode::Observe;
-    let survey = turn.watch.survey.as_ref().filter(|it| it.result.is_ok());
+    let survey = turn.memory.survey.as_ref().filter(|it| it.result.is_ok());
     let is_surveyed =
         survey.is_some_and(|it| turn.timer.age(it.sent_at) <= turn.timer.age(healthy_since));
     if turn.case.decider.has_nova && !(is_surveyed || turn.is_unknown_to_nova() || is_observing) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::failed;
 use crate::fence::{fencing, storage_fence};
 use crate::guests::ledger;
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Cause, Guest, Incident, Instance, InstanceState, NeedCode, Opener, Phase, Service,
@@ -20,7 +20,7 @@ const NOVA_WAIT: Duration = seconds(30);
 
 /// Whether the fence may proceed. If it is no longer justified, the incident changes its phase.
 pub(crate) fn holds(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
-    let mut attempts = turn.watch.attempts.keys();
+    let mut attempts = turn.memory.attempts.keys();
     if attempts.any(|it| matches!(it, Action::PowerOff { .. } | Action::Blocklist { .. })) {
         return true;
     }
@@ -80,17 +80,18 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
     }
     let has_request = incident.queued_requests().is_some();
     // This leader has seen the host fenced, so the incident is not from a backup. Every second counts.
-    if has_request && turn.watch.confirmed_at.is_some() {
+    if has_request && turn.memory.confirmed_at.is_some() {
         return true;
     }
-    let Some((tenancy, service)) = turn.fresh_tenancy().zip(turn.fresh_service()) else {
+    let Some((host_instances, service)) = turn.fresh_host_instances().zip(turn.fresh_service())
+    else {
         return without_nova(turn, incident);
     };
     // The decider has powered this host on in vain, and nobody has returned it to service.
     let has_stayed_down = incident.tried_return_at.is_some()
         && service.is_forced_down
         && !turn.case.host.is_healthy();
-    if has_stayed_down || may_run_evacuated_guest(incident, tenancy, service) {
+    if has_stayed_down || may_run_evacuated_guest(incident, host_instances, service) {
         return true;
     }
     if service.is_forced_down && !incident.is_queue_harmless() {
@@ -114,13 +115,17 @@ fn protects_a_disk(turn: &mut Turn<'_>, incident: &mut Incident) -> bool {
 
 /// Whether the host may still run an evacuated guest. nova-compute completes an evacuation when it has destroyed the
 /// old guest, and only then can `forced_down` be cleared.
-fn may_run_evacuated_guest(incident: &Incident, tenancy: Tenancy<'_>, service: &Service) -> bool {
+fn may_run_evacuated_guest(
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+    service: &Service,
+) -> bool {
     let may_arrive = |it: &Instance| it.is_in_flight() || it.state == InstanceState::Unanswered;
-    let mut left = tenancy
+    let mut left = host_instances
         .own_guests()
-        .filter(|it| tenancy.resident(&it.instance).is_none());
+        .filter(|it| host_instances.resident(&it.instance).is_none());
     let may_run = incident.any_instance(may_arrive) || left.any(|it| is_evacuated(incident, it));
-    !tenancy.is_cleaned_up() || service.is_forced_down && may_run
+    !host_instances.is_cleaned_up() || service.is_forced_down && may_run
 }
 
 /// Decides whether to repeat the fence when Nova's data is unavailable. The fence is then justified only if the agent

@@ -1,5 +1,7 @@
 //! Validates and applies operator commands. A refused command changes nothing.
 
+use ha_model::{HostNames, Resolved, UtcTime};
+
 use super::{queued, recovering};
 use crate::drain::drain_order;
 use crate::fence::fencing;
@@ -9,7 +11,6 @@ use crate::{
     Approval, Cause, Command, Ending, Facts, FencedBy, Goal, Incident, Instance, Mode, NeedCode,
     Order, Phase, Policy, Stored,
 };
-use ha_model::{HostNames, Resolved, UtcTime};
 
 /// Returns the hosts to which a command applies, or the reason why the command is refused.
 pub(crate) fn hosts(
@@ -159,8 +160,8 @@ fn approve(
             "incident {id}: {verb} {host} is approved until {until} UTC"
         ));
     }
-    let tenancy = turn
-        .tenancy()
+    let host_instances = turn
+        .host_instances()
         .ok_or("Nova has not listed the host's instances; check it, and try again")?;
     let can_start = incident.has_need(NeedCode::NotRunning);
     let is_returning = incident.is_returning_stranded();
@@ -179,7 +180,7 @@ fn approve(
         "evacuations"
     };
     for (id, instance) in &instances {
-        if let Some(copy) = tenancy.copies(id).next() {
+        if let Some(copy) = host_instances.copies(id).next() {
             return Err(format!(
                 "{} last reported {} as {}; destroy that copy first",
                 copy.host, instance.name, copy.state
@@ -189,7 +190,7 @@ fn approve(
     for (id, instance) in instances {
         (instance.refusals, instance.errors, instance.failures) = (0, 0, 0);
         instance.is_approved = true;
-        let change = instance.retry(id, tenancy);
+        let change = instance.retry(id, host_instances);
         instances::apply(turn, id, instance, change);
     }
     for entry in incident.ledger.values_mut() {
@@ -247,7 +248,7 @@ fn recover(
     }
     // The next phase checks again with a fresh survey.
     if let Some(blocker) = turn
-        .tenancy()
+        .host_instances()
         .and_then(|it| recovering::power_on_blocker(&assured, it))
     {
         return Err(format!("{host} must stay off: {blocker}"));

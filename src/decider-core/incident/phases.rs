@@ -25,6 +25,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+
 use super::watchdog::UNFENCED_MAX;
 use super::{drill, failed, justification, queued, recovering, releasing, watchdog};
 use crate::drain::draining;
@@ -34,7 +36,6 @@ use crate::host::wanted;
 use crate::judge::grace;
 use crate::turn::{Pace, Turn};
 use crate::{Action, EventKind, Incident, Mode, NeedCode, Phase, Verdict, backoff, seconds};
-use ha_model::UtcTime;
 
 /// Opens an incident if the host has failed, or has been unreachable for `UNFENCED_MAX` without a verdict.
 pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
@@ -42,7 +43,7 @@ pub(crate) fn open(turn: &mut Turn<'_>, id: u64) -> Option<Incident> {
     // Any other host was surveyed only for a query, which must change nothing.
     let is_observed = turn.finding.verdict.is_failure()
         || case.host.is_silent()
-        || turn.watch.service_down_at.is_some();
+        || turn.memory.service_down_at.is_some();
     let is_due = is_observed && !case.record.is_abandoned && turn.needs_incident();
     if !is_due && case.misplaced == 0 {
         return None;
@@ -79,7 +80,7 @@ pub(crate) fn resume(
     });
     ledger::take_reboot(incident, stopped, turn.timer.now);
     // An earlier survey may still show these guests as running.
-    turn.watch.survey = None;
+    turn.memory.survey = None;
 }
 
 /// Runs the incident's current phase. If the phase changes, runs the new phase too, until a phase has to wait.
@@ -203,7 +204,7 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
         .is_some_and(|after| waited >= after);
     if incident.drill.is_some() {
         // A blocklisted host must reboot, so it is powered off first if that is possible.
-        if !incident.is_storage_fenced() || turn.watch.round.has_failed {
+        if !incident.is_storage_fenced() || turn.memory.round.has_failed {
             let why = "the drill brings the host back";
             turn.enter(incident, Phase::Recovering, why);
         }
@@ -215,7 +216,7 @@ fn keep_off(turn: &mut Turn<'_>, incident: &mut Incident) {
     {
         turn.enter(incident, Phase::Recovering, "automatic recovery is due");
     } else {
-        if turn.watch.survey().is_none() {
+        if turn.memory.survey().is_none() {
             ledger::survey(turn, Some(incident), Pace::Urgent(backoff(waited)));
         }
         evacuating::review(turn, incident);
@@ -233,7 +234,7 @@ impl Turn<'_> {
             failed_at: self.failed_at(),
             opened_at: now,
             phase_since: now,
-            boot_id: self.watch.boot_id.clone(),
+            boot_id: self.memory.boot_id.clone(),
             ..Incident::default()
         }
     }
@@ -250,15 +251,15 @@ impl Turn<'_> {
         let is_agent_down = |(verdict, since)| {
             verdict == Verdict::AgentDown && self.timer.has_passed(since, UNFENCED_MAX)
         };
-        self.watch.may_have_rebooted
-            && self.watch.verdict.is_some_and(is_agent_down)
+        self.memory.may_have_rebooted
+            && self.memory.verdict.is_some_and(is_agent_down)
             && self.case.host.answers_pings()
-            && !self.watch.is_empty
+            && !self.memory.is_empty
             && self.case.mode() != Mode::Observe
     }
 
     pub(crate) fn failed_at(&self) -> UtcTime {
-        let since = self.case.trouble_since().unwrap_or(self.watch.since);
+        let since = self.case.trouble_since().unwrap_or(self.memory.since);
         since.min(self.timer.now)
     }
 
@@ -270,9 +271,9 @@ impl Turn<'_> {
 
     /// Whether the host has been down for `period`, may have instances, and is not in `observe` mode.
     pub(crate) fn has_waited(&self, period: Duration) -> bool {
-        let since = self.watch.down_since;
+        let since = self.memory.down_since;
         since.is_some_and(|at| self.timer.has_passed(at, period))
-            && !self.watch.is_empty
+            && !self.memory.is_empty
             && self.case.mode() != Mode::Observe
     }
 

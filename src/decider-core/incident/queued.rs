@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::fence::storage_fence;
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     Action, Departure, Incident, Instance, NeedCode, Phase, Queued, backoff, between, name_list,
@@ -61,7 +61,7 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
     if incident.fenced_at.is_none() {
         return;
     }
-    let search = turn.watch.queued.as_ref();
+    let search = turn.memory.queued.as_ref();
     for (id, found) in search.iter().flat_map(|it| &it.result).flatten() {
         if let Some(departure) = incident.departures.get_mut(id)
             && departure.migration == found.migration
@@ -70,22 +70,22 @@ pub(crate) fn track(turn: &Turn<'_>, incident: &mut Incident) {
             departure.queued.clone_from(&found.queued);
         }
     }
-    let Some(tenancy) = turn.tenancy() else {
+    let Some(host_instances) = turn.host_instances() else {
         return;
     };
-    note_departures(incident, tenancy);
+    note_departures(incident, host_instances);
     // A nova-compute that has restarted and is in service has emptied its queue. An incident from a backup ends here.
-    if tenancy.is_cleaned_up() && turn.fresh_service().is_some_and(|it| it.is_up) {
+    if host_instances.is_cleaned_up() && turn.fresh_service().is_some_and(|it| it.is_up) {
         incident.clear_queue();
     }
 }
 
-fn note_departures(incident: &mut Incident, tenancy: Tenancy<'_>) {
+fn note_departures(incident: &mut Incident, host_instances: HostInstances<'_>) {
     let floor = incident.migration_floor.unwrap_or(u64::MAX);
-    let rows = tenancy.evacuations();
+    let rows = host_instances.evacuations();
     for row in rows.filter(|row| row.id > floor || row.status == "done") {
         let known = incident.departures.get(&row.instance);
-        if tenancy.resident(&row.instance).is_some() {
+        if host_instances.resident(&row.instance).is_some() {
             incident.departures.remove(&row.instance);
         } else if known.is_none_or(|it| it.migration < row.id) {
             let departure = Departure {
@@ -105,7 +105,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     }
     search(turn, incident);
     let has_failed = turn
-        .watch
+        .memory
         .queued
         .as_ref()
         .is_some_and(|it| it.result.is_err());
@@ -166,7 +166,7 @@ fn search(turn: &mut Turn<'_>, incident: &Incident) {
     } else {
         Pace::Urgent(REVIEW_INTERVAL)
     };
-    if !departures.is_empty() && turn.is_due(turn.watch.queued.as_ref(), pace) {
+    if !departures.is_empty() && turn.is_due(turn.memory.queued.as_ref(), pace) {
         let action = Action::FindQueued {
             nova_host: service.host.clone(),
             departures,

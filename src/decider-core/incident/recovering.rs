@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::fence::{fencing, unblocking};
 use crate::guests::{instance_needs, ledger, reconciler};
 use crate::host::wanted;
-use crate::survey::tenancy::Tenancy;
+use crate::survey::host_instances::HostInstances;
 use crate::turn::{Pace, Turn};
 use crate::{
     FencedBy, Goal, Guest, Incident, Instance, InstanceState, Migration, NeedCode, Phase, Storage,
@@ -51,7 +51,7 @@ pub(crate) fn return_if_stranded(turn: &mut Turn<'_>, incident: &mut Incident) {
         return;
     }
     if turn
-        .fresh_tenancy()
+        .fresh_host_instances()
         .is_some_and(|it| power_on_blocker(incident, it).is_none())
         && !would_start_copies(turn, incident)
     {
@@ -69,7 +69,7 @@ pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bo
     };
     let would_start = incident.blocklist.is_none()
         && turn
-            .watch
+            .memory
             .survey()
             .is_none_or(|it| it.guests.iter().any(is_copy));
     if would_start {
@@ -82,7 +82,7 @@ pub(crate) fn would_start_copies(turn: &mut Turn<'_>, incident: &Incident) -> bo
 fn end_of_attempt(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> {
     let host = &turn.case.host;
     let has_new_target = turn
-        .watch
+        .memory
         .targets
         .is_some_and(|it| turn.case.nova.targets > it);
     let can_move =
@@ -97,10 +97,13 @@ fn end_of_attempt(turn: &Turn<'_>, incident: &Incident) -> Option<&'static str> 
 
 /// Returns the reason why the host must stay off, if any. When nova-compute starts, it destroys the local guests that
 /// it believes were evacuated.
-pub(crate) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Option<String> {
+pub(crate) fn power_on_blocker(
+    incident: &Incident,
+    host_instances: HostInstances<'_>,
+) -> Option<String> {
     let instances = || incident.instances.values();
     let describe = |row: &Migration| format!("migration {} of {}", row.id, row.instance);
-    if let Some(row) = tenancy.open_evacuation() {
+    if let Some(row) = host_instances.open_evacuation() {
         return Some(format!("{} is {}", describe(row), row.status));
     }
     if let Some(Instance { name, .. }) = instances().find(|one| one.is_in_flight()) {
@@ -118,15 +121,17 @@ pub(crate) fn power_on_blocker(incident: &Incident, tenancy: Tenancy<'_>) -> Opt
     let may_have_copy = |row: &&Migration| {
         let id = &row.instance;
         match incident.instances.get(id) {
-            _ if row.status != "failed" || row.id < tenancy.last_evacuation_of(id) => false,
-            Some(one) if one.state == InstanceState::Failed => !tenancy.has_no_copy(id, one.since),
+            _ if row.status != "failed" || row.id < host_instances.last_evacuation_of(id) => false,
+            Some(one) if one.state == InstanceState::Failed => {
+                !host_instances.has_no_copy(id, one.since)
+            }
             Some(one) if one.state == InstanceState::Deleted => false,
             // Nova may have recorded the successful retry in an earlier migration record.
             Some(one) if one.state == InstanceState::Recovered && row.id <= one.given_up => false,
             _ => row.id > floor,
         }
     };
-    let row = tenancy.evacuations().find(may_have_copy)?;
+    let row = host_instances.evacuations().find(may_have_copy)?;
     Some(format!("{} failed, and a copy may run", describe(row)))
 }
 
@@ -142,9 +147,9 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident) {
     let pace = Pace::Urgent(backoff(waited).min(seconds(10)));
     ledger::survey(turn, Some(incident), pace);
     reconciler::advance(turn, incident);
-    let tenancy = turn.fresh_tenancy();
-    let blocker = tenancy.map(|tenancy| power_on_blocker(incident, tenancy));
-    let is_cleaned = tenancy.map(Tenancy::is_cleaned_up);
+    let host_instances = turn.fresh_host_instances();
+    let blocker = host_instances.map(|host_instances| power_on_blocker(incident, host_instances));
+    let is_cleaned = host_instances.map(HostInstances::is_cleaned_up);
     let is_safe = blocker == Some(None) && incident.is_queue_harmless();
     // The host was powered on before the request was known, and its nova-compute has not started yet.
     let is_exposed =

@@ -26,7 +26,7 @@ pub(crate) fn advance(turn: &mut Turn<'_>, incident: &mut Incident, is_restored:
     let is_migrating = migrating::confirm_cold(turn, incident);
     reconciler::advance(turn, incident);
     if incident.owes_guests() || is_migrating {
-        if turn.watch.survey().is_none() {
+        if turn.memory.survey().is_none() {
             turn.wait("Nova has not listed the host's instances");
         }
         ledger::survey(turn, Some(incident), pace);

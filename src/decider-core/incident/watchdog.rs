@@ -29,7 +29,7 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
         Phase::Evacuated | Phase::Drained => return,
         Phase::Degraded if turn.case.policy.drain_mode == Some(Mode::Observe) => return,
         // Fencing an empty host has no benefit, and monitoring already reports its failure.
-        Phase::Failed if turn.watch.is_empty && !incident.owes_guests() => return,
+        Phase::Failed if turn.memory.is_empty && !incident.owes_guests() => return,
         Phase::Failed | Phase::Fencing => (NeedCode::NotFenced, STALLED_AFTER),
         Phase::Fenced | Phase::Evacuating => (NeedCode::InstanceBlocked, STALLED_AFTER),
         Phase::Recovering => (NeedCode::RecoveryStalled, boot_time),
@@ -47,13 +47,13 @@ pub(crate) fn check(turn: &mut Turn<'_>, incident: &Incident) {
         cause: None,
     };
     if !turn.needs.is_empty() || incident.needs.iter().any(|it| *it != need) {
-        turn.watch.needed_at = Some(timer.now);
+        turn.memory.needed_at = Some(timer.now);
     }
     let changed_at = incident
         .changed_at()
         .max(incident.returned_at.unwrap_or(incident.opened_at));
     let is_resuming = turn
-        .watch
+        .memory
         .needed_at
         .is_some_and(|at| timer.age(at) < RESUMED_WITHIN);
     if between(changed_at, timer.now) >= limit && !is_resuming {

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
 use super::census::Peers;
 use crate::{
-    Approval, Cause, Decider, Devices, Heartbeat, History, Host, HostCrash, HostRecord, Listing,
-    Mode, Policy, Power, ProbeResult, ServiceReport, Stakes, Storage, Timer, between, seconds,
+    Approval, Cause, Decider, Devices, FenceImpact, Heartbeat, History, Host, HostCrash,
+    HostRecord, Listing, Mode, Policy, Power, ProbeResult, ServiceReport, Storage, Timer, between,
+    seconds,
 };
-use ha_model::{UtcTime, is_same_host};
 
 /// Maximum age of the evidence on which an effect may be based.
 pub(crate) const EVIDENCE_AGE_MAX: Duration = seconds(3);
@@ -33,7 +34,8 @@ pub struct Case {
     /// When the host last answered a ping, if that was during the current failure.
     pub answered_at: Option<UtcTime>,
     /// The instances that fencing would recover or stop; None until a survey has succeeded.
-    pub stakes: Option<Stakes>,
+    #[serde(rename = "stakes")]
+    pub impact: Option<FenceImpact>,
     /// The number of guests that are proven to run here and on another host, while Nova has them elsewhere.
     #[serde(default)]
     pub misplaced: usize,
@@ -146,12 +148,12 @@ impl Case {
     }
 
     fn has_evacuated_guests(&self) -> bool {
-        self.host.excuse.is_none() && self.stakes.is_some_and(|it| it.duplicates > 0)
+        self.host.excuse.is_none() && self.impact.is_some_and(|it| it.duplicates > 0)
     }
 
     /// Whether another host reports one of those guests as active.
     pub(crate) fn has_second_copy(&self) -> bool {
-        self.misplaced > 0 || self.stakes.is_some_and(|it| it.second_copies > 0)
+        self.misplaced > 0 || self.impact.is_some_and(|it| it.second_copies > 0)
     }
 
     /// Whether the host may be running and this decider has reached its hourly limit of power-offs.

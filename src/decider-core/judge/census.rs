@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use ha_model::UtcTime;
+use ha_model::storage_probe::backend;
 use serde::{Deserialize, Serialize};
 
-use crate::memory::notable::Notable;
+use crate::memory::host_memory::HostMemory;
+use crate::memory::hosts_to_process::HostsToProcess;
 use crate::memory::outages::has_companion;
 use crate::memory::storage_loss::Losses;
-use crate::memory::watch::Watch;
 use crate::{
     Facts, Gateway, Host, HostRecord, Incident, Phase, State, Storage, Timer, Verdict, seconds,
     seek,
 };
-use ha_model::UtcTime;
-use ha_model::storage_probe::backend;
 
 /// Storage is lost after this many consecutive failed rounds.
 pub(crate) const LOST_ROUNDS: u32 = 3;
@@ -108,25 +108,25 @@ struct Users<'a> {
 impl<'a> Census<'a> {
     pub(crate) fn take(
         facts: &'a Facts,
-        notable: &Notable<'a>,
+        to_process: &HostsToProcess<'a>,
         state: &State,
         timer: Timer,
     ) -> Census<'a> {
         let mut census = Census::default();
-        for (name, size) in &notable.cluster_sizes {
+        for (name, size) in &to_process.cluster_sizes {
             census.clusters.entry(*name).or_default().size = *size;
         }
         let marked = state.fenced_or_abandoned.iter();
         let records = marked.filter_map(|name| state.stored.hosts.get_key_value(name));
         let mut records = records.peekable();
         let mut incidents = state.stored.incidents.iter().peekable();
-        let mut watches = state.watches.iter().peekable();
+        let mut host_memories = state.host_memories.iter().peekable();
         let unknown = &state.services.unknown_agents;
-        for (name, host) in exceptions(facts, notable, state) {
+        for (name, host) in exceptions(facts, to_process, state) {
             let record = seek(&mut records, name);
             let incident = seek(&mut incidents, name);
-            let watch = seek(&mut watches, name).map(Box::as_ref);
-            let verdict = watch.and_then(Watch::verdict);
+            let memory = seek(&mut host_memories, name).map(Box::as_ref);
+            let verdict = memory.and_then(HostMemory::verdict);
             let is_absent = host.excuse.is_some()
                 || record.is_some_and(|record| record.is_abandoned)
                 || incident.is_some_and(|incident| incident.fenced_at.is_some());
@@ -147,8 +147,8 @@ impl<'a> Census<'a> {
                 cluster.size -= usize::from(host.is_compute);
                 continue;
             }
-            let began = watch.and_then(|it| it.down_since);
-            let is_retired = watch.is_some_and(|it| it.is_empty)
+            let began = memory.and_then(|it| it.down_since);
+            let is_retired = memory.is_some_and(|it| it.is_empty)
                 && began.is_some_and(|at| !timer.is_within(at, RECENT_FENCE));
             let is_present = !is_absent && !is_retired;
             let is_failing = is_present && is_failing(host, incident, verdict);
@@ -164,7 +164,7 @@ impl<'a> Census<'a> {
         for cluster in census.clusters.values_mut() {
             cluster.outages.sort_by_key(|(began, _)| *began);
         }
-        census.find_witnesses(facts, notable, state, timer);
+        census.find_witnesses(facts, to_process, state, timer);
         census
     }
 
@@ -173,11 +173,11 @@ impl<'a> Census<'a> {
     fn find_witnesses(
         &mut self,
         facts: &'a Facts,
-        notable: &Notable<'a>,
+        to_process: &HostsToProcess<'a>,
         state: &State,
         timer: Timer,
     ) {
-        let lost = notable.hosts.iter().map(|(_, host)| *host);
+        let lost = to_process.hosts.iter().map(|(_, host)| *host);
         let mut lost = lost.filter(|host| has_lost_storage(host)).peekable();
         for (name, host) in &facts.hosts {
             if lost.peek().is_none() {
@@ -339,22 +339,22 @@ impl<'a> Users<'a> {
 /// Returns the hosts that may be unhealthy or out of service, sorted by name.
 fn exceptions<'a>(
     facts: &'a Facts,
-    notable: &Notable<'a>,
+    to_process: &HostsToProcess<'a>,
     state: &State,
 ) -> Vec<(&'a String, &'a Host)> {
     let lists: [&mut dyn Iterator<Item = &String>; 4] = [
-        &mut state.watches.keys(),
+        &mut state.host_memories.keys(),
         &mut state.stored.incidents.keys(),
         &mut state.fenced_or_abandoned.iter(),
         &mut state.services.unknown_agents.iter(),
     ];
     let mut further = BTreeMap::new();
     for names in lists {
-        let mut known = notable.hosts.iter().copied().peekable();
+        let mut known = to_process.hosts.iter().copied().peekable();
         let new = names.filter(|name| seek(&mut known, name).is_none());
         further.extend(new.filter_map(|name| facts.hosts.get_key_value(name)));
     }
-    let mut hosts = notable.hosts.clone();
+    let mut hosts = to_process.hosts.clone();
     if !further.is_empty() {
         hosts.extend(further);
         hosts.sort_by_key(|(name, _)| *name);

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::case::{Case, NovaView};
 use super::census::Census;
 use crate::memory::faulty_paths::FaultyPaths;
+use crate::memory::host_memory::HostMemory;
 use crate::memory::outages::has_companion;
 use crate::memory::targets::matching_reserves;
-use crate::memory::watch::Watch;
-use crate::survey::tenancy::{Fences, Tenancy};
+use crate::survey::host_instances::{Fences, HostInstances};
 use crate::{
     Decider, Excuse, Facts, Heartbeat, Host, Incident, Phase, Policy, State, Timer, seconds,
 };
@@ -29,13 +29,13 @@ pub(crate) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Builds the host's case. Also returns its `Watch`, which is taken out of the state while the host is processed.
+    /// Builds the host's case. Also returns its `HostMemory`, which is taken out of the state while the host is processed.
     pub(crate) fn prepare(
         &self,
         state: &mut State,
         name: &str,
         incident: Option<&Incident>,
-    ) -> (Box<Watch>, Case) {
+    ) -> (Box<HostMemory>, Case) {
         let (policy, facts, timer) = (self.policy, self.facts, self.timer);
         let host = facts.hosts.get(name).cloned();
         let mut host = host.unwrap_or_else(|| forgotten(incident, timer));
@@ -43,43 +43,43 @@ impl Context<'_> {
             // The stored maintenance window may be an operator's, and expire.
             host.excuse = Some(Excuse::Maintenance);
         }
-        let known = state.watches.remove(name);
+        let known = state.host_memories.remove(name);
         let since = known.as_ref().map_or(timer.now, |it| it.since);
-        let mut watch = known.unwrap_or_default();
-        watch.since = since;
-        watch.observe(&host, timer.now);
-        watch.losses.update(&host, timer.now);
+        let mut memory = known.unwrap_or_default();
+        memory.since = since;
+        memory.observe(&host, timer.now);
+        memory.losses.update(&host, timer.now);
         match policy.drain_mode {
-            Some(_) => watch.faulty_paths.update(&host, timer),
-            None => watch.faulty_paths = FaultyPaths::default(),
+            Some(_) => memory.faulty_paths.update(&host, timer),
+            None => memory.faulty_paths = FaultyPaths::default(),
         }
-        if let Some(began) = watch.follow_outage(&host, incident) {
+        if let Some(began) = memory.follow_outage(&host, incident) {
             state.returns.add(&host.cluster, name, began, timer.now);
         }
         let mut peers = self.census.peers(name, &host);
         let returns = state.returns.of(&host.cluster);
         peers.returned_at = returns.map(|(_, at)| *at);
-        peers.has_companion = watch.down_since.is_some_and(|began| {
+        peers.has_companion = memory.down_since.is_some_and(|began| {
             self.census.has_companion(name, &host, began)
                 || returns.is_some_and(|(ended, _)| has_companion(ended, name, began))
         });
-        self.census.add_witnesses(&mut peers, &host, &watch.losses);
+        self.census.add_witnesses(&mut peers, &host, &memory.losses);
         let devices = facts.devices.get(name).cloned().unwrap_or_default();
         let record = state.stored.hosts.get(name).cloned().unwrap_or_default();
         let history = state.services.by_host.get(name);
-        let (preflight, service) = (watch.preflight(), state.services.of(name));
-        let tenancy = Tenancy::new(
+        let (preflight, service) = (memory.preflight(), state.services.of(name));
+        let host_instances = HostInstances::new(
             name,
             &host.hosting,
-            watch.survey().map(Arc::as_ref),
+            memory.survey().map(Arc::as_ref),
             preflight.as_deref(),
             policy,
             &state.services,
             Fences::of(&state.stored),
         );
-        let stakes = tenancy.map(|it| it.stakes(&host.lost_disks(), incident));
-        watch.is_empty = stakes.map_or(watch.is_empty, |it| it.instances == 0);
-        let survey_error = watch
+        let impact = host_instances.map(|it| it.impact(&host.lost_disks(), incident));
+        memory.is_empty = impact.map_or(memory.is_empty, |it| it.instances == 0);
+        let survey_error = memory
             .survey
             .as_ref()
             .and_then(|it| it.result.as_ref().err());
@@ -88,11 +88,11 @@ impl Context<'_> {
             .levels
             .iter()
             .find(|level| record.is_verified(level, &host));
-        let power = level.and_then(|level| watch.power.get(level));
+        let power = level.and_then(|level| memory.power.get(level));
         let power = power.filter(|it| host.silent_since().is_some_and(|at| it.sent_at >= at));
         let mark = record.valid_log_mark(&host, &devices);
         let crash = mark
-            .zip(watch.bmc_log.as_ref())
+            .zip(memory.bmc_log.as_ref())
             .and_then(|(mark, it)| mark.crash(it, timer));
         let reserves = |it| matching_reserves(state.services.reserves(), &facts.hosts, &host, it);
         let case = Case {
@@ -112,17 +112,17 @@ impl Context<'_> {
             },
             power: power.and_then(|reading| reading.result.clone().ok()),
             crash,
-            answered_at: watch.answered_at,
-            stakes,
+            answered_at: memory.answered_at,
+            impact,
             misplaced: 0,
-            kdump: watch.kdump_wait(&devices, incident),
+            kdump: memory.kdump_wait(&devices, incident),
             auto_since: state.stored.fleet.auto_since.get(&host.cluster).copied(),
             incident: None,
             host,
             devices,
             record,
         };
-        (watch, case)
+        (memory, case)
     }
 
     /// Whether a previous leader may still be acting on this incident. Every effect is journalled under an incident

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::case::{Case, EVIDENCE_AGE_MAX};
-use crate::{Cause, Gate, GateReport, Mode, Opener, ProbeResult, Stakes, Verdict, seconds};
+use crate::{Cause, FenceImpact, Gate, GateReport, Mode, Opener, ProbeResult, Verdict, seconds};
 
 /// The function that evaluates a gate. It returns a description that includes the relevant numbers: `Ok` if the gate is
 /// open, `Err` if it is closed. It must test first for the causes that an approval cannot override.
@@ -234,52 +234,56 @@ fn foreign_change(case: &Case, verdict: Verdict) -> Result<String, Closed> {
 
 fn benefit(case: &Case, verdict: Verdict) -> Result<String, Closed> {
     require_listing(case)?;
-    let Some(stakes) = case.stakes else {
+    let Some(impact) = case.impact else {
         return closed_with(Cause::AwaitingNova, "its instances have not been listed");
     };
     // Fencing a host that is already off does no harm, so it need not wait for the permission test. Each evacuation
     // request waits for that test anyway.
     let is_off = verdict == Verdict::FailedPoweredOff;
-    if stakes.is_unchecked && !is_off {
+    if impact.is_unchecked && !is_off {
         let detail = "the rights that its instances need have not been tested";
         return closed_with(Cause::AwaitingNova, detail);
     }
-    let (recoverable, targets) = (stakes.recoverable, case.nova.targets);
+    let (recoverable, targets) = (impact.recoverable, case.nova.targets);
     let mut detail = format!(
         "{recoverable} of {} instances can be evacuated; target hosts: {targets}",
-        stakes.instances
+        impact.instances
     );
     if case.nova.reserves > 0 {
         detail += &format!("; reserved hosts: {}", case.nova.reserves);
     }
-    if stakes.without_rights > 0 {
-        detail += &format!("; without proven rights: {}", stakes.without_rights);
+    if impact.without_rights > 0 {
+        detail += &format!("; without proven rights: {}", impact.without_rights);
     }
     match recoverable {
         // Until the fence, its last report of a migrating guest would block that guest's evacuation.
-        _ if is_off && stakes.incoming > 0 => {
+        _ if is_off && impact.incoming > 0 => {
             Ok(format!("{detail}; a live migration to it was cut short"))
         }
-        0 if stakes.without_rights > 0 => closed_with(Cause::MissingRights, detail),
+        0 if impact.without_rights > 0 => closed_with(Cause::MissingRights, detail),
         _ if targets + case.nova.reserves == 0 && recoverable > 0 => {
             closed_with(Cause::NoTarget, detail)
         }
         0 => closed_with(Cause::NothingEvacuable, detail),
-        _ if stakes.stopped == recoverable && !is_off => {
+        _ if impact.stopped == recoverable && !is_off => {
             closed_with(Cause::NothingRunning, format!("{detail}; none was running"))
         }
-        _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, stakes, detail),
+        _ if verdict == Verdict::FailedStorage => weigh_storage_failure(case, impact, detail),
         _ => Ok(detail),
     }
 }
 
 /// Weighs the benefit of a fence after a storage failure against its cost: the fence also stops guests that may still
 /// be working.
-fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<String, Closed> {
-    let rescued = stakes
+fn weigh_storage_failure(
+    case: &Case,
+    impact: FenceImpact,
+    detail: String,
+) -> Result<String, Closed> {
+    let rescued = impact
         .recoverable
-        .saturating_sub(stakes.independent + stakes.stopped);
-    match (stakes.unaffected, rescued) {
+        .saturating_sub(impact.independent + impact.stopped);
+    match (impact.unaffected, rescued) {
         (0, 0) => {
             let detail = format!("{detail}; none needs the lost storage");
             return closed_with(Cause::NothingAffected, detail);
@@ -289,11 +293,11 @@ fn weigh_storage_failure(case: &Case, stakes: Stakes, detail: String) -> Result<
     }
     let mut detail = format!(
         "{detail}; running guests that may not need the lost storage: {}",
-        stakes.unaffected
+        impact.unaffected
     );
-    if stakes.never_stop > 0 {
-        detail += &format!(", of which {} must never be stopped", stakes.never_stop);
-    } else if rescued > stakes.unaffected {
+    if impact.never_stop > 0 {
+        detail += &format!(", of which {} must never be stopped", impact.never_stop);
+    } else if rescued > impact.unaffected {
         let held = case.timer().held(case.trouble_since().unwrap_or(case.at));
         let wait = (case.policy.grace + case.policy.benefit_wait).saturating_sub(held);
         if wait.is_zero() {

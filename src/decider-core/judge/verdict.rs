@@ -4,11 +4,12 @@
 
 use std::time::Duration;
 
+use ha_model::UtcTime;
+use ha_model::storage_probe::backend;
+
 use super::case::Case;
 use super::census::LOST_ROUNDS;
 use crate::{Excuse, Heartbeat, Power, Storage, Verdict, between, seconds};
-use ha_model::UtcTime;
-use ha_model::storage_probe::backend;
 
 /// How long a service or path must be lost before witnesses are considered. Hosts detect a hung storage server several
 /// seconds apart.
@@ -96,7 +97,7 @@ fn loss(case: &Case, since: UtcTime) -> String {
         let names = names.filter(|name| case.peers.lost_backend.as_deref() == Some(backend(name)));
         details.extend(names.map(str::to_owned));
     }
-    let paused = case.stakes.map(|it| it.io_errors).filter(|it| *it > 0);
+    let paused = case.impact.map(|it| it.io_errors).filter(|it| *it > 0);
     details.extend(paused.map(|count| format!("guests with I/O errors: {count}")));
     if details.is_empty() {
         format!("storage lost for {seconds} s")

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use ha_model::UtcTime;
+
 use super::duplicates::Sightings;
 use super::faulty_paths::FaultyPaths;
 use super::requests::Finished;
@@ -13,11 +15,10 @@ use crate::{
     Action, BmcLog, CephCluster, Departure, Gate, GuestList, Outcome, POWER_AGE_MAX, Power,
     Preflight, Resources, Survey, Verdict, between,
 };
-use ha_model::UtcTime;
 
 /// The volatile state of one host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Watch {
+pub(crate) struct HostMemory {
     pub(crate) since: UtcTime,
     /// The host's boot ID when the failure began.
     pub(crate) boot_id: Option<String>,
@@ -95,7 +96,8 @@ pub(crate) enum Attempt {
 pub(crate) struct FenceRound {
     /// The levels that failed in this round.
     pub(crate) failed: Vec<String>,
-    /// When the current level first reported off after its `off`. Unlike `Watch::off_since`, this dates a contradiction.
+    /// When the current level first reported off after its `off`. Unlike `HostMemory::off_since`, this dates a
+    /// contradiction.
     pub(crate) off_at: Option<UtcTime>,
     /// When the last remaining level of this round failed.
     pub(crate) exhausted_at: Option<UtcTime>,
@@ -111,7 +113,7 @@ pub(crate) struct FenceRound {
     pub(crate) reinforced_at: Option<UtcTime>,
 }
 
-impl Watch {
+impl HostMemory {
     /// Stores the result of an action on this host. `mark` is the last request ID so far.
     pub(crate) fn record(&mut self, action: Action, finished: Finished<Outcome>, mark: u64) {
         match action {

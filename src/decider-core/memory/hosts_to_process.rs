@@ -3,20 +3,21 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Decider, Facts, Host, Storage};
 use ha_model::{UtcTime, is_same_host};
 
+use crate::{Decider, Facts, Host, Storage};
+
 /// The hosts that are unhealthy or were read recently, and the cluster sizes.
-pub(crate) struct Notable<'a> {
+pub(crate) struct HostsToProcess<'a> {
     /// The hosts, sorted by name, with at least one from each cluster.
     pub(crate) hosts: Vec<(&'a String, &'a Host)>,
     /// The number of compute hosts in each cluster.
     pub(crate) cluster_sizes: BTreeMap<Option<&'a str>, usize>,
 }
 
-impl<'a> Notable<'a> {
+impl<'a> HostsToProcess<'a> {
     /// Scans the fleet. If `read_since` is None, all hosts count as recently read.
-    pub(crate) fn find(facts: &'a Facts, read_since: Option<UtcTime>) -> Notable<'a> {
+    pub(crate) fn find(facts: &'a Facts, read_since: Option<UtcTime>) -> HostsToProcess<'a> {
         // The clock may have been set back.
         let since = read_since.map(|at| at.min(facts.decider.read_at));
         let mut cluster_sizes = BTreeMap::new();
@@ -29,7 +30,7 @@ impl<'a> Notable<'a> {
                 || matches!(host.storage, Storage::Lost { .. })
                 || host.excuse.is_some()
         });
-        Notable {
+        HostsToProcess {
             hosts: hosts.collect(),
             cluster_sizes,
         }

@@ -3,8 +3,9 @@
 pub(super) mod clock_jump;
 pub(super) mod duplicates;
 pub(super) mod faulty_paths;
+pub(super) mod host_memory;
+pub(super) mod hosts_to_process;
 pub(super) mod legacy;
-pub(super) mod notable;
 pub(super) mod outages;
 pub(super) mod requests;
 pub(super) mod services;
@@ -12,4 +13,3 @@ pub(super) mod state;
 pub(super) mod storage_loss;
 pub(super) mod targets;
 pub(super) mod waits;
-pub(super) mod watch;

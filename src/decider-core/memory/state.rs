@@ -2,14 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ha_model::UtcTime;
+
 use super::duplicates::DuplicateSearch;
+use super::host_memory::HostMemory;
 use super::legacy;
 use super::outages::Returns;
 use super::requests::Requests;
 use super::services::Services;
-use super::watch::Watch;
 use crate::{Crash, Stored};
-use ha_model::UtcTime;
 
 /// The decider's state between steps. Only the [`Stored`] part survives a restart; the rest is read again.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
@@ -23,7 +24,7 @@ pub struct State {
     pub(crate) read_at: Option<UtcTime>,
     pub(crate) requests: Requests,
     pub(crate) services: Services,
-    pub(crate) watches: BTreeMap<String, Box<Watch>>,
+    pub(crate) host_memories: BTreeMap<String, Box<HostMemory>>,
     /// The hosts that were fenced or abandoned. With this index, the census does not have to scan all host records.
     pub(crate) fenced_or_abandoned: BTreeSet<String>,
     /// The hosts on which an earlier leader or a closed incident has left work. The next step takes them.

@@ -1,7 +1,7 @@
 //! Tests `justification::holds`.
 
 use super::super::incident::justification;
-use super::super::memory::watch::Attempt;
+use super::super::memory::host_memory::Attempt;
 use super::*;
 
 #[derive(Debug, PartialEq)]
@@ -40,7 +40,7 @@ fn become_healthy(it: &mut Situation) {
 
 /// No level is left in this round, so nothing is sent even if the check passes.
 fn exhaust_levels(it: &mut Situation) {
-    it.watch.round.failed.push("bmc".to_owned());
+    it.memory.round.failed.push("bmc".to_owned());
 }
 
 fn probe(it: &mut Situation, result: ProbeResult) {
@@ -69,7 +69,7 @@ fn clear_forced_down(it: &mut Situation) {
 #[test]
 fn an_unconfirmed_fence_waits_for_gates_that_open_by_themselves() {
     let lose_nova: Change = |it| it.case.nova.error = Some("connection refused".to_owned());
-    // Without a survey, the case's own stakes apply.
+    // Without a survey, the case's own impact applies.
     assert_checks(
         (|it| it.server = None, Proceeds),
         &[
@@ -99,7 +99,7 @@ fn gates_apply_while_any_level_is_left() {
 fn a_healthy_host_is_fenced_only_by_a_drill_or_a_request_already_sent() {
     let send: Change = |it| {
         let level = "bmc".to_owned();
-        it.watch
+        it.memory
             .attempts
             .insert(Action::PowerOff { level }, Attempt::Pending);
     };
@@ -141,7 +141,7 @@ fn a_silent_host_without_a_verdict_stays_in_the_fencing_phase() {
 
 #[test]
 fn a_returned_host_is_fenced_again_only_if_it_may_run_an_evacuated_guest() {
-    let confirm: Change = |it| it.watch.confirmed_at = Some(NOW);
+    let confirm: Change = |it| it.memory.confirmed_at = Some(NOW);
     let skip_cleanup: Change = |it| it.migrations[0].status = "done".to_owned();
     let request: Change = |it| it.instance().state = InstanceState::Requested;
     let lose_reply: Change = |it| it.instance().state = InstanceState::Unanswered;
@@ -223,14 +223,14 @@ fn a_blocklisted_host_is_fenced_until_it_reboots_or_is_returned() {
 #[test]
 fn without_nova_only_the_agents_list_justifies_another_fence() {
     fn list(it: &mut Situation) -> &mut GuestList {
-        it.watch.guests.as_mut().unwrap().result.as_mut().unwrap()
+        it.memory.guests.as_mut().unwrap().result.as_mut().unwrap()
     }
     let base: Change = |it| {
         return_after_evacuation(it);
         it.runs_on("n1");
         it.server = None;
         it.case.nova.error = Some("connection refused".to_owned());
-        it.watch.guests = Some(answer(GuestList {
+        it.memory.guests = Some(answer(GuestList {
             guests: it.guests.clone(),
             is_complete: true,
             interrupted: BTreeSet::new(),

@@ -8,14 +8,15 @@ mod start_guard;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use ha_model::UtcTime;
+
 use super::judge::verdict;
+use super::memory::host_memory::HostMemory;
 use super::memory::requests::{Finished, Requests};
 use super::memory::services::Services;
-use super::memory::watch::Watch;
-use super::survey::tenancy::{Fences, Tenancy};
+use super::survey::host_instances::{Fences, HostInstances};
 use super::turn::Turn;
 use super::*;
-use ha_model::UtcTime;
 
 const NOW: UtcTime = UtcTime::from_unix_micros(1_800_000_000_000_000);
 
@@ -26,7 +27,7 @@ type Change = fn(&mut Situation);
 struct Situation {
     case: Case,
     incident: Incident,
-    watch: Watch,
+    memory: HostMemory,
     /// The records of the other hosts.
     stored: Stored,
     /// The other hosts that have an agent.
@@ -61,7 +62,7 @@ impl Situation {
                 phase_since: NOW.before(10.0),
                 ..Incident::default()
             },
-            watch: Watch::default(),
+            memory: HostMemory::default(),
             stored: Stored::default(),
             agents: [("n2".to_owned(), Host::default())].into(),
             services: known,
@@ -122,7 +123,7 @@ impl Situation {
             guests: self.guests,
             polled_at: self.polled_at,
         });
-        self.watch.survey = survey.clone().map(|it| answer(Arc::new(it)));
+        self.memory.survey = survey.clone().map(|it| answer(Arc::new(it)));
         self.case.nova.listing = self.services.listing;
         self.case.nova.history = self.services.by_host.get("n1").cloned();
         let facts = Facts {
@@ -137,10 +138,10 @@ impl Situation {
             finding: verdict::find(&self.case),
             timer: self.case.timer(),
             case: self.case,
-            watch: Box::new(self.watch),
+            memory: Box::new(self.memory),
             facts: &facts,
             services: &self.services,
-            surveyed: Tenancy::new(
+            surveyed: HostInstances::new(
                 "n1",
                 &hosting,
                 survey.as_ref(),
@@ -212,10 +213,10 @@ fn powered_off_host() -> Case {
         power: Some(Power::Off),
         crash: None,
         answered_at: None,
-        stakes: Some(Stakes {
+        impact: Some(FenceImpact {
             instances: 1,
             recoverable: 1,
-            ..Stakes::default()
+            ..FenceImpact::default()
         }),
         misplaced: 0,
         kdump: KdumpWait::Over,

@@ -14,10 +14,15 @@ use Start::{Allowed, Refused};
 fn assert_starts(base: (Change, Start), changes: &[(&str, Change, Start)]) {
     let outcome = |situation: Situation| {
         situation.turn(|turn, incident| {
-            let tenancy = turn.tenancy().unwrap();
-            let server = &tenancy.servers[0];
-            let objection =
-                guard::objection(turn, Some(incident), server, tenancy, NOW.before(10.0));
+            let host_instances = turn.host_instances().unwrap();
+            let server = &host_instances.servers[0];
+            let objection = guard::objection(
+                turn,
+                Some(incident),
+                server,
+                host_instances,
+                NOW.before(10.0),
+            );
             objection.map_or(Allowed, |_| Refused)
         })
     };
@@ -187,8 +192,9 @@ fn a_target_with_an_agent_is_empty_if_it_was_fenced_and_is_silent_and_forced_dow
 fn an_instance_of_a_running_host_is_moved_only_without_a_copy_or_unfinished_work() {
     let outcome = |situation: Situation| {
         situation.turn(|turn, _| {
-            let tenancy = turn.tenancy().unwrap();
-            guard::blocker(&tenancy.servers[0], tenancy, None).map_or(Allowed, |_| Refused)
+            let host_instances = turn.host_instances().unwrap();
+            guard::blocker(&host_instances.servers[0], host_instances, None)
+                .map_or(Allowed, |_| Refused)
         })
     };
     let migrate: Change = |it| it.migrates("live-migration", "queued", "n2");

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use ha_model::{UtcTime, is_same_host};
 use serde::{Deserialize, Serialize};
 
 use super::obstacle::Obstacle;
@@ -15,7 +16,6 @@ use crate::{
     Entry, FencedBy, Guest, GuestState, HostRecord, Hosting, Incident, Migration, Policy,
     Preflight, Prospect, Right, Samples, Server, Stored, Survey,
 };
-use ha_model::{UtcTime, is_same_host};
 
 const PRIORITY_KEY: &str = "ha_priority";
 
@@ -29,7 +29,7 @@ const EVACUABLE_STATES: [&str; 3] = ["active", "stopped", "error"];
 /// The benefit and cost of fencing a host.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Stakes {
+pub struct FenceImpact {
     pub instances: usize,
     pub recoverable: usize,
     /// The number of running guests that have no disk on the lost storage but would be stopped by a fence.
@@ -107,7 +107,7 @@ impl<'a> Fences<'a> {
 
 /// A view of one host's survey that answers questions about the instances on that host.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Tenancy<'a> {
+pub(crate) struct HostInstances<'a> {
     /// The agent's name.
     pub(crate) host: &'a str,
     pub(crate) nova_host: &'a str,
@@ -124,7 +124,7 @@ pub(crate) struct Tenancy<'a> {
     pub(crate) fences: Fences<'a>,
 }
 
-impl<'a> Tenancy<'a> {
+impl<'a> HostInstances<'a> {
     /// Returns None if Nova does not list the host's service, or the survey did not query Nova.
     pub(crate) fn new(
         host: &'a str,
@@ -136,7 +136,7 @@ impl<'a> Tenancy<'a> {
         fences: Fences<'a>,
     ) -> Option<Self> {
         let (survey, nova) = (survey?, survey?.nova.as_ref()?);
-        Some(Tenancy {
+        Some(HostInstances {
             host,
             nova_host: &services.of(host)?.host,
             policy,
@@ -270,46 +270,46 @@ impl<'a> Tenancy<'a> {
     }
 
     /// Computes the benefit and cost of a fence.
-    pub(crate) fn stakes(self, lost: &LostDisks<'_>, incident: Option<&Incident>) -> Stakes {
+    pub(crate) fn impact(self, lost: &LostDisks<'_>, incident: Option<&Incident>) -> FenceImpact {
         // Also count the agent's guests, since an empty Nova listing does not prove that the host is empty.
         let active = self.own_guests().filter(|it| it.is_active());
-        let mut stakes = Stakes {
+        let mut impact = FenceImpact {
             instances: self.residents().count().max(active.count()),
             incoming: self.incoming_migrations().count(),
-            ..Stakes::default()
+            ..FenceImpact::default()
         };
         // The recoverable instances that were running and may need the lost storage, with their projects.
         let mut rescued = BTreeMap::new();
         for server in self.residents() {
             match self.exclusion(server) {
                 None => {
-                    stakes.recoverable += 1;
-                    stakes.is_unchecked |= !self.is_checked(server);
+                    impact.recoverable += 1;
+                    impact.is_unchecked |= !self.is_checked(server);
                     let entry = incident.and_then(|it| it.ledger.get(&server.id));
                     let is_owed = |it: &Entry| it.should_run() && !it.is_in_doubt(server);
                     if entry.map_or_else(|| self.is_in_use(server), is_owed) {
                         rescued.insert(&server.id, &server.project);
                     } else {
-                        stakes.stopped += 1;
+                        impact.stopped += 1;
                     }
                 }
-                Some(Exclusion::Ineligible(Obstacle::Right(..))) => stakes.without_rights += 1,
+                Some(Exclusion::Ineligible(Obstacle::Right(..))) => impact.without_rights += 1,
                 Some(_) => {}
             }
         }
         let mut marked = Vec::new();
         for guest in self.own_guests() {
             if self.is_duplicated(guest) {
-                stakes.duplicates += 1;
-                stakes.second_copies +=
+                impact.duplicates += 1;
+                impact.second_copies +=
                     usize::from(self.copies(&guest.instance).any(|it| it.is_current));
             }
             if guest.state == GuestState::IoError {
-                stakes.io_errors += 1;
+                impact.io_errors += 1;
             } else if !guest.disks().any(|disk| lost.contains(disk)) {
-                stakes.independent += usize::from(rescued.remove(&guest.instance).is_some());
+                impact.independent += usize::from(rescued.remove(&guest.instance).is_some());
                 if guest.state == GuestState::Running {
-                    stakes.unaffected += 1;
+                    impact.unaffected += 1;
                     let server = self.server(&guest.instance);
                     marked.extend(server.filter(|it| it.must_never_stop()));
                 }
@@ -319,8 +319,8 @@ impl<'a> Tenancy<'a> {
             self.policy.trusted_projects.contains(&it.project)
                 || rescued.values().all(|project| **project == it.project)
         });
-        stakes.never_stop = marked.len();
-        stakes
+        impact.never_stop = marked.len();
+        impact
     }
 
     pub(crate) fn prospects(self) -> Vec<Prospect> {

@@ -1,13 +1,14 @@
 //! Infers from Nova and the agents whether an instance's owner wants it to run.
 
-use super::tenancy::Tenancy;
-use crate::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
 use ha_model::{UtcTime, is_same_host};
+
+use super::host_instances::HostInstances;
+use crate::{Entry, Guest, GuestState, HostRecord, SHUTDOWN_SLACK, Server, between};
 
 /// The states in which Nova expects no guest.
 const DORMANT_STATES: [&str; 4] = ["suspended", "shelved", "shelved_offloaded", "soft-delete"];
 
-impl<'a> Tenancy<'a> {
+impl<'a> HostInstances<'a> {
     /// Whether the instance ran when its host's trouble began. A user's later stop is not considered.
     pub(crate) fn was_running(
         self,

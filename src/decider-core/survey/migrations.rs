@@ -4,9 +4,10 @@
 //! that old record and leaves its own record `accepted`. An open record therefore counts only while the instance's
 //! state is consistent with it.
 
-use super::tenancy::Tenancy;
-use crate::{Guest, Migration, Server};
 use ha_model::UtcTime;
+
+use super::host_instances::HostInstances;
+use crate::{Guest, Migration, Server};
 
 /// The statuses of a migration that took effect.
 const SUCCESSES: [&str; 4] = ["done", "completed", "confirmed", "reverted"];
@@ -50,7 +51,7 @@ impl Server {
     }
 }
 
-impl<'a> Tenancy<'a> {
+impl<'a> HostInstances<'a> {
     /// The evacuations away from the host.
     pub(crate) fn evacuations(self) -> impl Iterator<Item = &'a Migration> {
         let rows = self.migrations.iter();
@@ -242,7 +243,7 @@ mod tests {
 
     use super::*;
     use crate::memory::targets::Targets;
-    use crate::survey::tenancy::Fences;
+    use crate::survey::host_instances::Fences;
     use crate::{Policy, Stored};
 
     #[test]
@@ -272,7 +273,7 @@ mod tests {
                 created_at: None,
             };
             let stored = Stored::default();
-            let tenancy = Tenancy {
+            let host_instances = HostInstances {
                 host: "source",
                 nova_host: "source",
                 policy: &Policy::default(),
@@ -285,7 +286,7 @@ mod tests {
                 hosting: None,
                 fences: Fences::of(&stored),
             };
-            let actual = tenancy.has_moved(&server, Some(&row));
+            let actual = host_instances.has_moved(&server, Some(&row));
             assert_eq!(actual, expected, "{status} {host} {task:?}");
         }
     }

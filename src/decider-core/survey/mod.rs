@@ -1,9 +1,9 @@
 //! Interprets one survey: a host's instances in Nova, their migrations, and the agents' reports of their guests.
 
 pub(super) mod disks;
+pub(super) mod host_instances;
 pub(super) mod intent;
 pub(super) mod migrations;
 pub(super) mod obstacle;
 pub(super) mod sampling;
 pub(super) mod selection;
-pub(super) mod tenancy;
