@@ -15,6 +15,8 @@ mod interval;
 #[doc(hidden)]
 pub mod leb128;
 mod liveness;
+#[doc(hidden)]
+pub mod meter_properties;
 mod nova;
 mod probe_targets;
 mod quarantine;

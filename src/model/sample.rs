@@ -114,19 +114,7 @@ pub mod meters {
     /// Whether a meter's values are discrete states, so that a changed value is an event and not just another
     /// measurement.
     pub fn is_state(name: &str) -> bool {
-        let states = [
-            STORAGE_CONNECTIVITY,
-            GATEWAY_STATUS,
-            GATEWAY_MTU,
-            INSTANCE_STATE,
-            HYPERVISOR_CONNECTIVITY,
-            HOST_CONNECTIVITY,
-            HOST_NETWORK_CONNECTIVITY,
-            HOST_NETWORK_STATUS,
-            IPMI_CHASSIS_POWER,
-            POLLSTER_FAILED,
-        ];
-        states.iter().any(|meter| meter.name == name)
+        crate::meter_properties::of(name).is_state
     }
 }
 

@@ -5,32 +5,12 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use ha_model::meter_properties::{self, Resource};
 use ha_model::{Received, Value};
 
 use super::entry;
 
-/// Meters whose resource must be the sending host: `HOST` or `HOST/…`.
-const OWN_METERS: [&str; 8] = [
-    "hardware.ipmi.chassis.power",
-    "storage_connectivity",
-    "compute.heartbeat",
-    "compute.host",
-    "compute.shutdown",
-    "instance.round",
-    "hypervisor.connectivity",
-    "pollster.failed",
-];
-/// Meter name prefixes with the same rule as `OWN_METERS`.
-const OWN_PREFIXES: [&str; 1] = ["storage_gateway."];
-/// External probe meters, whose resource is the probed host: `HOST` or `HOST/…`.
-const PROBE_METERS: [&str; 2] = ["host.connectivity", "host.power"];
-/// Meter name prefixes with the same rule as `PROBE_METERS`.
-const PROBE_PREFIXES: [&str; 1] = ["host_network."];
-/// The prefix of the remaining BMC meters, whose resource must be the sending host: `HOST` or `HOST-…`.
-const BMC_PREFIX: &str = "hardware.ipmi.";
-/// The meter whose `host` metadata names an instance's host.
-const INSTANCE_STATE: &str = "instance.state";
-/// The metadata key that names the host in other instance meters, as in Ceilometer.
+/// The metadata key that names the host in most instance meters, as in Ceilometer.
 const INSTANCE_HOST: &str = "instance_host";
 
 /// The transport and destination through which the receiver got a message.
@@ -49,23 +29,17 @@ pub enum Via<'a> {
 pub(super) fn may_report(observer: &str, received: &Received, probers: &BTreeSet<String>) -> bool {
     // A case-insensitive database treats `Storage_Connectivity` as the same meter.
     let meter = received.meter.name.to_ascii_lowercase();
-    let meter = meter.as_str();
     let resource = received.resource_id.as_str();
-    let begins = |prefixes: &[&str]| prefixes.iter().any(|prefix| meter.starts_with(prefix));
-    if OWN_METERS.contains(&meter) || begins(&OWN_PREFIXES) {
-        return belongs_to(observer, resource, '/');
-    }
-    if PROBE_METERS.contains(&meter) || begins(&PROBE_PREFIXES) {
-        return belongs_to(observer, resource, '/') || probers.contains(observer);
-    }
-    if meter.starts_with(BMC_PREFIX) {
-        return belongs_to(observer, resource, '-');
-    }
     let host = |key: &str| entry(received.metadata.as_map().unwrap_or_default(), key);
-    if meter == INSTANCE_STATE {
-        return host("host").and_then(Value::as_str) == Some(observer);
+    match meter_properties::of(&meter).resource {
+        Resource::OwnHost => belongs_to(observer, resource, '/'),
+        Resource::OwnSensor => belongs_to(observer, resource, '-'),
+        Resource::OwnInstance => host("host").and_then(Value::as_str) == Some(observer),
+        Resource::ProbedHost | Resource::ProbedNetwork => {
+            belongs_to(observer, resource, '/') || probers.contains(observer)
+        }
+        Resource::Other => host(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer)),
     }
-    host(INSTANCE_HOST).is_none_or(|host| host.as_str() == Some(observer))
 }
 
 fn belongs_to(observer: &str, resource: &str, separator: char) -> bool {

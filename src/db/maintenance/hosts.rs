@@ -139,14 +139,16 @@ impl Transaction {
         let mut sightings = self.known_observers().await?;
         let mut names: BTreeSet<String> = sightings.iter().map(|(name, _)| name.clone()).collect();
         sightings.retain(|(observer, _)| observer == host);
-        let text = "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
+        let text = format!(
+            "SELECT state.observer, meter, resource_id, state.received_at, round.received_at \
              FROM ha_state AS state LEFT JOIN ha_round AS round \
              ON round.observer = state.observer AND round.round = state.round \
-             WHERE meter IN (?,?,?,?,?)";
-        let meters = probed_host::METERS.map(Into::into).into();
-        let fetch = self
-            .session
-            .fetch_all("failed to look up the host", text, meters);
+             WHERE {}",
+            probed_host::meter_condition()
+        );
+        let fetch =
+            self.session
+                .fetch_all("failed to look up the host", AssertSqlSafe(text), vec![]);
         let probes: Vec<(String, String, String, i64, Option<i64>)> = fetch.await?;
         // Once an agent is removed, observers stop probing the addresses that it reported. Their probes therefore count
         // as activity only if the host has no agent.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use foldhash::HashMap;
-use ha_model::{Meter, meters};
+use ha_model::{meter_properties, meters};
 
 use super::batch::{KnownState, ReceivePaths, RoundPlace};
 use super::rows::{AgentReading, ReadingOrder};
@@ -154,27 +154,15 @@ const SPAN_MAX: i64 = 100_000;
 /// The maximum sequence number in a shared row, which also prevents overflow.
 const SEQ_MAX: i64 = i64::MAX / 2;
 
-/// Meters whose states never share a round, so each state's own row is always complete. These meters are polled rarely
-/// and make up most of a fleet's states, so the writer looks them up on demand instead of caching them.
-pub(crate) static UNSHARED_METERS: [Meter; 5] = [
-    meters::INSTANCE_STATE,
-    meters::INSTANCE_ROUND,
-    meters::INSTANCE,
-    meters::POWER_STATE,
-    meters::POLLSTER_FAILED,
-];
-
 /// Whether states of this meter may share a round.
 pub(crate) fn may_share(meter: &str) -> bool {
-    !UNSHARED_METERS
-        .iter()
-        .any(|unshared| unshared.name == meter)
+    !meter_properties::of(meter).is_unshared
 }
 
 /// [`may_share`] as an SQL condition on the column `meter`.
 pub(crate) fn may_share_condition() -> String {
-    let unshared = UNSHARED_METERS.each_ref().map(|meter| &*meter.name);
-    format!("meter NOT IN ('{}')", unshared.join("', '"))
+    let unshared = meter_properties::sql_list(|meter| meter.is_unshared);
+    format!("meter NOT IN ({unshared})")
 }
 
 /// Whether readings with sequence numbers from `first` to `last` can share a row.

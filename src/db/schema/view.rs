@@ -2,6 +2,8 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::meter_properties::{self, Resource};
+
 use super::conditions::{
     self, COLLECTOR_JOINS, FUTURE_MICROS_MAX, JOINS, TIMEOUT, is_listening_too_briefly, is_shared,
     overdue_reason,
@@ -62,6 +64,7 @@ impl QuietTerms {
         let repeated_at = quiet_views::of_state(engine, EARLIEST);
         let received_at = greatest(engine, stored_at, &repeated_at);
         let polls = greatest(engine, "0", &quiet_views::of_state(engine, REPEATS));
+        let volatile = meter_properties::sql_list(|meter| meter.is_volatile);
         let tables = quiet_views::queries(engine);
         QuietTerms {
             tables: tables
@@ -70,7 +73,7 @@ impl QuietTerms {
             seen_at: greatest(engine, stored_seen_at, &repeated_at),
             since_stored: format!(" + {received_at} - {stored_at}"),
             polls: format!(
-                "\n            + CASE WHEN state.meter IN ('compute.heartbeat', 'storage_gateway.rtt') THEN 0 ELSE {polls} END"
+                "\n            + CASE WHEN state.meter IN ({volatile}) THEN 0 ELSE {polls} END"
             ),
             is_after_failure: format!(
                 " AND failure.received_at + {AFTER_FAILURE_MICROS} > {repeated_at}"
@@ -101,9 +104,9 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     };
     let now = clock(engine);
     let is_shared = is_shared();
-    // Whether the meter is boolean.
-    let is_switch = "state.meter IN ('storage_connectivity', 'hypervisor.connectivity', 'host.connectivity', \
-         'host_network.connectivity', 'host.power', 'hardware.ipmi.chassis.power')";
+    let boolean = meter_properties::sql_list(|meter| meter.is_boolean);
+    let is_switch = format!("state.meter IN ({boolean})");
+    let host_probes = meter_properties::sql_list(|meter| meter.resource == Resource::ProbedHost);
     // If a state's shared round is newer than its own row, the round determines when it was last seen. The same holds
     // for the instances of a repeated poll; see `plan::instance_lists`.
     let repeated = |column: &str| {
@@ -162,7 +165,7 @@ SELECT observer, host, cluster, meter, resource, value, since, rounds, age,
     reason, place, epoch, seq, quality, observed_at, confirmed_age, metadata, paths, fit_for_fencing
 FROM (
     SELECT state.observer AS observer,
-        CASE WHEN state.meter IN ('host.connectivity', 'host.power') THEN state.resource_id
+        CASE WHEN state.meter IN ({host_probes}) THEN state.resource_id
             WHEN substr(state.meter, 1, 13) = 'host_network.'
                 THEN substr(state.resource_id, 1, instr(state.resource_id, '/') - 1)
             ELSE state.observer END AS host,

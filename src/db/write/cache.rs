@@ -223,7 +223,7 @@ impl WriterCache {
         self.observer(key.observer)?.state(key)
     }
 
-    /// Caches a state, unless its meter is in [`rounds::UNSHARED_METERS`].
+    /// Caches a state, if its meter may share a round.
     pub(crate) fn set_state(&mut self, key: StateKey<'_>, mut state: KnownState) {
         if !rounds::may_share(key.meter) {
             return;

@@ -8,7 +8,7 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use ha_model::{Meter, meters};
+use ha_model::meter_properties::{self, History};
 
 use crate::plan::rows::AgentReading;
 
@@ -22,19 +22,6 @@ const INSTANCE_STATE_MICROS: i64 = 600 * 1_000_000;
 /// The interval at which unchanged frames are stored although watermarks account for them. It equals the period of the
 /// rare samples, so that one write serves both.
 pub(crate) const CHECKPOINT_MICROS: i64 = INSTANCE_STATE_MICROS;
-
-/// The meters that sparse history samples as rarely as instance states. `ha_change` has all their changes and gaps.
-static SPARSE_METERS: [Meter; 9] = [
-    meters::HEARTBEAT,
-    meters::HOST,
-    meters::GATEWAY_STATUS,
-    meters::GATEWAY_MTU,
-    meters::HYPERVISOR_CONNECTIVITY,
-    meters::HOST_CONNECTIVITY,
-    meters::HOST_NETWORK_CONNECTIVITY,
-    meters::HOST_NETWORK_STATUS,
-    meters::INSTANCE_ROUND,
-];
 
 /// History keeps one reading per meter, resource and period, or every reading if the period is 0.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -68,10 +55,9 @@ impl Downsampling {
         Downsampling { is_sparse, ..self }
     }
 
-    /// Whether an unchanged reading of this meter leaves its state alone. Agents repeat these meters only for history,
-    /// long after the previous reading has expired, and their rows are the widest.
+    /// Whether an unchanged reading of this meter leaves its state alone.
     pub(crate) fn is_history_only(self, meter: &str) -> bool {
-        self.is_sparse && (meter == meters::INSTANCE.name || meter == meters::POWER_STATE.name)
+        self.is_sparse && meter_properties::of(meter).history == History::Only
     }
 
     /// Whether history omits some readings that have this polling interval.
@@ -105,7 +91,8 @@ impl Downsampling {
         let is_other = |newest: NewestSample| {
             newest.at > at || newest.volume.total_cmp(&reading.volume).is_ne()
         };
-        let is_required = meter == meters::INSTANCE_STATE.name && newest.is_some_and(is_other);
+        let is_required = newest.is_some_and(is_other)
+            && meter_properties::of(meter).history == History::OnChange;
         let is_selected = is_required || (is_due && *budget > 0);
         if is_selected {
             let volume = reading.volume;
@@ -133,9 +120,9 @@ impl Downsampling {
 
     /// Like [`Self::selects`], but decides by the timestamp alone. Used when the state's newest sample is unknown.
     pub(crate) fn selects_by_time(self, meter: &str, reading: &AgentReading<'_>) -> bool {
-        let is_instance = meter == meters::INSTANCE_STATE.name;
+        let may_be_change = meter_properties::of(meter).history == History::OnChange;
         let period = self.for_meter(meter).period(reading.interval);
-        period.is_none_or(|period| is_instance || is_first(period, reading))
+        period.is_none_or(|period| may_be_change || is_first(period, reading))
     }
 
     /// How many of a thousand readings with this polling interval are the first of their downsampling period.
@@ -149,8 +136,12 @@ impl Downsampling {
 
     /// The period for a meter. Instance states and sparse meters use a longer period than the others.
     fn for_meter(self, meter: &str) -> Self {
-        let is_sparse = self.is_sparse && SPARSE_METERS.iter().any(|it| it.name == meter);
-        if self.period_micros != 0 && (is_sparse || meter == meters::INSTANCE_STATE.name) {
+        let is_rare = match meter_properties::of(meter).history {
+            History::OnChange => true,
+            History::Sparse => self.is_sparse,
+            History::Regular | History::Only => false,
+        };
+        if self.period_micros != 0 && is_rare {
             Downsampling {
                 period_micros: self.period_micros.max(INSTANCE_STATE_MICROS),
                 ..self

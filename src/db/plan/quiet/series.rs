@@ -8,7 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::vec::Drain;
 
-use ha_model::{Received, meters};
+use ha_model::{Received, meter_properties, meters};
 use ha_wire::RepeatedFrame;
 
 use super::stored::{Repeated, StoredReadings};
@@ -62,8 +62,6 @@ impl Shape {
                 && rounds::may_share(meter)
                 && *meter != meters::SHUTDOWN.name
         });
-        let is_volatile =
-            |name: &str| name == meters::HEARTBEAT.name || name == meters::GATEWAY_RTT.name;
         let fits = is_plain
             && rows.len() == frame.measurements.len()
             && downsampling.thins(first.interval);
@@ -72,7 +70,7 @@ impl Shape {
             believed_for: first.believed_for,
             is_volatile: readings
                 .iter()
-                .map(|it| is_volatile(&it.meter.name))
+                .map(|it| meter_properties::of(&it.meter.name).is_volatile)
                 .collect(),
         })
     }

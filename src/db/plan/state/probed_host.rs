@@ -2,30 +2,27 @@
 //!
 //! Pure: no I/O and no clock.
 
+use ha_model::meter_properties::{self, Resource};
 use ha_model::meters;
 
-/// External probe meters for a whole host, whose resource is the host name.
-const OF_HOSTS: [&str; 2] = ["host.connectivity", "host.power"];
-
-/// External probe meters for one network of a host, whose resource is `HOST/NETWORK`.
-const OF_NETWORKS: [&str; 2] = ["host_network.connectivity", "host_network.status"];
-
-/// All external probe meters, plus the meter that reports a failed probe. The query in `forget_host` has one
-/// placeholder for each.
-pub(crate) const METERS: [&str; 5] = [
-    OF_HOSTS[0],
-    OF_HOSTS[1],
-    OF_NETWORKS[0],
-    OF_NETWORKS[1],
-    "pollster.failed",
-];
+/// The SQL condition that `meter` is an external probe, or reports a failed one.
+pub(crate) fn meter_condition() -> String {
+    let probes = meter_properties::sql_list(|meter| {
+        matches!(
+            meter.resource,
+            Resource::ProbedHost | Resource::ProbedNetwork
+        )
+    });
+    format!("meter IN ({probes}, '{}')", meters::POLLSTER_FAILED.name)
+}
 
 /// The probed host, if this state is the result of an external probe.
 pub(crate) fn host_of<'r>(observer: &str, meter: &str, resource_id: &'r str) -> Option<&'r str> {
-    if OF_HOSTS.contains(&meter) {
+    let resource = meter_properties::listed(meter)?.resource;
+    if resource == Resource::ProbedHost {
         return Some(resource_id);
     }
-    let place = if OF_NETWORKS.contains(&meter) {
+    let place = if resource == Resource::ProbedNetwork {
         resource_id
     } else if meter == meters::POLLSTER_FAILED.name {
         let pollster = resource_id.strip_prefix(observer)?;
@@ -72,7 +69,8 @@ mod tests {
             meters::POLLSTER_FAILED,
         ];
         for meter in known {
-            assert!(METERS.contains(&&*meter.name), "{}", meter.name);
+            let quoted = format!("'{}'", meter.name);
+            assert!(meter_condition().contains(&quoted), "{quoted}");
         }
     }
 }
