@@ -34,6 +34,27 @@ const CLIENT_ADVICE: &str =
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Why the decider's login could not be created.
+#[derive(Debug, thiserror::Error)]
+pub enum LoginError {
+    #[error("{0}; {CLIENT_ADVICE}")]
+    AdminLogin(CommandError),
+    #[error("ceph mon dump: unexpected output")]
+    MonitorMap,
+    #[error(transparent)]
+    Command(#[from] CommandError),
+    #[error("{USER} cannot log in: {why}; {CLIENT_ADVICE}")]
+    UserLogin { why: String },
+}
+
+/// A failed `ceph` command, with the last line of its error output or the reason why it did not run.
+#[derive(Debug, thiserror::Error)]
+#[error("{PROGRAM} {name}: {why}")]
+pub struct CommandError {
+    name: String,
+    why: String,
+}
+
 /// A Ceph cluster, reached with an administrator's `ceph.conf`.
 pub struct CephAdmin {
     config: PathBuf,
@@ -42,10 +63,10 @@ pub struct CephAdmin {
 
 impl CephAdmin {
     /// Reads the monitors' addresses, which also tests the login.
-    pub async fn connect(config: &Path) -> Result<CephAdmin, String> {
+    pub async fn connect(config: &Path) -> Result<CephAdmin, LoginError> {
         let output = run(config, &["mon", "dump", "--format=json"]).await;
-        let output = output.map_err(|why| format!("{why}; {CLIENT_ADVICE}"))?;
-        let monitors = maps::monitors(&output).ok_or("ceph mon dump: unexpected output")?;
+        let output = output.map_err(LoginError::AdminLogin)?;
+        let monitors = maps::monitors(&output).ok_or(LoginError::MonitorMap)?;
         Ok(CephAdmin {
             config: config.to_owned(),
             mon_host: Vec::from_iter(monitors.iter().map(ToString::to_string)).join(","),
@@ -54,7 +75,7 @@ impl CephAdmin {
 
     /// Creates the user or resets its capabilities, keeping its key, and tries its login. Returns the text of the login
     /// file.
-    pub async fn create_login(&self) -> Result<Secret, String> {
+    pub async fn create_login(&self) -> Result<Secret, LoginError> {
         let caps = COMMANDS
             .map(|it| format!("allow command \"{it}\""))
             .join(", ");
@@ -70,7 +91,7 @@ impl CephAdmin {
 
     /// Logs in as the decider does. The new key may be of a type that this host's client cannot read, even though it
     /// reads the administrator's.
-    async fn try_login(&self, key: &str) -> Result<(), String> {
+    async fn try_login(&self, key: &str) -> Result<(), LoginError> {
         let key = Secret::new(key.to_owned());
         let cluster = Cluster::new(
             CLUSTER_NAME.to_owned(),
@@ -81,13 +102,13 @@ impl CephAdmin {
         let result = cluster
             .run(&["mon", "dump"], Deadline::after(TIMEOUT))
             .await;
-        result
-            .map(drop)
-            .map_err(|why| format!("{USER} cannot log in: {why}; {CLIENT_ADVICE}"))
+        result.map(drop).map_err(|why| LoginError::UserLogin {
+            why: why.to_string(),
+        })
     }
 }
 
-async fn run(config: &Path, command: &[&str]) -> Result<String, String> {
+async fn run(config: &Path, command: &[&str]) -> Result<String, CommandError> {
     let option = format!("--conf={}", config.display());
     let invocation = Invocation {
         program: PROGRAM,
@@ -100,5 +121,5 @@ async fn run(config: &Path, command: &[&str]) -> Result<String, String> {
         Err(error) => error.to_string(),
     };
     let name = Vec::from_iter(command.iter().copied().take(2)).join(" ");
-    Err(format!("{PROGRAM} {name}: {why}"))
+    Err(CommandError { name, why })
 }

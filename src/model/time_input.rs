@@ -88,27 +88,38 @@ pub fn parse_absolute_time(text: &str) -> Result<UtcTime, TimeError> {
     parse(text, None, Direction::Past)
 }
 
+/// The error from parsing a time range.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[doc(hidden)]
+pub enum TimeRangeError {
+    #[error("invalid time {shown:?}: {error}")]
+    Bound { shown: String, error: TimeError },
+    #[error(
+        "invalid time range: the start is after the end (since {} UTC, until {} UTC)",
+        from.to_second_text(),
+        to.to_second_text()
+    )]
+    Reversed { from: UtcTime, to: UtcTime },
+}
+
 /// Parses the bounds of a query for past events. Empty bounds mean 24 hours ago and now.
 #[doc(hidden)]
 pub fn parse_time_range(
     since: &str,
     until: &str,
     now: UtcTime,
-) -> Result<(UtcTime, UtcTime), String> {
+) -> Result<(UtcTime, UtcTime), TimeRangeError> {
     let bound = |text: &str, default| {
         let text = Some(text.trim()).filter(|text| !text.is_empty());
         let text = text.unwrap_or(default);
         parse_time(text, now, Direction::Past).map_err(|error| {
             let shown: String = text.chars().take(INPUT_BYTES_MAX).collect();
-            format!("invalid time {shown:?}: {error}")
+            TimeRangeError::Bound { shown, error }
         })
     };
     let (from, to) = (bound(since, "24h")?, bound(until, "now")?);
     if from > to {
-        let (from, to) = (from.to_second_text(), to.to_second_text());
-        return Err(format!(
-            "invalid time range: the start is after the end (since {from} UTC, until {to} UTC)"
-        ));
+        return Err(TimeRangeError::Reversed { from, to });
     }
     Ok((from, to))
 }

@@ -358,30 +358,46 @@ fn is_near(a: UtcTime, b: UtcTime) -> bool {
 /// Parses a time range. Each bound is a time in UTC or an age. An empty `since` means 24 hours ago, and an empty
 /// `until` means now.
 pub fn stretch(since: &str, until: &str, now: UtcTime) -> Result<(UtcTime, UtcTime), String> {
-    time_range(Language::English, since, until, now)
+    time_range(since, until, now).map_err(|error| error.to_string())
 }
 
-/// Like [`stretch`], with errors in `language`.
+/// Why [`time_range`] rejected its input.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.message(Language::English))]
+pub enum EventRangeError {
+    InvalidTime(String),
+    Reversed,
+}
+
+impl EventRangeError {
+    /// Describes the error in a language.
+    pub fn message(&self, language: Language) -> String {
+        match self {
+            Self::InvalidTime(text) => tr!(language, "events-invalid-time", text = printable(text)),
+            Self::Reversed => language.text("events-reversed"),
+        }
+    }
+}
+
+/// Like [`stretch`], with an error that can be translated.
 pub fn time_range(
-    language: Language,
     since: &str,
     until: &str,
     now: UtcTime,
-) -> Result<(UtcTime, UtcTime), String> {
+) -> Result<(UtcTime, UtcTime), EventRangeError> {
     let read = |text: &str, default: &str| {
         let meant = if text.trim().is_empty() {
             default
         } else {
             text
         };
-        parse_past_time(meant, now)
-            .ok_or_else(|| tr!(language, "events-invalid-time", text = printable(text)))
+        parse_past_time(meant, now).ok_or_else(|| EventRangeError::InvalidTime(text.to_owned()))
     };
     let (from, to) = (read(since, "24h")?, read(until, "0s")?);
     if from <= to {
         Ok((from, to))
     } else {
-        Err(language.text("events-reversed"))
+        Err(EventRangeError::Reversed)
     }
 }
 

@@ -12,7 +12,7 @@ use super::claims::{Claim, Duplicates};
 use super::collectors::{Contact, collector_views};
 use super::details::{Details, FleetStatus, HostDetails, set_liveness};
 use super::i18n::Language;
-use super::identity::{ambiguous_words, match_names};
+use super::identity::{AmbiguousHost, match_names};
 use super::problems::problems;
 use super::rows::{HostRows, by_observer};
 use super::view::{CollectorView, FleetView, HostView, OutsideView, PlacedInstanceView};
@@ -33,11 +33,14 @@ impl FleetStatus {
 
     /// Returns the spelling under which a host is stored, or `name` itself if it is unknown. An ambiguous name is an
     /// error.
-    pub fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, String> {
+    pub fn host_name<'a>(&'a self, name: &'a str) -> Result<&'a str, AmbiguousHost> {
         match self.resolve(name) {
             Resolved::Host(host) => Ok(host),
             Resolved::Unknown => Ok(name),
-            Resolved::Ambiguous(hosts) => Err(ambiguous_words(name, &hosts)),
+            Resolved::Ambiguous(hosts) => Err(AmbiguousHost {
+                name: name.to_owned(),
+                hosts: hosts.into_iter().map(str::to_owned).collect(),
+            }),
         }
     }
 

@@ -55,6 +55,14 @@ pub(super) fn match_names<'a>(
     }
 }
 
+/// A name that fits several hosts.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", ambiguous_words(name, hosts))]
+pub struct AmbiguousHost {
+    pub(crate) name: String,
+    pub(crate) hosts: Vec<String>,
+}
+
 /// Explains that a name matches several hosts.
 pub fn ambiguous_words(name: &str, hosts: &[impl Borrow<str>]) -> String {
     let (name, hosts) = (printable(name), printable(&hosts.join(", ")));

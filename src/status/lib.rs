@@ -47,7 +47,7 @@ pub use compat::{Incident, Verdict, incidents, problem_groups, render_problems, 
 pub use details::{FleetJson, FleetStatus, HostDetails};
 pub use event::{Event, EventKind};
 pub use event_details::{DetailedEvent, with_details};
-pub use events::{events, events_in, render_events, stretch, time_range};
+pub use events::{EventRangeError, events, events_in, render_events, stretch, time_range};
 pub use fleet::{renewed, view};
 pub use ha_model::{Place, UnknownReason};
 pub use ha_support::printer::TableOptions;

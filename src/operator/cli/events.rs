@@ -3,7 +3,7 @@
 use ha_app::format::{self, Format};
 use ha_app::{ConfigArgs, DaemonError, output};
 use ha_db::{Database, StoreError};
-use ha_model::{Resolved, parse_time_range};
+use ha_model::{Resolved, TimeRangeError, parse_time_range};
 use ha_status::DetailedEvent;
 use ha_status::i18n::Language;
 use ha_support::clock;
@@ -32,7 +32,7 @@ pub struct EventsArgs {
 }
 
 /// Checks the syntax of a time argument.
-fn time(text: &str) -> Result<String, String> {
+fn time(text: &str) -> Result<String, TimeRangeError> {
     parse_time_range(text, text, clock::utc()).map(|_| text.to_owned())
 }
 
@@ -67,7 +67,7 @@ async fn read(
         .transpose()
     {
         Ok(host) => host,
-        Err(why) => return Ok(Err(why)),
+        Err(why) => return Ok(Err(why.to_string())),
     };
     let changes = database.changes(range, host).await?;
     let notifications = database.notifications(range).await?;

@@ -154,7 +154,7 @@ pub(super) async fn host(
     let snapshot = cache.latest().await?;
     let unknown = || ApiError::new(StatusCode::NOT_FOUND, "host not found");
     let name = snapshot.view.host_name(&host);
-    let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why))?;
+    let name = name.map_err(|why| ApiError::new(StatusCode::NOT_FOUND, &why.to_string()))?;
     let name = snapshot.host(name).ok_or_else(unknown)?.host.as_str();
     let status = cache.hosts(&snapshot, &[name].into()).await?;
     let host = status.hosts.first().ok_or_else(unknown)?;
@@ -183,7 +183,10 @@ impl InstanceFilter {
     ) -> Result<BTreeSet<&'a str>, ApiError> {
         if let Some(name) = &self.host {
             let host = snapshot.view.host_name(name);
-            return Ok([host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why))?].into());
+            return Ok([
+                host.map_err(|why| ApiError::new(StatusCode::BAD_REQUEST, &why.to_string()))?
+            ]
+            .into());
         }
         if let Some(uuid) = &self.uuid {
             return Ok(snapshot.index.hosts_of(uuid));
@@ -277,7 +280,8 @@ pub(super) async fn events(
 ) -> Result<Response, ApiError> {
     let snapshot = cache.latest().await?;
     let times = parse_time_range(&since, &until, snapshot.view.now);
-    let times = times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error))?;
+    let times =
+        times.map_err(|error| ApiError::new(StatusCode::BAD_REQUEST, &error.to_string()))?;
     json(
         &cache
             .events(Language::English, &snapshot, times, query.host())

@@ -38,7 +38,8 @@ impl EventQuery {
         language: Language,
         now: UtcTime,
     ) -> Result<(UtcTime, UtcTime), String> {
-        ha_status::time_range(language, &self.since, &self.until, now)
+        ha_status::time_range(&self.since, &self.until, now)
+            .map_err(|error| error.message(language))
     }
 
     /// Returns the host filter, if one is set.
