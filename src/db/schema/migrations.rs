@@ -183,7 +183,7 @@ mod tests {
             "da48c7d2a9cae5bb",
             "da48c7d2a9cae5bb",
             "6645a44ae0848dec",
-            "211443179255df8a",
+            "71163a09012030cb",
         ];
         assert_eq!(delivered.len(), MIGRATIONS.len());
         let views = |engine| {

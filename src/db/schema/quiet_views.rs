@@ -14,11 +14,12 @@ pub(crate) const REPEATS: &str =
 
 /// Joins a state, under the alias `state`, to its shared round if that is newer than the state's own row.
 pub(crate) const SHARED_ROUND: &str =
-    "LEFT JOIN ha_round AS shared ON shared.observer = state.observer AND shared.round = state.round
-        AND (shared.epoch, shared.first_seq + state.round_place) > (state.epoch, state.seq)";
+    "LEFT JOIN ha_round AS shared_round ON shared_round.observer = state.observer AND shared_round.round = state.round
+        AND (shared_round.epoch, shared_round.first_seq + state.round_place) > (state.epoch, state.seq)";
 /// The epoch and sequence number of the stored reading of such a state.
-pub(crate) const STORED_EPOCH: &str = "coalesce(shared.epoch, state.epoch)";
-pub(crate) const STORED_SEQ: &str = "coalesce(shared.first_seq + state.round_place, state.seq)";
+pub(crate) const STORED_EPOCH: &str = "coalesce(shared_round.epoch, state.epoch)";
+pub(crate) const STORED_SEQ: &str =
+    "coalesce(shared_round.first_seq + state.round_place, state.seq)";
 
 /// Joins `ha_steady` to its watermarks. The order is fixed, since the planner would start from the smaller table.
 pub(crate) fn registration_rows(engine: Engine) -> String {
@@ -58,7 +59,7 @@ pub(super) fn greatest(engine: Engine, first: &str, second: &str) -> String {
 
 /// The released name and the query of each view. They have the columns of the tables that they replace.
 pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
-    let stored_at = "coalesce(shared.received_at, state.received_at)";
+    let stored_at = "coalesce(shared_round.received_at, state.received_at)";
     let state_at = greatest(engine, stored_at, &of_state(engine, EARLIEST));
     let agent_at = greatest(
         engine,
@@ -70,7 +71,7 @@ pub(super) fn queries(engine: Engine) -> [(&'static str, String); 3] {
     let state = format!(
         "SELECT state.observer, state.meter, state.resource_id, state.epoch, state.seq, state.volume, state.since,
     state.since_epoch, state.since_seq, state.rounds,
-    coalesce(shared.observed_at, state.observed_at) + {state_at} - {stored_at} AS observed_at,
+    coalesce(shared_round.observed_at, state.observed_at) + {state_at} - {stored_at} AS observed_at,
     {state_at} AS received_at,
     state.believed_for, state.confirmed_at, state.history_at, state.history_volume, state.round, state.round_place,
     state.round_before, state.tags, state.quality, state.cluster, state.metadata, state.paths

@@ -1,5 +1,7 @@
 //! Defines the views `ha_clock` and `ha_present`. Only `ha_present` decides whether a reading is current.
 //!
+//! `sql/views/` has the resulting SQL for each engine and layout.
+//!
 //! Pure: no I/O and no clock.
 
 use ha_model::meter_properties::{self, Resource};
@@ -111,14 +113,15 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     // for the instances of a repeated poll; see `plan::instance_lists`.
     let repeated = |column: &str| {
         format!(
-            "CASE WHEN round.round_place IS NOT NULL AND state.epoch = round.epoch
-                AND state.seq BETWEEN round.seq - round.volume AND round.seq THEN round.{column} END"
+            "CASE WHEN instance_poll.round_place IS NOT NULL AND state.epoch = instance_poll.epoch
+                AND state.seq BETWEEN instance_poll.seq - instance_poll.volume AND instance_poll.seq THEN instance_poll.{column} END"
         )
     };
     let [repeated_at, repeat_observed_at, repeats, advance] =
         ["received_at", "observed_at", "round_before", "round_place"].map(repeated);
-    let stored_at = format!("coalesce(shared.received_at, {repeated_at}, state.received_at)");
-    let stored_seen_at = "coalesce(round.received_at, shared.received_at, state.received_at)";
+    let stored_at = format!("coalesce(shared_round.received_at, {repeated_at}, state.received_at)");
+    let stored_seen_at =
+        "coalesce(instance_poll.received_at, shared_round.received_at, state.received_at)";
     let QuietTerms {
         tables,
         received_at,
@@ -130,10 +133,11 @@ pub fn views(engine: Engine, layout: Layout) -> String {
     let states = layout.name("ha_state");
     let place = joined(&["'$.\"'", "state.round_place", "'\"'"]);
     let measured = match engine {
-        Engine::Sqlite => format!("json_extract(shared.volumes, {place})"),
-        Engine::Mysql => format!("(JSON_EXTRACT(shared.volumes, {place}) + 0e0)"),
+        Engine::Sqlite => format!("json_extract(shared_round.volumes, {place})"),
+        Engine::Mysql => format!("(JSON_EXTRACT(shared_round.volumes, {place}) + 0e0)"),
     };
-    let believed_for = "coalesce(round.believed_for, shared.believed_for, state.believed_for)";
+    let believed_for =
+        "coalesce(instance_poll.believed_for, shared_round.believed_for, state.believed_for)";
     let (is_overdue, is_proven) = (conditions::is_overdue(), conditions::is_proven());
     let is_collector_silent = conditions::is_collector_silent();
     let (silent_reason, stale_reason) = (overdue_reason("'silent'"), overdue_reason("'stale'"));
@@ -173,14 +177,14 @@ FROM (
         state.meter AS meter,
         state.resource_id AS resource,
         coalesce({measured}, state.volume) AS value,
-        CASE WHEN {measured} IS NULL THEN state.since ELSE shared.received_at END AS since,
-        CASE WHEN shared.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
-            WHEN {measured} IS NULL THEN shared.count - state.round_before ELSE 1 END{polls} AS rounds,
+        CASE WHEN {measured} IS NULL THEN state.since ELSE shared_round.received_at END AS since,
+        CASE WHEN shared_round.count IS NULL THEN state.rounds + coalesce({repeats}, 0)
+            WHEN {measured} IS NULL THEN shared_round.count - state.round_before ELSE 1 END{polls} AS rounds,
         (clock.now - {received_at}) / 1e6 AS age,
         {is_switch} AS is_switch,
         CASE WHEN state.meter <> 'instance.state' THEN NULL
             WHEN instance_round.seq IS NULL
-                OR (state.epoch, state.seq) >= (round.epoch, round.seq - instance_round.instances)
+                OR (state.epoch, state.seq) >= (instance_poll.epoch, instance_poll.seq - instance_round.instances)
                 THEN 'there'
             WHEN instance_round.missing = 0 THEN 'gone'
             ELSE 'unconfirmed' END AS place,
@@ -188,7 +192,7 @@ FROM (
             WHEN {is_overdue} AND heartbeat.observer IS NOT NULL THEN {silent_reason}
             WHEN {is_collector_silent} AND NOT coalesce({is_proven}, FALSE) THEN 'collector_silent'
             WHEN failure.received_at >= clock.now - failure.believed_for{is_after_failure} THEN 'probe_failed'
-            WHEN coalesce(round.epoch, shared.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
+            WHEN coalesce(instance_poll.epoch, shared_round.epoch, state.epoch) < agent.epoch THEN 'earlier_life'
             WHEN {stored_seen_at} > clock.now + {FUTURE_MICROS_MAX} THEN 'clock_went_back'
             WHEN {seen_at} < clock.now - {believed_for}
                 THEN CASE WHEN {is_overdue} THEN {stale_reason}
@@ -196,14 +200,14 @@ FROM (
                     WHEN agent.clock_off_at >= clock.now - {believed_for} THEN 'clock_off' ELSE 'stale' END
             WHEN {is_contested} THEN 'earlier_life'
             WHEN {is_switch} AND state.volume NOT IN (0, 1) THEN 'strange_value' END AS reason,
-        coalesce(shared.epoch, state.epoch) AS epoch,
+        coalesce(shared_round.epoch, state.epoch) AS epoch,
         CASE WHEN state.meter = 'instance.round' THEN state.seq + coalesce(state.round_place, 0)
-            ELSE coalesce(shared.first_seq + state.round_place, state.seq + {advance}, state.seq) END AS seq,
+            ELSE coalesce(shared_round.first_seq + state.round_place, state.seq + {advance}, state.seq) END AS seq,
         state.quality AS quality,
-        coalesce(shared.observed_at, {repeat_observed_at}, state.observed_at){since_stored} AS observed_at,
+        coalesce(shared_round.observed_at, {repeat_observed_at}, state.observed_at){since_stored} AS observed_at,
         (clock.now - coalesce({repeated_at}, state.confirmed_at)) / 1e6 AS confirmed_age,
         state.metadata AS metadata,
-        coalesce(shared.paths, state.paths) AS paths,
+        coalesce(shared_round.paths, state.paths) AS paths,
         state.quality <> 'legacy' AND state.tags IS NOT NULL AND contradiction.observer IS NULL AS fit_for_fencing
     FROM ha_clock AS clock
     CROSS JOIN {states} AS state
@@ -220,17 +224,43 @@ FROM (
         CASE WHEN {is_storage_lost} THEN (SELECT max(path.observer) FROM ha_path AS path
             WHERE path.observer = state.observer AND path.received_at >= state.since
                 AND path.received_at >= clock.now - {TIMEOUT} AND instr(state.metadata, {quoted_path}) > 0) END
-    LEFT JOIN {states} AS round ON state.meter = 'instance.state' AND round.observer = state.observer
-        AND round.meter = 'instance.round' AND round.resource_id = state.observer
-    LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = round.observer
-        AND instance_round.epoch = round.epoch AND instance_round.seq = round.seq + coalesce(round.round_place, 0)
+    LEFT JOIN {states} AS instance_poll ON state.meter = 'instance.state' AND instance_poll.observer = state.observer
+        AND instance_poll.meter = 'instance.round' AND instance_poll.resource_id = state.observer
+    LEFT JOIN ha_instance_round AS instance_round ON instance_round.observer = instance_poll.observer
+        AND instance_round.epoch = instance_poll.epoch AND instance_round.seq = instance_poll.seq + coalesce(instance_poll.round_place, 0)
     LEFT JOIN {states} AS failure ON failure.observer = state.observer
         AND failure.meter = 'pollster.failed' AND failure.epoch = agent.epoch
         AND failure.resource_id = {failed}
         AND (failure.epoch, failure.seq)
-            > (coalesce(round.epoch, shared.epoch, state.epoch),
-                coalesce(round.seq, shared.first_seq + state.round_place, state.seq))
+            > (coalesce(instance_poll.epoch, shared_round.epoch, state.epoch),
+                coalesce(instance_poll.seq, shared_round.first_seq + state.round_place, state.seq))
 ) AS classified;
 {create} {hosts}"
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn the_files_show_the_current_views() {
+        for (name, engine, layout) in [
+            ("mysql_plain", Engine::Mysql, Layout::Plain),
+            ("mysql_quiet", Engine::Mysql, Layout::Quiet),
+            ("sqlite_plain", Engine::Sqlite, Layout::Plain),
+            ("sqlite_quiet", Engine::Sqlite, Layout::Quiet),
+        ] {
+            let path = format!("sql/views/{name}.sql");
+            let header = "-- Generated from schema/view.rs for reading; no program uses this file.";
+            let text = format!("{header}\n{}\n", views(engine, layout).trim_end());
+            if std::env::var_os("BLESS").is_some() {
+                fs::write(&path, &text).unwrap();
+            }
+            let is_current = fs::read_to_string(&path).is_ok_and(|stored| stored == text);
+            assert!(is_current, "{path} is stale: run this test with BLESS=1");
+        }
+    }
 }

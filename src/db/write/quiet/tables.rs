@@ -86,7 +86,7 @@ impl Transaction {
         hosts: &[&str],
     ) -> Result<HashMap<String, StoredReadings>, StoreError> {
         let text = format!(
-            "SELECT state.observer, {STORED_EPOCH}, {STORED_SEQ}, coalesce(shared.received_at, state.received_at) \
+            "SELECT state.observer, {STORED_EPOCH}, {STORED_SEQ}, coalesce(shared_round.received_at, state.received_at) \
              FROM ha_state_stored AS state {SHARED_ROUND} WHERE state.observer IN (*) AND {}",
             rounds::may_share_condition()
         );
