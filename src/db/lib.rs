@@ -8,7 +8,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `migrate`, `schema` | migrations and views; the table definitions are in `sql/` |
-//! | `store`, `write` | the write path: one transaction per batch |
+//! | `store`, `write` | the write path; `docs/development/write-path.md` lists its routes |
 //! | `plan` | the write path's decisions, as pure functions |
 //! | `queries` | reads of current state and history |
 //! | `overdue` | the search for overdue agents, which readers and the write path share |
