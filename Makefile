@@ -24,7 +24,7 @@ help: ## List these targets
 
 programs:
 	@scripts/install-build-parts
-	@[[ -e target/debug/ceilometer-ha-standalone ]] || echo 'The first build takes about three minutes on two cores.'
+	@[[ -e target/debug/ceilometer-ha-standalone ]] || echo 'The first build takes three to six minutes on two cores.'
 	cargo build --package ceilometer-ha --bins
 
 demo: programs ## Watch a failover among simulated hosts at http://127.0.0.1:8780/
